@@ -20,7 +20,7 @@ impl Admin {
     /// Redraws the table until interrupted. If `once` is set or stdout is not a terminal, returns a
     /// single table instead. Rates are computed from two overviews taken one interval apart.
     pub(crate) async fn top(&self, once: bool) -> Result<Output, Failure> {
-        let mut overview = self.overview(None).await;
+        let mut overview = self.overview(/* previous */ None).await;
         if once || !io::stdout().is_terminal() {
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
             let overview = self.overview(Some(&overview)).await;
@@ -46,6 +46,7 @@ impl Admin {
     pub(crate) async fn dashboard(&self, address: &str) -> Result<Output, Failure> {
         let server = self.runtime.serve_status(address).await;
         let server = server.map_err(|error| Failure::invalid(error.to_string()))?;
+        // Select the group that the page shows.
         let server = server.watch(self.group.clone(), self.peers.clone());
         // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors,
         // because the page can be served even if that pipe is closed.
@@ -69,7 +70,8 @@ fn format_table(overview: &Overview) -> String {
         .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
         .collect();
     let warnings = overview.members.iter().map(|member| &member.warnings[..]);
-    let warnings = std::iter::once(&[][..]).chain(warnings);
+    let header_warnings: &[String] = &[];
+    let warnings = std::iter::once(header_warnings).chain(warnings);
     for (row, warnings) in rows.iter().zip(warnings) {
         let mut line = String::new();
         for (column, cell) in row.iter().enumerate() {
@@ -89,7 +91,7 @@ fn row_cells(member: &MemberRow) -> [String; 7] {
     let duration = |micros: Option<u64>| micros.map_or_else(|| "-".to_owned(), format_micros);
     [
         member.peer.clone(),
-        member.label(),
+        member.label(), // the ROLE column
         member.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
         duration(member.last_contact_ms.map(|millis| millis.saturating_mul(1000))),
         duration(member.round_trip_us),

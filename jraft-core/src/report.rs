@@ -45,8 +45,8 @@ pub struct NodeReport {
     pub failure_tolerance: Option<u64>,
     /// Problems that need the operator's attention.
     pub warnings: Vec<String>,
-    /// A description of the mismatch, if the leader found that a member's applied entries or state
-    /// have a different hash. Set only on the leader.
+    /// A description of the mismatch, if the members' hashes of their applied entries or of their
+    /// state differ. Set only on the leader, which compares the hashes.
     pub state_divergence: Option<String>,
     /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,
@@ -119,8 +119,8 @@ impl Check {
 
 /// Log, snapshot and disk metrics of a node.
 ///
-/// `written_entries` and the fields after it are measured per log engine. If several groups share
-/// an engine, these fields cover all of them.
+/// `written_entries` and the fields after it are measured per log engine (the storage backend that
+/// writes the log). If several groups share an engine, these fields cover all of them.
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -168,7 +168,7 @@ pub struct LogReport {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProposalReport {
-    /// The number of commands that this node proposed and applied.
+    /// The number of commands that were proposed on this node and have been committed and applied.
     pub committed: u64,
     /// The number of rejected proposals, by reason.
     pub rejected: BTreeMap<String, u64>,

@@ -86,6 +86,7 @@ impl RaftRpcFactory for BoltRpcFactory {
                 options,
                 raft,
                 processors,
+                // `Some` if the socket uses TLS.
                 acceptor: socket.acceptor(),
                 observed_addrs,
                 limits,
@@ -102,8 +103,8 @@ fn log_listen_addresses(log: &Logger, endpoint: &Endpoint, socket: &dyn Accept) 
     let addresses = socket.addresses();
     let address_list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let address_list = address_list.join(", ");
-    if let Some(acceptor) = socket.acceptor() {
-        return info!(log, "listening"; "addresses" => address_list, "policy" => acceptor.describe_policy());
+    if let Some(tls_acceptor) = socket.acceptor() {
+        return info!(log, "listening"; "addresses" => address_list, "policy" => tls_acceptor.describe_policy());
     }
     let Some(first_address) = addresses.first() else { return };
     let has_host_name =

@@ -18,13 +18,21 @@ async fn server(max_connections: u32, net: Arc<dyn Net>) -> Server {
     Server::start(net, Arc::default(), options).await
 }
 
-fn ping() -> Vec<u8> {
-    encode_request(&RaftRequest::Ping, 1).to_frame(1, 1000).to_vec()
+fn to_frame(request: &RaftRequest, timeout_ms: i32) -> Vec<u8> {
+    encode_request(request, /* wall_ms */ 1).to_frame(/* id */ 1, timeout_ms).to_vec()
 }
 
-/// Returns a request to which the application never responds.
+fn heartbeat() -> Vec<u8> {
+    to_frame(&append(/* first_index */ 1, /* count */ 0), /* timeout_ms */ 1000)
+}
+
+fn ping() -> Vec<u8> {
+    to_frame(&RaftRequest::Ping, /* timeout_ms */ 1000)
+}
+
+/// Returns a request to which the test application never responds, because its body is `keep`.
 fn unanswered_request() -> Vec<u8> {
-    encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(2, 60_000).to_vec()
+    encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(/* id */ 2, /* timeout_ms */ 60_000).to_vec()
 }
 
 /// Sends a request. Returns the class of the response, or `None` if the connection is closed.
@@ -43,10 +51,10 @@ async fn is_open(raw_client: &mut RawClient) -> bool {
 #[test]
 fn evicts_longest_idle_client_and_ignores_silent_connections() {
     run_paused(async {
-        let server = server(7, Arc::new(PipeNet::new())).await;
+        let server = server(/* max_connections */ 7, Arc::new(PipeNet::new())).await;
         let mut member = server.connect_raw().await;
         // The server treats a connection as a member's once it has accepted a heartbeat from it.
-        let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
+        let heartbeat = heartbeat();
         assert!(call(&mut member, &heartbeat).await.is_some());
         let mut busy_client = server.connect_raw().await;
         busy_client.send(&unanswered_request()).await;
@@ -65,8 +73,9 @@ fn evicts_longest_idle_client_and_ignores_silent_connections() {
             let mut new_client = server.connect_raw().await;
             assert!(is_open(&mut new_client).await);
             assert!(is_open(&mut new_client).await);
-            std::mem::forget(new_client);
+            std::mem::forget(new_client); // keeps the connection open
         }
+        // The silent connections are still open, and count as unidentified.
         assert_eq!(server.listener.stats().connections.unidentified, 3);
         let [oldest_client, other_clients @ ..] = &mut clients;
         assert!(!is_open(oldest_client).await);
@@ -80,11 +89,11 @@ fn evicts_longest_idle_client_and_ignores_silent_connections() {
 #[test]
 fn new_client_waits_while_all_slots_are_busy() {
     run_paused(async {
-        let server = server(2, Arc::new(PipeNet::new())).await;
+        let server = server(/* max_connections */ 2, Arc::new(PipeNet::new())).await;
         *server.node.holds_append_responses.lock() = true;
         let mut busy_clients = [server.connect_raw().await, server.connect_raw().await];
         for (first_index, busy_client) in (1..).zip(&mut busy_clients) {
-            busy_client.send(&encode_request(&append(first_index, 1), 1).to_frame(1, 60_000)).await;
+            busy_client.send(&to_frame(&append(first_index, /* count */ 1), /* timeout_ms */ 60_000)).await;
         }
         let mut waiting_client = server.connect_raw().await;
         waiting_client.send(&ping()).await;
@@ -104,7 +113,7 @@ fn new_client_waits_while_all_slots_are_busy() {
 #[test]
 fn waiting_clients_are_admitted_in_order() {
     run_paused(async {
-        let server = server(1, Arc::new(PipeNet::new())).await;
+        let server = server(/* max_connections */ 1, Arc::new(PipeNet::new())).await;
         let mut busy_client = server.connect_raw().await;
         busy_client.send(&unanswered_request()).await;
         let mut waiting_clients = Vec::new();
@@ -128,8 +137,8 @@ fn waiting_clients_are_admitted_in_order() {
 #[test]
 fn members_do_not_count_towards_max_connections() {
     run_paused(async {
-        let server = server(2, Arc::new(PipeNet::new())).await;
-        let heartbeat = encode_request(&append(1, 0), 1).to_frame(1, 1000);
+        let server = server(/* max_connections */ 2, Arc::new(PipeNet::new())).await;
+        let heartbeat = heartbeat();
         let mut members = Vec::new();
         for _ in 0..50 {
             let mut member = server.connect_raw().await;
@@ -152,7 +161,7 @@ fn members_do_not_count_towards_max_connections() {
 #[test]
 fn busy_clients_leave_slots_for_members() {
     run_paused(async {
-        let server = server(8, Arc::new(PipeNet::new())).await;
+        let server = server(/* max_connections */ 8, Arc::new(PipeNet::new())).await;
         let mut busy_clients = Vec::new();
         // At most 7 of the 8 slots may have an application request in flight.
         for _ in 0..7 {
@@ -167,11 +176,12 @@ fn busy_clients_leave_slots_for_members() {
             assert_eq!(response_class.as_deref(), Some(Class::ErrorResponse.name()));
             wait_ms(2000).await;
             let mut member = server.connect_raw().await;
-            let vote = encode_request(&vote("counter", 7), 1).to_frame(1, 1000);
+            let vote = to_frame(&vote("counter", /* term */ 7), /* timeout_ms */ 1000);
             assert!(call(&mut member, &vote).await.is_some());
             assert_eq!(client.frame().await, None, "the idle client must be evicted");
         }
-        // Closing a busy connection lets another one send an application request.
+        // After a busy connection is closed, a new client may have an application request in
+        // flight.
         drop(busy_clients.pop());
         wait_ms(100).await;
         let mut client = server.connect_raw().await;
@@ -184,10 +194,10 @@ fn busy_clients_leave_slots_for_members() {
 #[test]
 fn silent_connections_do_not_delay_calls() {
     run_paused(async {
-        let server = server(1024, Arc::new(PipeNet::new())).await;
+        let server = server(/* max_connections */ 1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.client_with_connection_counter();
         assert_eq!(
-            member.call(&server.endpoint, append(1, 1), TIMEOUT).await,
+            member.call(&server.endpoint, append(/* first_index */ 1, /* count */ 1), TIMEOUT).await,
             Ok(append_response(1))
         );
         let started = tokio::time::Instant::now();

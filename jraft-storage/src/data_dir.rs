@@ -37,7 +37,8 @@ pub struct DataDir {
     path: PathBuf,
     id: u64,
     lock: Box<dyn DiskLock>,
-    /// Whether `raft_meta` existed at the last `check_files`.
+    /// Whether `raft_meta` existed when `check_files` last checked that the directory's files are
+    /// still in place.
     has_seen_meta: bool,
 }
 
@@ -64,15 +65,15 @@ impl DataDir {
     ///
     /// Fails if the directory has lost its log. With an empty log, the node would vote for
     /// candidates that lack entries it has acknowledged.
-    pub(crate) fn wal(&self, options: WalOptions, log: Logger) -> Result<WalEngine, StorageError> {
-        self.check_log()?;
+    pub(crate) fn open_wal(&self, options: WalOptions, logger: Logger) -> Result<WalEngine, StorageError> {
+        self.check_log_not_lost()?;
         let options = WalOptions { directory_id: self.id, ..options };
-        WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, log)
+        WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, logger)
     }
 
     /// Detects a lost log. The first log segment is made durable before `raft_meta` is written, so
     /// if `raft_meta` exists, the log must exist too.
-    fn check_log(&self) -> Result<(), StorageError> {
+    fn check_log_not_lost(&self) -> Result<(), StorageError> {
         let log = self.path.join(LOG);
         let meta = self.path.join(META);
         let meta = FileMetaStorage::new(Arc::clone(&self.disk), meta);
@@ -105,9 +106,9 @@ impl DataDir {
         path: &Path,
         _group: &GroupId,
         max_snapshots: usize,
-        log: Logger,
+        logger: Logger,
     ) -> FileSnapshotStorage {
-        FileSnapshotStorage::new(disk, path.join(SNAPSHOT), max_snapshots, log)
+        FileSnapshotStorage::new(disk, path.join(SNAPSHOT), max_snapshots, logger)
     }
 }
 
@@ -119,7 +120,7 @@ pub struct DataDirEngine {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     options: WalOptions,
-    log: Logger,
+    logger: Logger,
     worker_env: Option<Env>,
     /// The tuple order matters: the log is dropped before the directory lock, so that no other
     /// process can open files that are still in use.
@@ -128,8 +129,8 @@ pub struct DataDirEngine {
 
 impl DataDirEngine {
     /// Creates an engine for the data directory at `path`. Performs no I/O until a group is opened.
-    pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, log: Logger) -> Self {
-        Self { disk, path: path.to_owned(), options, log, worker_env: None, opened: None }
+    pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, logger: Logger) -> Self {
+        Self { disk, path: path.to_owned(), options, logger, worker_env: None, opened: None }
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -145,7 +146,7 @@ impl LogEngine for DataDirEngine {
             Some(opened) => opened,
             none => {
                 let dir = DataDir::open(Arc::clone(&self.disk), &self.path)?;
-                let mut wal = dir.wal(self.options.clone(), self.log.clone())?;
+                let mut wal = dir.open_wal(self.options.clone(), self.logger.clone())?;
                 if let Some(env) = &self.worker_env {
                     wal.preallocate_on(env.clone());
                 }

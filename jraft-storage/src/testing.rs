@@ -22,7 +22,7 @@ thread_local! {
 
 /// Returns the number of disk operations between the points at which a test simulates a crash: 3 by
 /// default, or 1 within [`run_exhaustively`].
-pub(crate) fn stride() -> usize {
+pub(crate) fn crash_point_stride() -> usize {
     if EXHAUSTIVE.get() { 1 } else { 3 }
 }
 
@@ -51,7 +51,7 @@ impl SimDisk {
     }
 
     /// Calls `run` once, during the next read and before the data is fetched.
-    pub(crate) fn on_read(&self, run: impl FnOnce() + Send + 'static) {
+    pub(crate) fn on_next_read(&self, run: impl FnOnce() + Send + 'static) {
         let run = Mutex::new(Some(run));
         self.set_read_fault(Some(Arc::new(move |_, _, _| {
             let run = run.lock().take();
@@ -109,20 +109,21 @@ pub(crate) struct NodeStorage {
 
 impl NodeStorage {
     /// Opens the directory `/data` for the group `g`, with small segments.
-    pub(crate) fn on(disk: &SimDisk) -> Result<Self, StorageError> {
-        Self::at(shared(disk.clone()), Path::new("/data"))
+    pub(crate) fn open(disk: &SimDisk) -> Result<Self, StorageError> {
+        Self::open_at(shared(disk.clone()), Path::new("/data"))
     }
 
-    pub(crate) fn at(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn open_at(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, StorageError> {
         let group: GroupId = "g".parse().unwrap();
         let options = WalOptions { segment_bytes: 16 * 1024, ..WalOptions::default() };
         let dir = DataDir::open(Arc::clone(&disk), path)?;
-        let mut engine = dir.wal(options, null_logger())?;
+        let mut engine = dir.open_wal(options, null_logger())?;
         let log = engine.open(&group)?;
         Ok(Self { engine, log, meta: DataDir::meta(disk, path, &group), dir })
     }
 }
 
+/// Wraps `disk` in an `Arc<dyn Disk>`.
 pub(crate) fn shared<D: Disk>(disk: D) -> Arc<dyn Disk> {
     Arc::new(disk)
 }
@@ -156,7 +157,7 @@ impl ManualExecutor {
     }
 
     /// Runs all tasks to completion.
-    pub(crate) fn finish(&self) {
+    pub(crate) fn run_to_completion(&self) {
         while self.poll_once() {}
     }
 

@@ -18,7 +18,7 @@ fn published_manifests(files: &[Source]) -> impl Iterator<Item = &Source> {
     })
 }
 
-fn name(manifest: &Source) -> &str {
+fn package_name(manifest: &Source) -> &str {
     let line = manifest.text.lines().find_map(|line| line.strip_prefix("name = "));
     line.unwrap_or_default().trim_matches('"')
 }
@@ -36,7 +36,7 @@ fn missing_package_metadata(files: &[Source]) -> Vec<String> {
 /// Reports dependencies on workspace packages that are unpublished or have no version. Users could
 /// not build a published package that has such a dependency.
 fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
-    let names: BTreeSet<&str> = published_manifests(files).map(name).collect();
+    let published_names: BTreeSet<&str> = published_manifests(files).map(package_name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
     let has_version = |dependency: &str| {
         let mut lines = workspace.iter().flat_map(|file| file.text.lines());
@@ -47,9 +47,9 @@ fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
         let table = manifest.text.split("\n[dependencies]").nth(1).unwrap_or_default();
         let table = table.split("\n[").next().unwrap_or_default();
         let local_lines = table.lines().filter(|line| line.starts_with("jraft-"));
-        let dependency = local_lines.filter_map(|line| line.split(['.', ' ']).next());
+        let dependencies = local_lines.filter_map(|line| line.split(['.', ' ']).next());
         let missing =
-            dependency.filter(|dependency| !names.contains(dependency) || !has_version(dependency));
+            dependencies.filter(|dependency| !published_names.contains(dependency) || !has_version(dependency));
         findings.extend(
             missing.map(|dependency| format!("{}: {dependency} is not published", manifest.path)),
         );
@@ -58,7 +58,7 @@ fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
 }
 
 /// Returns the files that the published package will contain.
-fn contents(package: &str) -> BTreeSet<String> {
+fn packaged_files(package: &str) -> BTreeSet<String> {
     let mut command = Command::new(env!("CARGO"));
     let command = command.args(["package", "--list", "--allow-dirty", "--offline", "-p", package]);
     // Generating a lockfile would take longer than the rest of the check.
@@ -86,21 +86,21 @@ fn published_packages_have_metadata() {
     assert_clean(&missing_package_metadata(repository()));
     let sample = "[package]\nname = \"x\"\ndescription = \"y\"\n";
     let check = missing_package_metadata;
-    assert_finds(5, "x/Cargo.toml", sample, check);
-    assert_finds(0, "x/Cargo.toml", &format!("{sample}publish = false\n"), check);
+    assert_finds(/* expected */ 5, "x/Cargo.toml", sample, check);
+    assert_finds(/* expected */ 0, "x/Cargo.toml", &format!("{sample}publish = false\n"), check);
 }
 
 #[test]
 fn published_packages_have_no_unpublished_dependencies() {
     assert_clean(&unpublished_dependencies(repository()));
     let sample = "[package]\nname = \"x\"\n\n[dependencies]\njraft-tests.workspace = true\n";
-    assert_finds(1, "x/Cargo.toml", sample, unpublished_dependencies);
+    assert_finds(/* expected */ 1, "x/Cargo.toml", sample, unpublished_dependencies);
 }
 
 #[test]
 fn packages_contain_sources_but_no_tests() {
     for manifest in published_manifests(repository()) {
-        let contents = contents(name(manifest));
+        let contents = packaged_files(package_name(manifest));
         for file in ["LICENSE", "README.md", "Cargo.toml"] {
             assert!(contents.contains(file), "{} has no {file}: {contents:?}", manifest.path);
         }

@@ -51,7 +51,7 @@ pub(crate) fn app_spec<A: App>(
             let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
             Box::new(AppAdapter { app, invariants, run: run.clone(), found_hash_set: false })
         }),
-        command: generate.map(|generate| -> CommandGenerator {
+        command_generator: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
                 Ok(bytes) => bytes.into(),
                 Err(error) => panic!("cannot encode a generated command: {error}"),
@@ -143,7 +143,7 @@ pub(crate) fn machine_spec<M: ForwardingStateMachine>(
         init: Box::new(move || {
             Box::new(MachineAdapter { machine: init(), invariants: Arc::clone(&invariants) })
         }),
-        command: Some(Box::new(move |rng| command(rng).into())),
+        command_generator: Some(Box::new(move |rng| command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
         version: 1,
     }

@@ -42,9 +42,9 @@ struct Step {
 /// differently, its state diverges from that of the other members.
 ///
 /// The first run generates commands with `generate`, applies them to the state that `init` returns,
-/// and writes them to `file` with their replies and several snapshots. Commit that file. Later runs
-/// replay the file with the recorded [`ApplyContext::version`] and do not call `generate`. The
-/// check fails if:
+/// and writes them to `file` with their replies and several snapshots. Add that file to version
+/// control. Later runs replay the file with the recorded [`ApplyContext::version`] and do not call
+/// `generate`. The check fails if:
 ///
 /// - a recorded command, reply or snapshot cannot be decoded;
 /// - a reply differs, ignoring newly added fields;
@@ -150,7 +150,7 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -
 
 /// Replays the recording from the start, then from each recorded snapshot.
 fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Result<(), String> {
-    let final_state = Value::decode(&encode(&replay(recording, 0, init())?))?;
+    let final_state = Value::decode(&encode(&replay(recording, /* first_step */ 0, init())?))?;
     for (step_index, step) in recording.steps.iter().enumerate() {
         let Some(state) = &step.state else { continue };
         let mut app: A = decode(state).map_err(|error| {
@@ -184,7 +184,7 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         })?;
         let (recorded, expected) = (Value::decode(reply)?, Value::decode(&encode(&decoded_reply))?);
         let actual =
-            without_new_fields(&recorded, &expected, Value::decode(&encode(&app.apply(cmd)))?);
+            mask_new_fields(&recorded, &expected, Value::decode(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&actual) {
             return Err(format!(
                 "the reply to the recorded command {command_text} changed{}{difference}; make new \
@@ -199,7 +199,7 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
 /// Masks the fields that were added to a reply after the recording was made. Each field of `actual`
 /// that `recorded` lacks gets its value from `expected`, which is the recorded reply as the current
 /// version decodes it.
-fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
+fn mask_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Value {
     match (recorded, expected, actual) {
         (Value::Map(recorded), Value::Map(expected), Value::Map(actual)) => {
             let find = |map: &[(Value, Value)], key: &Value| {
@@ -208,7 +208,7 @@ fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Valu
             let field =
                 |(key, value): (Value, Value)| match (find(recorded, &key), find(expected, &key)) {
                     (Some(recorded), Some(expected)) => {
-                        let value = without_new_fields(&recorded, &expected, value);
+                        let value = mask_new_fields(&recorded, &expected, value);
                         (key, value)
                     }
                     (None, Some(expected)) => (key, expected),
@@ -223,7 +223,7 @@ fn without_new_fields(recorded: &Value, expected: &Value, actual: Value) -> Valu
             Value::List(
                 items
                     .map(|(actual, (recorded, expected))| {
-                        without_new_fields(recorded, expected, actual)
+                        mask_new_fields(recorded, expected, actual)
                     })
                     .collect(),
             )

@@ -14,7 +14,7 @@ use crate::settings::{self, Plan};
 use crate::sim::app::checker::AppSpec;
 use crate::sim::app::stats::AppStats;
 use crate::sim::plan;
-use crate::sim::plan::app::{app_plan, session_plan};
+use crate::sim::plan::app::{app_plan, custom_client_plan};
 use crate::sim::plan::shrink::{Violation, shrink};
 use crate::sim::rng::SimRng;
 use crate::sim::run::{Report, run_app};
@@ -130,9 +130,9 @@ impl<A: App> Sim<A> {
     /// the handle. A client that reads the system clock or entropy fails the test; `tokio::time`
     /// follows the member's simulated clock. Use `biased` in `tokio::select!`, which otherwise
     /// polls its branches in random order. Groups run in parallel, so clients must share nothing
-    /// but their group's state. Sockets are not available. Tasks started with `tokio::spawn` live
-    /// as long as `run`. If such a task reads the system clock or entropy, the simulator does not
-    /// detect it.
+    /// but their group's state. Sockets are not available. Tasks started with `tokio::spawn` make
+    /// progress only while a call of `run` is in progress, and are dropped with their client. If
+    /// such a task reads the system clock or entropy, the simulator does not detect it.
     pub fn client<F: Future<Output = ()> + Send + 'static>(
         init: impl Fn() -> A + Send + Sync + 'static,
         run: impl Fn(AppHandle<A>, SimRng) -> F + Send + Sync + 'static,
@@ -217,15 +217,15 @@ impl<S> Sim<S> {
         let spec = Arc::new((self.build)(self.invariants));
         // A plan given in code takes precedence over `JRAFT_SIM_PLAN`.
         let plan = self.plan.or_else(settings::plan).map(|Plan(plan)| plan);
-        // With a given plan, no seeds run. The plan is not minimized, because a plan that was saved
-        // from a failure already has been.
-        let (seeds, max_runs) = match plan {
+        // With a given plan, no seeds run. A given plan is not minimized either, because plans are
+        // already minimized when they are saved from a failure.
+        let (seeds, max_shrink_runs) = match plan {
             Some(_) => (0..0, 0),
             None => (settings::seeds().unwrap_or(self.seeds), MAX_SHRINK_RUNS),
         };
         let new_plan = |seed| {
-            let has_custom_clients = spec.command.is_none();
-            let mut plan = if has_custom_clients { session_plan(seed) } else { app_plan(seed) };
+            let has_custom_clients = spec.command_generator.is_none();
+            let mut plan = if has_custom_clients { custom_client_plan(seed) } else { app_plan(seed) };
             plan.options.extend(self.options.iter().cloned());
             plan
         };
@@ -238,14 +238,14 @@ impl<S> Sim<S> {
             if batch.is_empty() {
                 return print_stats(&stats);
             }
-            let reports = run_plans(&spec, &batch, false);
+            let reports = run_plans(&spec, &batch, /* with_timeline */ false);
             reports.iter().for_each(|report| stats.add(&report.stats));
             let violation = batch
                 .iter()
                 .zip(reports)
                 .find_map(|(plan, report)| Some((plan, extract_violation(report)?)));
             if let Some((plan, violation)) = violation {
-                panic!("{}", minimize_failure(&spec, plan, violation, max_runs).report(&name));
+                panic!("{}", minimize_failure(&spec, plan, violation, max_shrink_runs).report(&name));
             }
         }
     }
@@ -279,23 +279,23 @@ fn extract_violation(report: Report) -> Option<Violation> {
     report.violation.map(|text| Violation { text, at: report.time })
 }
 
-/// Minimizes the plan in at most `max_runs` runs, then reruns it to record a timeline.
+/// Minimizes the plan in at most `max_shrink_runs` runs, then reruns it to record a timeline.
 fn minimize_failure(
     spec: &Arc<AppSpec>,
     plan: &plan::Plan,
     first_violation: Violation,
-    max_runs: usize,
+    max_shrink_runs: usize,
 ) -> Failure {
     let run_one = |plan: &plan::Plan, with_timeline| {
         run_plans(spec, std::slice::from_ref(plan), with_timeline).remove(0)
     };
-    let mut run_candidate = |plan: &plan::Plan| extract_violation(run_one(plan, false));
-    let shrunk = shrink(plan, max_runs, &mut run_candidate, &mut |_| {});
+    let mut run_candidate = |plan: &plan::Plan| extract_violation(run_one(plan, /* with_timeline */ false));
+    let shrunk = shrink(plan, max_shrink_runs, &mut run_candidate, /* report */ &mut |_| {});
     let (plan, violation) = match shrunk {
         Ok(shrunk) => (shrunk.plan, shrunk.violation),
         Err(_) => (plan.clone(), first_violation),
     };
-    let timeline = run_one(&plan, true).timeline;
+    let timeline = run_one(&plan, /* with_timeline */ true).timeline;
     Failure { plan, violation: violation.text, timeline }
 }
 
@@ -353,10 +353,11 @@ mod tests {
             })
         };
         let spec = app_spec(Sum::default, Clients::Run(Arc::new(client)), Vec::new());
-        let plan = session_plan(5);
-        let reports = run_plans(&Arc::new(spec), &[plan.clone(), plan], false);
+        let plan = custom_client_plan(/* seed */ 5);
+        let reports = run_plans(&Arc::new(spec), &[plan.clone(), plan], /* with_timeline */ false);
         let [first, second] = &reports[..] else { panic!("expected two reports") };
         assert_eq!((&first.violation, &second.violation), (&None, &None));
+        // `sessions` counts the completed calls of `client`.
         assert!(first.stats.sessions > Some(10), "{}", first.stats);
         (first.digest, second.digest)
     }
@@ -378,8 +379,8 @@ mod tests {
             Clients::Generate(Box::new(|rng| rng.below(99))),
             Vec::new(),
         ));
-        let plan = app_plan(3);
-        let reports = run_plans(&spec, &[plan.clone(), plan], false);
+        let plan = app_plan(/* seed */ 3);
+        let reports = run_plans(&spec, &[plan.clone(), plan], /* with_timeline */ false);
         let [first, second] = &reports[..] else { panic!("expected two reports") };
         assert!(
             first

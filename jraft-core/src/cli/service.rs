@@ -89,11 +89,12 @@ impl CliService {
         self
     }
 
-    /// Returns the leader according to `peer`, without checking that this node is still the leader.
+    /// Asks `peer` which node is the leader. Does not check that the returned node is still the
+    /// leader.
     ///
     /// # Errors
-    /// Returns `EAGAIN` if `peer` knows no leader, `EPERM` if it is not a member, `ENOENT` if there
-    /// is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
+    /// Returns `EAGAIN` if `peer` knows no leader, `EPERM` if `peer` is not a member, `ENOENT` if
+    /// there is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if `peer` is unreachable.
     pub async fn leader_known_to(&self, group: &GroupId, peer: &PeerId) -> Result<PeerId, Status> {
         self.request_leader(group, peer, REQUEST_TIMEOUT).await
     }
@@ -154,10 +155,11 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Configuration, Status> {
-        self.members(group, conf, false).await
+        self.members_from_leader(group, conf, /* only_alive */ false).await
     }
 
-    /// Returns the leader, and the voters and learners that responded to it recently.
+    /// Returns the members that are alive: the voters and learners that responded to the leader
+    /// recently, and the leader itself.
     ///
     /// # Errors
     /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
@@ -167,7 +169,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Configuration, Status> {
-        self.members(group, conf, true).await
+        self.members_from_leader(group, conf, /* only_alive */ true).await
     }
 
     /// Returns the voters in the leader's configuration.
@@ -180,10 +182,11 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members(group, conf, false).await?.peers().to_vec())
+        Ok(self.members_from_leader(group, conf, /* only_alive */ false).await?.peers().to_vec())
     }
 
-    /// Returns the leader, and the voters that responded to it recently.
+    /// Returns the voters that are alive: those that responded to the leader recently, and the
+    /// leader itself.
     ///
     /// # Errors
     /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
@@ -193,7 +196,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members(group, conf, true).await?.peers().to_vec())
+        Ok(self.members_from_leader(group, conf, /* only_alive */ true).await?.peers().to_vec())
     }
 
     /// Returns the learners in the leader's configuration.
@@ -206,7 +209,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members(group, conf, false).await?.learners().to_vec())
+        Ok(self.members_from_leader(group, conf, /* only_alive */ false).await?.learners().to_vec())
     }
 
     /// Returns the learners that responded to the leader recently.
@@ -219,7 +222,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members(group, conf, true).await?.learners().to_vec())
+        Ok(self.members_from_leader(group, conf, /* only_alive */ true).await?.learners().to_vec())
     }
 
     /// Adds a voter and returns all voters. The new voter catches up before it counts toward the
@@ -249,7 +252,7 @@ impl CliService {
         conf: &Configuration,
         peer: &PeerId,
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::AddPeer(peer.clone())).await
+        self.change_membership(group, conf, CliCommand::AddPeer(peer.clone())).await
     }
 
     /// Removes a voter and returns the remaining voters.
@@ -278,11 +281,11 @@ impl CliService {
         conf: &Configuration,
         peer: &PeerId,
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::RemovePeer(peer.clone())).await
+        self.change_membership(group, conf, CliCommand::RemovePeer(peer.clone())).await
     }
 
-    /// Replaces the voters with `peers` in one membership change, and returns them. A SOFAJRaft
-    /// leader also removes all learners.
+    /// Replaces the voters with `peers` in one membership change, and returns the new voters. A
+    /// SOFAJRaft leader also removes all learners.
     ///
     /// # Errors
     /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
@@ -309,7 +312,7 @@ impl CliService {
         conf: &Configuration,
         peers: &[PeerId],
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::ChangePeers(peers.to_vec())).await
+        self.change_membership(group, conf, CliCommand::ChangePeers(peers.to_vec())).await
     }
 
     /// Adds learners, which replicate the log but do not vote. Returns all learners.
@@ -327,7 +330,7 @@ impl CliService {
         conf: &Configuration,
         learners: &[PeerId],
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::AddLearners(learners.to_vec())).await
+        self.change_membership(group, conf, CliCommand::AddLearners(learners.to_vec())).await
     }
 
     /// Removes learners and returns the remaining ones.
@@ -345,10 +348,10 @@ impl CliService {
         conf: &Configuration,
         learners: &[PeerId],
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::RemoveLearners(learners.to_vec())).await
+        self.change_membership(group, conf, CliCommand::RemoveLearners(learners.to_vec())).await
     }
 
-    /// Replaces the learners with `learners`, and returns them.
+    /// Replaces the learners with `learners`, and returns the new learners.
     ///
     /// # Errors
     /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
@@ -363,7 +366,7 @@ impl CliService {
         conf: &Configuration,
         learners: &[PeerId],
     ) -> Result<Vec<PeerId>, AdminError> {
-        self.change(group, conf, CliCommand::ResetLearners(learners.to_vec())).await
+        self.change_membership(group, conf, CliCommand::ResetLearners(learners.to_vec())).await
     }
 
     /// Promotes a learner to voter and returns all voters.
@@ -415,7 +418,7 @@ impl CliService {
     ) -> Result<(), AdminError> {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
         let command = CliCommand::TransferLeader(target.cloned());
-        let response = self.command(group, &leader, command, REQUEST_TIMEOUT).await;
+        let response = self.send_command(group, &leader, command, REQUEST_TIMEOUT).await;
         response.map(drop).map_err(AdminError::from_transfer_response)
     }
 
@@ -439,7 +442,7 @@ impl CliService {
     /// # }
     /// ```
     pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), AdminError> {
-        let response = self.command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
+        let response = self.send_command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
         response.map(drop).map_err(AdminError::from_response)
     }
 
@@ -461,11 +464,11 @@ impl CliService {
         new_peers: &[PeerId],
     ) -> Result<(), AdminError> {
         let command = CliCommand::ResetPeer(new_peers.to_vec());
-        let response = self.command(group, peer, command, REQUEST_TIMEOUT).await;
+        let response = self.send_command(group, peer, command, REQUEST_TIMEOUT).await;
         response.map(drop).map_err(AdminError::from_response)
     }
 
-    async fn members(
+    async fn members_from_leader(
         &self,
         group: &GroupId,
         conf: &Configuration,
@@ -483,21 +486,21 @@ impl CliService {
         timeout: Duration,
     ) -> Result<Configuration, Status> {
         let command = CliCommand::GetPeers { only_alive };
-        match self.command(group, leader, command, timeout).await? {
+        match self.send_command(group, leader, command, timeout).await? {
             CliResponse::Members(conf) => Ok(conf),
             _ => Err(unexpected_response(leader)),
         }
     }
 
     /// Sends a membership change to the leader, and returns the resulting voters or learners.
-    async fn change(
+    async fn change_membership(
         &self,
         group: &GroupId,
         conf: &Configuration,
         command: CliCommand,
     ) -> Result<Vec<PeerId>, AdminError> {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
-        let response = self.command(group, &leader, command, self.change_timeout).await;
+        let response = self.send_command(group, &leader, command, self.change_timeout).await;
         match response.map_err(AdminError::from_response)? {
             CliResponse::AddPeer(change)
             | CliResponse::RemovePeer(change)
@@ -509,7 +512,7 @@ impl CliService {
         }
     }
 
-    async fn command(
+    async fn send_command(
         &self,
         group: &GroupId,
         target: &PeerId,

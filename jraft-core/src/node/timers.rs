@@ -34,8 +34,8 @@ impl NodeTimers {
                 TimerKind::Election => ("election", timing.election_timeout),
                 TimerKind::Vote => ("vote", timing.election_timeout),
                 TimerKind::StepDown => ("step-down", timing.election_timeout / 2),
-                TimerKind::Heartbeat => ("heartbeat", timing.heartbeat),
-                TimerKind::CommitBroadcast => ("commit broadcast", timing.commit_broadcast),
+                TimerKind::Heartbeat => ("heartbeat", timing.heartbeat_interval),
+                TimerKind::CommitBroadcast => ("commit broadcast", timing.commit_broadcast_delay),
             };
             let inbox = Arc::clone(inbox);
             let name = format!("{name} {id}");

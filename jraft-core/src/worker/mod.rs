@@ -19,9 +19,9 @@ use jraft_spi::{RaftError, Status};
 use crate::raft::state::event::Event;
 use crate::sync::WorkQueue;
 
-/// The queue of events for the next iteration of a node's event loop. It needs no limit of its own,
-/// because it is bounded by the amount of work that the node has started and by each connection's
-/// limit on in-flight requests.
+/// The queue of events for the next iteration of a node's event loop. It needs no size limit,
+/// because its sources are already limited: each event is either the result of work that the node
+/// started, or a request, and each connection limits its requests in flight.
 pub(crate) type Inbox = WorkQueue<Event>;
 
 /// Converts a storage error to an `EIO` status.

@@ -13,8 +13,9 @@
 //! # async fn main() -> std::io::Result<()> {
 //! // To connect to a node, use a `TcpStream` instead.
 //! let (client_io, server_io) = tokio::io::duplex(1024);
-//! let mut client = Framed::new(client_io, BoltCodec::new(Accepts::Responses, 64 << 20));
-//! let mut server = Framed::new(server_io, BoltCodec::new(Accepts::Requests, 64 << 20));
+//! let max_content = 64 << 20; // bytes per frame
+//! let mut client = Framed::new(client_io, BoltCodec::new(Accepts::Responses, max_content));
+//! let mut server = Framed::new(server_io, BoltCodec::new(Accepts::Requests, max_content));
 //!
 //! client.send(Frame::Heartbeat { id: 7 }).await?;
 //! while let Some(Ok(Frame::Heartbeat { id })) = server.next().await {

@@ -29,7 +29,7 @@ pub(super) struct Connection {
     /// The client's address.
     pub(super) client_addr: String,
     /// The client's identity, set by the TLS handshake.
-    pub(super) peer: OnceLock<PeerIdentity>,
+    pub(super) client_identity: OnceLock<PeerIdentity>,
     pub(super) state: Mutex<State>,
     writer_wakeup: Notify,
     /// Whether more requests may be read. `false` while too much is in flight or unsent.
@@ -69,7 +69,7 @@ impl Connection {
         Arc::new(Self {
             context,
             client_addr,
-            peer: OnceLock::new(),
+            client_identity: OnceLock::new(),
             state: Mutex::new(State {
                 out_queue: OutQueue::default(),
                 order: ResponseOrder::new(),

@@ -21,7 +21,7 @@ pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     // `Class::find` knows the Java class names of SOFAJRaft's messages. A class without a required
     // access level is not a request that nodes handle.
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
-        Some((class, Some(access))) => match denial_reason(connection.peer.get(), access) {
+        Some((class, Some(access))) => match denial_reason(connection.client_identity.get(), access) {
             Some(reason) => deny(connection, &request, &reason),
             None => handle_raft_request(connection, class, &request),
         },
@@ -48,7 +48,7 @@ fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &Req
         return;
     }
     match decode_request(class, &request.header, &request.content) {
-        Ok(message) => match impersonation_reason(connection.peer.get(), &message) {
+        Ok(message) => match impersonation_reason(connection.client_identity.get(), &message) {
             Some(reason) => deny(connection, request, &reason),
             None => forward_to_node(connection, request, message),
         },
@@ -94,7 +94,7 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
 /// Returns the client's host, and the names in its certificate if it has one.
 fn describe_client(connection: &Connection) -> String {
     let host = address_host(&connection.client_addr);
-    match connection.peer.get() {
+    match connection.client_identity.get() {
         Some(peer) => format!("{host} ({})", peer.identity),
         None => host.to_owned(),
     }
@@ -132,7 +132,7 @@ fn handle_user_request(
     processor: &dyn UserProcessor,
     request: RequestFrame,
 ) {
-    let peer = connection.peer.get();
+    let peer = connection.client_identity.get();
     if let Some(reason) = denial_reason(peer, processor.access()) {
         return deny(connection, &request, &reason);
     }

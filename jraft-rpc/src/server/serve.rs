@@ -44,15 +44,15 @@ impl Connection {
 
     /// Performs the TLS handshake and authenticates the client, if the port uses TLS.
     async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
-        let Some(acceptor) = &self.context.acceptor else { return Ok(stream) };
-        let result = acceptor.handshake(stream, &self.client_addr).await;
+        let Some(tls_acceptor) = &self.context.acceptor else { return Ok(stream) };
+        let result = tls_acceptor.handshake(stream, &self.client_addr).await;
         let Authenticated { stream, peer } = result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::UnexpectedEof {
                 self.warn("rejected a connection", &error.to_string());
             }
         })?;
-        if let Some(peer) = peer {
-            drop(self.peer.set(peer));
+        if let Some(identity) = peer {
+            drop(self.client_identity.set(identity));
         }
         Ok(stream)
     }
@@ -99,7 +99,8 @@ impl Connection {
         admission: impl Future<Output = ()>,
     ) -> String {
         let mut admission = Some(admission);
-        if let Some(admission) = admission.take_if(|_| self.peer.get().is_some()) {
+        // Only a TLS connection has a client identity. Other connections wait for admission below.
+        if let Some(admission) = admission.take_if(|_| self.client_identity.get().is_some()) {
             admission.await;
         }
         let max_content = self.context.options.max_frame_bytes as usize;
@@ -183,6 +184,8 @@ impl Connection {
         }
     }
 
+    /// Records the number of bytes that are read but not decoded, for the memory budget and for
+    /// detecting a stalled frame.
     fn record_buffered(&self, bytes: usize, has_completed_frame: bool) {
         self.with_state(|state| {
             state.buffered_bytes = bytes;

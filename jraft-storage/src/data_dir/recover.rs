@@ -79,7 +79,7 @@ impl DataDir {
 
     /// Fails if the log has entries. Creates an empty log if there is none.
     fn ensure_empty_log(&self, group: &GroupId, log: &Logger) -> Result<(), StorageError> {
-        let mut wal = self.wal(WalOptions::default(), log.clone())?;
+        let mut wal = self.open_wal(WalOptions::default(), log.clone())?;
         let last = wal.open(group)?.recovered.last;
         wal.close()?;
         if last == LogIndex::ZERO {

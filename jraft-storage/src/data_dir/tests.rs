@@ -17,7 +17,7 @@ fn reopen_preserves_id_log_and_metadata() {
     let path = dir.path().join("deep/data");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let id = {
-        let mut node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+        let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
         assert_eq!(node.meta.load().unwrap(), None);
         let meta = RaftMeta::new(3.into(), None);
         node.meta.save(&meta, Durable::new(|result| result.unwrap()));
@@ -26,7 +26,7 @@ fn reopen_preserves_id_log_and_metadata() {
         node.engine.close().unwrap();
         node.dir.id()
     };
-    let mut node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+    let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
     assert_eq!(node.dir.id(), id);
     assert_eq!(node.meta.load().unwrap().unwrap().term.0, 3);
     assert_eq!(read(&*node.log.reader, 1, 99), entries(1..=9, 3));
@@ -44,7 +44,7 @@ fn reopen_preserves_id_log_and_metadata() {
 fn generates_new_id_after_losing_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let id = || NodeStorage::at(Arc::clone(&disk), dir.path()).unwrap().dir.id();
+    let id = || NodeStorage::open_at(Arc::clone(&disk), dir.path()).unwrap().dir.id();
     let old_id = id();
     assert_eq!(id(), old_id);
     for name in ["log", "raft_meta", "snapshot"] {
@@ -145,15 +145,15 @@ fn disk_failing_after(op_count: usize) -> SimDisk {
 #[test]
 fn rejects_metadata_without_log_on_every_start() {
     let disk = new_disk();
-    let mut node = NodeStorage::on(&disk).unwrap();
+    let mut node = NodeStorage::open(&disk).unwrap();
     save_term(&mut node, 3).unwrap();
     drop(node);
     // A node that has voted but has no entries can restart.
-    drop(NodeStorage::on(&disk).unwrap());
+    drop(NodeStorage::open(&disk).unwrap());
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
     disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     for _ in 0..3 {
-        let error = NodeStorage::on(&disk).err().expect("open must fail").to_string();
+        let error = NodeStorage::open(&disk).err().expect("open must fail").to_string();
         assert!(error.contains("no log found in /data/log, but /data/raft_meta/"), "{error}");
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
     }
@@ -162,7 +162,7 @@ fn rejects_metadata_without_log_on_every_start() {
 #[test]
 fn recovers_from_crash_during_first_start_and_vote() {
     let start_and_vote = |disk: &SimDisk| -> Result<(), StorageError> {
-        let mut node = NodeStorage::on(disk)?;
+        let mut node = NodeStorage::open(disk)?;
         save_term(&mut node, 1)?;
         node.log.storage.append(&entries(1..=3, 1))?;
         sync(&mut node.engine)
@@ -175,7 +175,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
             let disk = disk_failing_after(op_count);
             completed &= start_and_vote(&disk).is_ok();
             let disk = disk.crash(crash);
-            NodeStorage::on(&disk)
+            NodeStorage::open(&disk)
                 .map(drop)
                 .unwrap_or_else(|error| panic!("{op_count} {crash:?}: {error}"));
         }
@@ -191,10 +191,10 @@ fn recovers_from_crash_during_first_start_and_vote() {
 fn recovers_from_crash_during_directory_creation() {
     for (op_count, seed) in (0..40).flat_map(|op_count| (0..6).map(move |seed| (op_count, seed))) {
         let disk = disk_failing_after(op_count);
-        let _ = NodeStorage::on(&disk);
+        let _ = NodeStorage::open(&disk);
         let disk = disk.crash(Crash::Tear(seed));
         let node =
-            NodeStorage::on(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
+            NodeStorage::open(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
         assert!(node.engine.is_new());
     }
 }
@@ -227,7 +227,7 @@ fn persists_directories_created_by_killed_process() {
         let disk = disk_failing_after(op_count);
         let _ = DataDir::open(shared(disk.clone()), path);
         let disk = disk.crash(Crash::Kill);
-        let id = NodeStorage::at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
+        let id = NodeStorage::open_at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
         let disk = disk.crash(Crash::LoseUnsynced);
         assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{op_count}");
     }
@@ -237,9 +237,9 @@ fn persists_directories_created_by_killed_process() {
 fn rejects_invalid_format_file() {
     let assert_rejected = |text: &str, expected: &str| {
         let disk = new_disk();
-        drop(NodeStorage::on(&disk).unwrap());
+        drop(NodeStorage::open(&disk).unwrap());
         disk.edit(Path::new("/data/FORMAT"), |bytes| *bytes = text.as_bytes().to_vec());
-        let error = NodeStorage::on(&disk).err().unwrap().to_string();
+        let error = NodeStorage::open(&disk).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     };
     assert_rejected("", "unsupported format");
@@ -259,9 +259,9 @@ fn rejects_invalid_format_file() {
         "another data directory",
     );
     let disk = new_disk();
-    drop(NodeStorage::on(&disk).unwrap());
+    drop(NodeStorage::open(&disk).unwrap());
     Disk::remove(&disk, Path::new("/data/FORMAT")).unwrap();
-    let error = NodeStorage::on(&disk).err().unwrap().to_string();
+    let error = NodeStorage::open(&disk).err().unwrap().to_string();
     assert!(error.contains("FORMAT is missing") && error.contains(DATA_LOSS_REMEDY), "{error}");
 }
 
@@ -294,9 +294,9 @@ fn detects_directory_recreated_at_same_path() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let mut old_node = NodeStorage::at(Arc::clone(&disk), &path).unwrap();
+    let mut old_node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    let mut new_node = NodeStorage::at(disk, &path).unwrap();
+    let mut new_node = NodeStorage::open_at(disk, &path).unwrap();
     new_node.dir.check_files().unwrap();
     old_node.dir.check_files().unwrap_err();
 }

@@ -11,7 +11,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks election safety (I-1). Holds the leader of each term.
+/// Checks election safety (I-1). The map holds, for each term, the index of the node that led it.
 #[derive(Default)]
 pub struct ElectionSafety(BTreeMap<Term, usize>);
 
@@ -56,12 +56,13 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
+    // In these tests, the arguments of `persist_meta` are the node, its term, and its vote.
     fn leader(term: u64) -> FakeNode {
         FakeNode::new(Role::Leader, term, &[])
     }
 
     #[test]
-    fn allows_leader_whose_voters_changed_term() {
+    fn counts_vote_of_node_that_has_moved_to_newer_term() {
         let mut world = World::new(ElectionSafety::default());
         world.persist_meta(0, 3, Some(0));
         world.persist_meta(2, 3, Some(0));

@@ -120,8 +120,8 @@ impl Facts {
     }
 
     /// Returns the term of the node's entry at `index`, if that entry is durable.
-    pub fn durable_term(&self, node: usize, index: LogIndex) -> Option<Term> {
-        self.nodes[node].record.lock().durable_term(index)
+    pub fn durable_term_at(&self, node: usize, index: LogIndex) -> Option<Term> {
+        self.nodes[node].record.lock().durable_term_at(index)
     }
 
     /// Returns the node's durable term and vote.
@@ -145,7 +145,7 @@ impl Facts {
 
     /// Returns whether `id` is durable in the log or covered by a durable snapshot.
     pub fn holds_durably(&self, disk: &mut Record, id: LogId) -> bool {
-        disk.durable_term(id.index) == Some(id.term)
+        disk.durable_term_at(id.index) == Some(id.term)
             || id.index < disk.durable_snapshot().index
                 && self.committed_at(id.index).is_some_and(|entry| entry.id == id)
     }

@@ -55,11 +55,12 @@ impl Durability for SimDisk {
     fn is_durable(&self, target: &Path, op: u64) -> bool {
         // Ignore preallocated and temporary files. They hold no data yet, and a full disk can leave
         // them unsynced.
-        let is_used = |path: &Path| {
+        let holds_data = |path: &Path| {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
         };
-        op < self.oldest_unsynced_op_under(target) || op < self.oldest_unsynced_op_matching(target, is_used)
+        // The first comparison is only a fast path that avoids examining each file.
+        op < self.oldest_unsynced_op_under(target) || op < self.oldest_unsynced_op_matching(target, holds_data)
     }
 }
 
@@ -100,13 +101,14 @@ pub struct DiskCopy {
 
 impl DiskCopy {
     /// Returns the highest index that the copy may contain.
-    pub fn last(&self) -> LogIndex {
+    pub fn max_last_index(&self) -> LogIndex {
         let mut log = self.log.clone();
         self.changes.iter().for_each(|(change, _)| change.apply(&mut log));
         log.as_slice().last().max(self.log.as_slice().last()).max(self.snapshot.index)
     }
 }
 
+/// Copies the pending changes and marks them as incomplete, so that none counts as durable.
 fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T>> {
     pending.iter().map(|(change, _)| (change.clone(), None)).collect()
 }
@@ -117,8 +119,8 @@ pub struct Record {
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
     assumes_no_power_loss: bool,
-    durable: DiskLog,
-    pending: VecDeque<Pending<Change>>,
+    durable_entries: DiskLog,
+    log_pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
     meta_pending: VecDeque<Pending<RaftMeta>>,
     /// The term that the node recovered at its last start.
@@ -131,11 +133,12 @@ pub struct Record {
     /// The last entry of each snapshot that is completely written (sealed) but not durable yet.
     snapshots_pending: VecDeque<Pending<LogId>>,
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
-    corrupt: bool,
+    snapshot_may_be_corrupt: bool,
     /// Whether the last start recovered less than the node had written.
     lost_writes_on_restart: bool,
-    /// Whether a write or fsync of the current process failed.
-    failed: bool,
+    /// Whether a write or fsync of the current process failed, even if the process has not received
+    /// the error yet.
+    has_write_failed: bool,
     /// Whether a write or fsync error has been returned to the current process.
     failure_reported: bool,
     violation: Option<String>,
@@ -149,17 +152,17 @@ impl Record {
         Self {
             disk: Box::new(disk),
             assumes_no_power_loss: false,
-            durable: DiskLog::default(),
-            pending: VecDeque::new(),
+            durable_entries: DiskLog::default(),
+            log_pending: VecDeque::new(),
             meta: None,
             meta_pending: VecDeque::new(),
             recovered_term: Term::ZERO,
             meta_history: Vec::new(),
             snapshot: LogId::NONE,
             snapshots_pending: VecDeque::new(),
-            corrupt: false,
+            snapshot_may_be_corrupt: false,
             lost_writes_on_restart: false,
-            failed: false,
+            has_write_failed: false,
             failure_reported: false,
             violation: None,
             listener: None,
@@ -173,7 +176,7 @@ impl Record {
 
     /// If there is a listener, advances the durable state now, which notifies the listener. Without
     /// one, the durable state advances only when it is queried.
-    fn notify(&mut self) {
+    fn notify_listener(&mut self) {
         if self.listener.is_some() {
             self.advance_durable();
         }
@@ -187,20 +190,20 @@ impl Record {
     /// Records that the process exited. The next process uses the handle `disk`.
     pub fn process_exited(&mut self, disk: impl Durability + 'static) {
         self.disk = Box::new(disk);
-        (self.failed, self.failure_reported) = (false, false);
+        (self.has_write_failed, self.failure_reported) = (false, false);
     }
 
     /// Records a process start, which clears the previous process's failures.
     pub const fn process_started(&mut self) {
-        (self.failed, self.failure_reported) = (false, false);
+        (self.has_write_failed, self.failure_reported) = (false, false);
     }
 
     /// Returns the contents of a backup taken now.
     pub fn backup(&mut self) -> DiskCopy {
         self.advance_durable();
         DiskCopy {
-            log: self.durable.clone(),
-            changes: as_incomplete(&self.pending),
+            log: self.durable_entries.clone(),
+            changes: as_incomplete(&self.log_pending),
             meta: self.meta.clone(),
             meta_pending: as_incomplete(&self.meta_pending),
             snapshot: self.snapshot,
@@ -210,7 +213,7 @@ impl Record {
 
     /// Replaces the disk's contents. The history of durable votes is retained.
     pub fn replace_contents(&mut self, contents: DiskCopy) {
-        (self.durable, self.pending) = (contents.log, contents.changes);
+        (self.durable_entries, self.log_pending) = (contents.log, contents.changes);
         (self.meta, self.meta_pending) = (contents.meta, contents.meta_pending);
         (self.snapshot, self.snapshots_pending) = (contents.snapshot, contents.snapshots);
     }
@@ -220,8 +223,8 @@ impl Record {
         let (first, durable_count) =
             (self.durable_log().first, self.durable_log().fingerprints.len());
         let pending: Vec<String> =
-            self.pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
-        let (total, snapshot) = (self.durable.as_slice().fingerprints.len(), self.snapshot);
+            self.log_pending.iter().map(|(change, op)| format!("{change}, op {op:?}")).collect();
+        let (total, snapshot) = (self.durable_entries.as_slice().fingerprints.len(), self.snapshot);
         format!(
             "{durable_count} of {total} entries durable from index {first}, snapshot \
              {snapshot}, pending {pending:?}"
@@ -238,7 +241,8 @@ impl Record {
         self.failure_reported
     }
 
-    /// Records a write or fsync result that is returned to the node. A full disk is not a failure.
+    /// Records that the result of a write or fsync was returned to the node. Any error except a
+    /// full disk sets `failure_reported`.
     pub fn note_result_returned_to_node(&mut self, result: &Result<(), StorageError>) {
         self.failure_reported |= result.as_ref().is_err_and(|error| !error.is_full());
     }
@@ -251,38 +255,38 @@ impl Record {
     /// Records an append.
     pub fn log_appended(&mut self, entries: &[LogEntry]) {
         let fingerprints = entries.iter().map(Fingerprint::from_entry).collect();
-        self.pending.push_back((Change::Append(fingerprints), None));
+        self.log_pending.push_back((Change::Append(fingerprints), None));
     }
 
     /// Records the truncation of all entries after `last_kept`.
     pub fn log_truncated(&mut self, last_kept: LogIndex) {
-        self.pending.push_back((Change::TruncateAfter(last_kept), None));
+        self.log_pending.push_back((Change::TruncateAfter(last_kept), None));
     }
 
     /// Records the compaction of all entries before `first_kept`.
     pub fn log_compacted(&mut self, first_kept: LogIndex) {
-        self.pending.push_back((Change::CompactBefore(first_kept), None));
+        self.log_pending.push_back((Change::CompactBefore(first_kept), None));
     }
 
     /// Records a log reset. The next entry has index `next`.
     pub fn log_reset(&mut self, next: LogIndex) {
-        self.pending.push_back((Change::Reset(next), None));
+        self.log_pending.push_back((Change::Reset(next), None));
     }
 
     /// Records that the disk filled up after the first `written_count` entries of the last change.
     pub fn log_disk_full(&mut self, written_count: usize) {
-        if let Some((Change::Append(fingerprints), _)) = self.pending.back_mut()
+        if let Some((Change::Append(fingerprints), _)) = self.log_pending.back_mut()
             && written_count > 0
         {
             fingerprints.truncate(written_count);
         } else {
-            self.pending.pop_back();
+            self.log_pending.pop_back();
         }
     }
 
     /// Records that the last log change failed. That change never becomes durable.
     pub fn log_failed(&mut self) {
-        self.failed = true;
+        self.has_write_failed = true;
     }
 
     /// Records a flush to the operating system. `op` is the last disk operation.
@@ -292,16 +296,17 @@ impl Record {
         }
     }
 
-    /// Records an fsync reported by the log. `op` is the last disk operation.
+    /// Records that the log storage finished an fsync. `op` is the number of the last disk
+    /// operation.
     pub fn log_synced(&mut self, op: u64, result: &Result<(), StorageError>) {
-        self.failed |= result.is_err();
-        if self.failed {
+        self.has_write_failed |= result.is_err();
+        if self.has_write_failed {
             return;
         }
-        self.pending
+        self.log_pending
             .iter_mut()
             .for_each(|(_, completed_by)| *completed_by = completed_by.or(Some(op)));
-        self.notify();
+        self.notify_listener();
     }
 
     /// Records the recovered log, and checks that a crash could have produced it from the recorded
@@ -319,23 +324,23 @@ impl Record {
             );
             self.violation.get_or_insert(violation);
         }
-        self.pending.clear();
-        self.pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
-        self.notify();
+        self.log_pending.clear();
+        self.log_pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
+        self.notify_listener();
     }
 
     /// Returns the log with all changes applied, durable or not.
     pub fn written_log(&self) -> DiskLog {
-        let mut log = self.durable.clone();
-        self.pending.iter().for_each(|(change, _)| change.apply(&mut log));
+        let mut log = self.durable_entries.clone();
+        self.log_pending.iter().for_each(|(change, _)| change.apply(&mut log));
         log
     }
 
     /// Returns whether `recovered` equals the durable log with a prefix of the pending changes
     /// applied. If the last applied change is an append, it may be partial.
     fn is_valid_after_crash(&self, recovered: &DiskLog) -> bool {
-        let mut log = self.durable.clone();
-        for (change, _) in &self.pending {
+        let mut log = self.durable_entries.clone();
+        for (change, _) in &self.log_pending {
             if log == *recovered {
                 return true;
             }
@@ -366,9 +371,9 @@ impl Record {
                 }
             }
             Err(error) if error.is_full() => drop(self.meta_pending.pop_back()),
-            Err(_) => self.failed = true,
+            Err(_) => self.has_write_failed = true,
         }
-        self.notify();
+        self.notify_listener();
     }
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
@@ -387,7 +392,7 @@ impl Record {
         if let Some(recovered) = recovered {
             self.meta_pending.push_back((recovered.clone(), Some(op)));
         }
-        self.notify();
+        self.notify_listener();
     }
 
     /// Returns the term that the node recovered at its last start.
@@ -397,15 +402,15 @@ impl Record {
 
     /// Moves pending changes that have become durable into the durable state.
     fn advance_durable(&mut self) {
-        while let Some((change, Some(op))) = self.pending.front() {
+        while let Some((change, Some(op))) = self.log_pending.front() {
             if !self.assumes_no_power_loss && !self.disk.is_durable(&log_dir(), *op) {
                 break;
             }
             if let Some(listener) = &mut self.listener {
-                change.notify(&self.durable, listener);
+                change.notify(&self.durable_entries, listener);
             }
-            change.apply(&mut self.durable);
-            self.pending.pop_front();
+            change.apply(&mut self.durable_entries);
+            self.log_pending.pop_front();
         }
         self.advance_durable_snapshots();
         while let Some((meta, Some(op))) = self.meta_pending.front() {
@@ -425,21 +430,21 @@ impl Record {
 
     /// Returns the term of the entry at `index`, if that entry is in the durable log or is the last
     /// entry of the durable snapshot. Returns `Term::ZERO` for index 0.
-    pub fn durable_term(&mut self, index: LogIndex) -> Option<Term> {
+    pub fn durable_term_at(&mut self, index: LogIndex) -> Option<Term> {
         if index == LogIndex::ZERO {
             return Some(Term::ZERO);
         }
         let entry = self.durable_log().get(index).map(|fingerprint| fingerprint.id);
-        let end = Some(self.snapshot).filter(|end| end.index == index);
-        entry.or(end).map(|id| id.term)
+        let snapshot_last = Some(self.snapshot).filter(|last| last.index == index);
+        entry.or(snapshot_last).map(|id| id.term)
     }
 
     /// Returns the durable log, excluding entries that a pending change may remove.
     pub fn durable_log(&mut self) -> LogSlice<'_> {
         self.advance_durable();
-        self.pending
+        self.log_pending
             .iter()
-            .fold(self.durable.as_slice(), |log, (change, _)| change.retained_range(log))
+            .fold(self.durable_entries.as_slice(), |log, (change, _)| change.retained_range(log))
     }
 
     /// Records that a snapshot up to `last` is complete and may be published.
@@ -452,12 +457,12 @@ impl Record {
         if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
             *completed_by = Some(op);
         }
-        self.notify();
+        self.notify_listener();
     }
 
     /// Records that the disk was corrupted.
     pub const fn mark_corrupt(&mut self) {
-        self.corrupt = true;
+        self.snapshot_may_be_corrupt = true;
     }
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
@@ -465,8 +470,8 @@ impl Record {
     pub fn snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
-        let is_older = recovered.index < self.snapshot.index && std::mem::take(&mut self.corrupt);
-        if recovered != self.snapshot && !is_pending && !is_older {
+        let is_older_after_corruption = recovered.index < self.snapshot.index && std::mem::take(&mut self.snapshot_may_be_corrupt);
+        if recovered != self.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
                 "I-15: recovered a snapshot up to {recovered}, but one up to {} was durable",
                 self.snapshot
@@ -475,7 +480,7 @@ impl Record {
         }
         self.snapshots_pending.clear();
         self.snapshots_pending.push_back((recovered, Some(op)));
-        self.notify();
+        self.notify_listener();
     }
 
     fn advance_durable_snapshots(&mut self) {
@@ -510,7 +515,7 @@ impl Record {
         self.meta.clone().unwrap_or_default()
     }
 
-    /// Returns the durable term.
+    /// Returns the node's current term, as durably stored in its metadata.
     pub fn durable_meta_term(&mut self) -> Term {
         self.advance_durable();
         self.meta.as_ref().map(|meta| meta.term).unwrap_or_default()

@@ -121,7 +121,7 @@ fn check_progress(
     if leader_term.is_some_and(|term| facts.counts_as_durable(peer, LogId::new(matched, term))) {
         return Ok(());
     }
-    let peer_term = facts.durable_term(peer, matched);
+    let peer_term = facts.durable_term_at(peer, matched);
     Err(format!(
         "{} has match index {matched} with term {leader_term:?}, but its durable entry at \
          that index has term {peer_term:?}",

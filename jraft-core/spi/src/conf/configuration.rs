@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::ConfigurationError;
 use crate::entity::{ParseError, PeerId, address_hint, text_conversions};
 
-/// The voters and learners of a group.
+/// The voters and learners of a group. As in SOFAJRaft, method names call the voters *peers*.
 ///
 /// The string form is `a:1,b:1,c:1/learner`. Two configurations are equal if they have the same
 /// voters in the same order, and the same learners in any order.
@@ -181,7 +181,8 @@ impl FromStr for Configuration {
     }
 }
 
-/// Returns the corrected string if `text` separates valid peers by semicolons or whitespace.
+/// If `text` lists valid peers but separates them by semicolons or whitespace, returns the same
+/// list separated by commas.
 fn correct_separators(text: &str) -> Option<String> {
     let is_separator = |char: char| matches!(char, ',' | ';') || char.is_whitespace();
     let items: Vec<&str> = text.split(is_separator).filter(|item| !item.is_empty()).collect();
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn lenient_parser_treats_leading_suffix_as_host() {
+    fn lenient_parser_treats_slash_learner_at_start_as_host_name() {
         let conf = Configuration::parse_lenient("/learner:1").unwrap();
         assert_eq!((conf.peers().len(), conf.learners().len()), (1, 0));
     }

@@ -49,6 +49,8 @@ impl ReadIndex {
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
         let (sender, receiver) = oneshot::channel();
+        // `Reader::new` counts the read as pending. If the maximum number of reads is already
+        // pending, it fails and returns the sender.
         match Reader::new(sender, option, &node.readers.pending, node.readers.max_pending) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
@@ -144,14 +146,15 @@ impl NodeImpl {
     /// Parks `readers` until `index` is applied or [`APPLY_TIMEOUT`] has passed.
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
         let batch = Arc::new(Batch::new(readers));
-        let deadline = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
+        let parked_batch = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
         let on_applied =
             move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
         self.fsm.push(FsmCommand::WhenApplied(index, Box::new(on_applied)));
         let mut parked = self.readers.parked.lock();
-        parked.push_back(deadline);
+        parked.push_back(parked_batch);
         let is_first = parked.len() == 1;
         drop(parked);
+        // The task that expires parked reads exits when none remain, so start a new one.
         if is_first {
             let node = Arc::downgrade(self);
             let env = self.env.clone();

@@ -17,17 +17,17 @@ pub(crate) struct Setup {
     /// The highest application version that this member supports.
     pub(crate) app_version: u32,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
-    pub(crate) max_entry_bytes: usize,
+    pub(crate) max_entry_bytes_per_request: usize,
 }
 
 impl Setup {
     pub(crate) fn new(id: NodeId, options: Arc<NodeOptions>) -> Self {
-        // A request contains the group name and two peer IDs. This estimate counts the name twice,
-        // and assumes that the other peer's ID is as long as this node's.
+        // A request contains the group name and two peer IDs. This estimate counts the group name
+        // twice, and assumes that the other peer's ID is as long as this node's.
         let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
         let frame_bytes = options.rpc.max_frame_bytes as usize;
-        let max_entry_bytes = frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
-        Self { max_entry_bytes, timing: Timing::new(&options), app_version: 1, id, options }
+        let max_entry_bytes_per_request = frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
+        Self { max_entry_bytes_per_request, timing: Timing::new(&options), app_version: 1, id, options }
     }
 
     pub(crate) const fn me(&self) -> &PeerId {
@@ -39,15 +39,14 @@ impl Setup {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     pub(crate) election_timeout: Duration,
-    pub(crate) heartbeat: Duration,
+    pub(crate) heartbeat_interval: Duration,
     pub(crate) leader_lease: Duration,
-    pub(crate) rpc: Duration,
-    /// Timeout for InstallSnapshot.
-    pub(crate) install: Duration,
+    pub(crate) rpc_timeout: Duration,
+    pub(crate) install_snapshot_timeout: Duration,
     /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
-    pub(crate) read: Duration,
+    pub(crate) read_timeout: Duration,
     /// Delay before the commit index is broadcast to idle followers.
-    pub(crate) commit_broadcast: Duration,
+    pub(crate) commit_broadcast_delay: Duration,
 }
 
 impl Timing {
@@ -57,14 +56,14 @@ impl Timing {
             (election_ms / u64::from(options.raft.election_heartbeat_factor.max(1))).max(10);
         Self {
             election_timeout: Duration::from_millis(election_ms),
-            heartbeat: Duration::from_millis(heartbeat_ms),
+            heartbeat_interval: Duration::from_millis(heartbeat_ms),
             leader_lease: Duration::from_millis(
                 election_ms * u64::from(options.leader_lease_time_ratio) / 100,
             ),
-            rpc: Duration::from_millis(options.rpc.rpc_default_timeout),
-            install: Duration::from_millis(options.rpc.rpc_install_snapshot_timeout),
-            read: Duration::from_secs(2),
-            commit_broadcast: Duration::from_millis(10),
+            rpc_timeout: Duration::from_millis(options.rpc.rpc_default_timeout),
+            install_snapshot_timeout: Duration::from_millis(options.rpc.rpc_install_snapshot_timeout),
+            read_timeout: Duration::from_secs(2),
+            commit_broadcast_delay: Duration::from_millis(10),
         }
     }
 }

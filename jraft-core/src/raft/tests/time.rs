@@ -28,8 +28,8 @@ impl Group {
         let period = match kind {
             TimerKind::Election | TimerKind::Vote => timing.election_timeout,
             TimerKind::StepDown => timing.election_timeout / 2,
-            TimerKind::Heartbeat => timing.heartbeat,
-            TimerKind::CommitBroadcast => timing.commit_broadcast,
+            TimerKind::Heartbeat => timing.heartbeat_interval,
+            TimerKind::CommitBroadcast => timing.commit_broadcast_delay,
         };
         let delay = period + Duration::from_millis(jitter_ms);
         let deadline = self.now + delay.saturating_sub(elapsed);

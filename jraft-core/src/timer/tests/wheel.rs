@@ -46,6 +46,7 @@ struct Model {
     slots: usize,
     now: u64,
     tick: u64,
+    /// Maps (the tick in which an entry is due, its insertion number) to the entry's value.
     waiting: BTreeMap<(u64, usize), usize>,
     /// Each key that the wheel has issued, and the corresponding key in `waiting`.
     keys: Vec<(Key, (u64, usize))>,
@@ -60,24 +61,26 @@ impl Model {
 
     fn insert(&mut self, wheel: &mut Wheel<usize>, deadline: u64) {
         let value = self.keys.len();
-        let mut due = self.tick + 1;
-        if deadline > self.tick_end(due) {
-            due = (deadline - START).div_ceil(self.tick_nanos);
+        let mut due_tick = self.tick + 1;
+        if deadline > self.tick_end(due_tick) {
+            due_tick = (deadline - START).div_ceil(self.tick_nanos);
         }
         let deadline = MonoTime::from_nanos(deadline);
-        assert_eq!(wheel.fires_at(deadline).as_nanos(), self.tick_end(due));
-        self.keys.push((wheel.insert(deadline, value), (due, value)));
-        self.waiting.insert((due, value), value);
+        assert_eq!(wheel.fires_at(deadline).as_nanos(), self.tick_end(due_tick));
+        self.keys.push((wheel.insert(deadline, value), (due_tick, value)));
+        self.waiting.insert((due_tick, value), value);
     }
 
-    fn cancel(&mut self, wheel: &mut Wheel<usize>, id: prop::sample::Index) {
+    fn cancel(&mut self, wheel: &mut Wheel<usize>, key_choice: prop::sample::Index) {
         if !self.keys.is_empty() {
-            let (key, model_key) = self.keys[id.index(self.keys.len())];
+            let (key, model_key) = self.keys[key_choice.index(self.keys.len())];
             assert_eq!(wheel.cancel(key), self.waiting.remove(&model_key));
             self.has_cancelled = true;
         }
     }
 
+    /// Advances the model and the wheel, checks that the same entries fire, and returns their
+    /// number.
     fn advance(&mut self, wheel: &mut Wheel<usize>, now: u64) -> usize {
         self.now = self.now.max(now);
         self.tick = self.tick.max(now.saturating_sub(START) / self.tick_nanos);
@@ -91,15 +94,15 @@ impl Model {
     }
 
     fn advance_to_next(&mut self, wheel: &mut Wheel<usize>) {
-        let Some((&(due, _), _)) = self.waiting.first_key_value() else { return };
-        if self.tick_end(due) == u64::MAX {
+        let Some((&(due_tick, _), _)) = self.waiting.first_key_value() else { return };
+        if self.tick_end(due_tick) == u64::MAX {
             return;
         }
         // Allow one spurious wake-up per slot whose earliest entry was cancelled.
         for _ in 0..=self.slots {
             let next = wheel.next_deadline().expect("the wheel must not be empty").as_nanos();
             if self.advance(wheel, next) > 0 {
-                assert_eq!(next, self.tick_end(due));
+                assert_eq!(next, self.tick_end(due_tick));
                 return;
             }
         }
@@ -109,7 +112,7 @@ impl Model {
     fn check(&self, wheel: &Wheel<usize>) {
         assert_eq!(wheel.len(), self.waiting.len());
         assert_eq!(wheel.is_empty(), self.waiting.is_empty());
-        let first = self.waiting.first_key_value().map(|(&(due, _), _)| self.tick_end(due));
+        let first = self.waiting.first_key_value().map(|(&(due_tick, _), _)| self.tick_end(due_tick));
         let next = wheel.next_deadline().map(MonoTime::as_nanos);
         assert_eq!(next.is_some(), first.is_some());
         assert!(next <= first, "next deadline is late: got {next:?}, expected {first:?}");
@@ -120,7 +123,7 @@ impl Model {
     }
 }
 
-fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
+fn compare_with_model(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
     let start = MonoTime::from_nanos(START);
     let mut wheel = Wheel::new(start, Duration::from_nanos(tick_nanos), slots);
     let mut model = Model {
@@ -139,7 +142,7 @@ fn check(tick_nanos: u64, slots: usize, ops: Vec<Op>) {
                 model.insert(&mut wheel, deadline);
             }
             Op::InsertAt(deadline) => model.insert(&mut wheel, deadline),
-            Op::Cancel(id) => model.cancel(&mut wheel, id),
+            Op::Cancel(key_choice) => model.cancel(&mut wheel, key_choice),
             Op::Advance(nanos) => {
                 let now = model.now.saturating_add(nanos);
                 model.advance(&mut wheel, now);
@@ -172,13 +175,13 @@ proptest! {
         slots in prop_oneof![1_usize..10, 60_usize..70, Just(200)],
         ops in prop::collection::vec(any_op(), 1..120),
     ) {
-        check(tick_nanos, slots, ops);
+        compare_with_model(tick_nanos, slots, ops);
     }
 }
 
 #[test]
 fn stale_key_does_not_cancel_another_entry() {
-    let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
+    let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), /* slots */ 8);
     let deadline = MonoTime::from_nanos(5_000_000);
     let first = wheel.insert(deadline, "first");
     assert_eq!(wheel.cancel(first), Some("first"));
@@ -189,7 +192,7 @@ fn stale_key_does_not_cancel_another_entry() {
 
 #[test]
 fn reuses_free_slab_entries() {
-    let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), 8);
+    let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), /* slots */ 8);
     // The fields of `Key` are private, so take the part of its `Debug` text before the field `id`.
     let slab_index = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
     let first = wheel.insert(MonoTime::ZERO, ());

@@ -9,16 +9,23 @@ fn crashes() -> impl Iterator<Item = Crash> {
     [Crash::Kill, Crash::LoseUnsynced].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
 }
 
+/// The index of the recovered snapshot (0 if there is none), and whether its install marker is set.
+/// The marker means that the snapshot came from the leader, and that the log may not be reset yet.
+type RecoveredSnapshot = (u64, bool);
+
+const MARKED: bool = true;
+const UNMARKED: bool = false;
+
 /// A workload to run on the opened storage until the disk fails.
 type Workload<'a> = &'a dyn Fn(&mut FileSnapshotStorage) -> Result<(), StorageError>;
 
 /// Runs `workload` repeatedly on copies of `disk`, and crashes each run one disk operation later
-/// than the previous run. `check` receives the recovered snapshot, as its index and whether its
-/// install marker is set, and whether `workload` completed before the crash.
+/// than the previous run. `check` receives the recovered snapshot, and a flag that is set if
+/// `workload` completed before the crash.
 fn crash_at_each_operation(
     disk: &SimDisk,
     workload: Workload<'_>,
-    check: impl Fn((u64, bool), bool),
+    check: impl Fn(RecoveredSnapshot, bool),
 ) {
     for max_snapshots in 1..3 {
         let mut op_count = 0;
@@ -27,7 +34,8 @@ fn crash_at_each_operation(
                 .map(|mode| crash_at(&disk.fork(), max_snapshots, op_count, mode, workload));
             let outcomes: Vec<_> = outcomes.collect();
             outcomes.iter().for_each(|(snapshot, completed)| check(*snapshot, *completed));
-            if outcomes[0].1 {
+            let (_, workload_completed) = outcomes[0];
+            if workload_completed {
                 break;
             }
             op_count += 1;
@@ -44,9 +52,9 @@ fn crash_at(
     op_count: usize,
     mode: Crash,
     workload: Workload<'_>,
-) -> ((u64, bool), bool) {
+) -> (RecoveredSnapshot, bool) {
     let mut storage = storage_retaining(disk, max_snapshots);
-    disk.fail_after(op_count, |_| true);
+    disk.fail_after(op_count, /* filter */ |_| true);
     let completed = storage.open().map(drop).and_then(|()| workload(&mut storage)).is_ok();
     let disk = disk.crash(mode);
     let recovered_snapshot = open_and_verify(&mut storage_retaining(&disk, max_snapshots));
@@ -58,8 +66,8 @@ fn crash_at(
         "the snapshot recovered after operation {op_count} ({mode:?}) must be durable"
     );
     // The recovered storage must accept a new snapshot.
-    save(&mut storage, 99, false).unwrap();
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (99, false));
+    save(&mut storage, 99, UNMARKED).unwrap();
+    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (99, UNMARKED));
     (recovered_snapshot, completed)
 }
 
@@ -68,11 +76,11 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
     for old_indexes in [&[][..], &[10], &[5, 10]] {
         let newest = old_indexes.last().copied().unwrap_or(0);
         crash_at_each_operation(
-            &disk_with_snapshots(old_indexes, 2),
-            &|storage| save(storage, 20, false).map(drop),
+            &disk_with_snapshots(old_indexes, /* max_snapshots */ 2),
+            &|storage| save(storage, 20, UNMARKED).map(drop),
             |snapshot, completed| {
                 assert!(
-                    snapshot == (20, false) || (snapshot == (newest, false) && !completed),
+                    snapshot == (20, UNMARKED) || (snapshot == (newest, UNMARKED) && !completed),
                     "{snapshot:?}"
                 );
             },
@@ -83,11 +91,11 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
 #[test]
 pub(super) fn install_marker_is_durable_before_publish() {
     crash_at_each_operation(
-        &disk_with_snapshots(&[10], 1),
-        &|storage| save(storage, 20, true).map(drop),
+        &disk_with_snapshots(&[10], /* max_snapshots */ 1),
+        &|storage| save(storage, 20, MARKED).map(drop),
         |snapshot, completed| {
             assert!(
-                snapshot == (20, true) || (snapshot == (10, false) && !completed),
+                snapshot == (20, MARKED) || (snapshot == (10, UNMARKED) && !completed),
                 "{snapshot:?}"
             )
         },
@@ -96,14 +104,14 @@ pub(super) fn install_marker_is_durable_before_publish() {
 
 #[test]
 pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10], /* max_snapshots */ 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
-    save(&mut storage, 20, true).unwrap();
+    save(&mut storage, 20, MARKED).unwrap();
     crash_at_each_operation(
         &disk,
         &FileSnapshotStorage::finish_install,
-        |(index, installed), completed| assert!(index == 20 && !(installed && completed)),
+        |(index, is_marked), completed| assert!(index == 20 && !(is_marked && completed)),
     );
 }
 
@@ -112,19 +120,19 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
     // The disk holds more snapshots than the storage is configured to retain, so the oldest ones
     // are removed.
     crash_at_each_operation(
-        &disk_with_snapshots(&[5, 10, 20], 3),
-        &|storage| storage.prune(&|_| Ok(())),
-        |snapshot, _| assert_eq!(snapshot, (20, false)),
+        &disk_with_snapshots(&[5, 10, 20], /* max_snapshots */ 3),
+        &|storage| storage.prune(/* on_freed */ &|_| Ok(())),
+        |snapshot, _| assert_eq!(snapshot, (20, UNMARKED)),
     );
 }
 
 #[test]
 pub(super) fn crash_during_quarantine_keeps_intact_snapshot() {
-    let disk = disk_with_snapshots(&[5, 10, 20, 30], 4);
+    let disk = disk_with_snapshots(&[5, 10, 20, 30], /* max_snapshots */ 4);
     for index in [20, 30] {
-        disk.flip_bit(&Path::new(ROOT).join(format!("snapshot_{index}/data")), 2999, 0);
+        disk.flip_bit(&Path::new(ROOT).join(format!("snapshot_{index}/data")), /* byte */ 2999, /* bit */ 0);
     }
-    crash_at_each_operation(&disk, &|storage| storage.prune(&|_| Ok(())), |snapshot, _| {
-        assert_eq!(snapshot, (10, false))
+    crash_at_each_operation(&disk, &|storage| storage.prune(/* on_freed */ &|_| Ok(())), |snapshot, _| {
+        assert_eq!(snapshot, (10, UNMARKED))
     });
 }

@@ -73,7 +73,7 @@ fn truncation_during_read_is_not_corruption() {
         }
         let reader = Arc::clone(&log.reader);
         let first_new_index = if reset { 1 } else { 10 };
-        disk.on_read(move || {
+        disk.on_next_read(move || {
             if reset {
                 log.storage.reset(LogIndex(1)).unwrap();
             } else {

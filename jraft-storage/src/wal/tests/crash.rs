@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::model::{Call, Crash, Runner};
 use super::*;
-use crate::testing::{sample_size, stride};
+use crate::testing::{sample_size, crash_point_stride};
 
 /// Returns a workload that uses every kind of call and spans several segments.
 ///
@@ -119,7 +119,7 @@ pub(super) fn recovers_from_crash_at_any_operation() {
         for tear in 0..sample_size(12) {
             run_and_crash_at(&script(), op_index, Crash::Tear((op_index * 12 + tear) as u64), None);
         }
-        op_index += stride();
+        op_index += crash_point_stride();
     }
     assert!(op_index > 80, "the script must perform over 80 operations, got {op_index}");
 }
@@ -144,7 +144,7 @@ pub(super) fn recovers_from_crash_during_recovery() {
                 Some((recovery_op_index, Crash::Tear(seed + 1))),
             );
         }
-        op_index += stride();
+        op_index += crash_point_stride();
     }
 }
 
@@ -168,7 +168,7 @@ pub(super) fn recovers_from_crash_with_file_worker() {
                     Some(((op_index + tear) % 8, Crash::Tear(seed + 1))),
                 );
             }
-            op_index += stride();
+            op_index += crash_point_stride();
         }
         assert!(op_index > 80, "the script must perform over 80 operations, got {op_index}");
     }

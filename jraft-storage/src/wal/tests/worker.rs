@@ -48,7 +48,7 @@ fn appends_do_no_file_management_while_worker_keeps_up() {
         }
         let ops = disk.ops().split_off(op_count);
         assert!(!ops.iter().any(is_file_management), "at {index}: {ops:?}");
-        executor.finish();
+        executor.run_to_completion();
     }
     assert!(segments(&disk).contains(&segment(8)));
 }
@@ -60,7 +60,7 @@ fn writer_uses_spare_when_worker_is_stalled() {
     (1..=60).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     log.storage.truncate_prefix(LogIndex(60)).unwrap();
     log.sync().unwrap();
-    executor.finish();
+    executor.run_to_completion();
     executor.kill();
     let op_count = disk.ops().len();
     (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
@@ -78,12 +78,12 @@ fn writer_uses_spare_when_worker_is_stalled() {
 fn preallocation_grows_with_write_volume() {
     let disk = new_disk();
     let (mut log, executor) = open_with_large_segments(&disk);
-    executor.finish();
+    executor.run_to_completion();
     (1..=100).for_each(|index| append_and_sync(&mut log, index, 100));
-    executor.finish();
+    executor.run_to_completion();
     assert_eq!(disk.paths(), [segment(1)]);
     (101..=110).for_each(|index| append_and_sync(&mut log, index, 50 << 10));
-    executor.finish();
+    executor.run_to_completion();
     assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
 }
 
@@ -118,7 +118,7 @@ fn worker_throttles_and_never_blocks_writes() {
         }
         HookAction::Proceed
     })));
-    executor.finish();
+    executor.run_to_completion();
     disk.set_hook(None);
     let calls = *count.lock();
     assert!(calls > 20, "the worker must perform over 20 operations, got {calls}");
@@ -155,7 +155,7 @@ fn worker_is_not_throttled_while_log_is_idle() {
     let disk = new_disk();
     let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-    executor.finish();
+    executor.run_to_completion();
     assert_eq!(executor.sleep_time(), Duration::ZERO);
 }
 
@@ -183,7 +183,7 @@ fn recovery_removes_partially_filled_spare() {
             );
             assert_eq!(log.all_entries().len(), 2);
             (3..=16).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-            executor.finish();
+            executor.run_to_completion();
             assert_eq!(read(&*log.reader, 1, 99).len(), 16);
         }
     }
@@ -197,7 +197,7 @@ fn worker_stops_when_engine_is_dropped() {
     assert!(executor.poll_once());
     drop(log);
     let op_count = disk.ops().len();
-    executor.finish();
+    executor.run_to_completion();
     assert_eq!(disk.ops().len(), op_count, "the worker must not access the disk after the drop");
 }
 
@@ -208,14 +208,14 @@ fn worker_error_fails_log_unless_disk_is_full() {
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
     disk.set_capacity(Some(used_bytes + LARGE_SEGMENT_BYTES / 2));
-    executor.finish();
+    executor.run_to_completion();
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
     append_and_sync(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     disk.fail_after(0, |op| matches!(op, Op::Write(..)));
-    executor.finish();
+    executor.run_to_completion();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
     assert!(error.contains("injected"), "{error}");
 }

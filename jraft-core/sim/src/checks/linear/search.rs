@@ -16,7 +16,7 @@ struct UnknownGroup {
     operations: Vec<usize>,
     /// How many of them are linearized.
     used_count: usize,
-    /// The index of this group's first bit in the second set of `Search::linearized`.
+    /// The index of this group's first bit in `Search::linearized_unknown`.
     bit_offset: usize,
 }
 
@@ -24,7 +24,7 @@ struct UnknownGroup {
 #[derive(Clone, Copy)]
 enum Choice {
     /// A completed operation, identified by its index in `Search::completed`.
-    Returned(usize),
+    Completed(usize),
     /// The next unused operation of a group. The fields are the group's index and the latest
     /// invocation time that real-time order allows.
     Unknown(usize, u64),
@@ -34,7 +34,7 @@ enum Choice {
 #[derive(Clone, Copy)]
 enum Cursor {
     /// At this position in the event list.
-    Returned(usize),
+    Completed(usize),
     /// At the group with this index. The second field is the latest invocation time that real-time
     /// order allows.
     Unknown(usize, u64),
@@ -46,10 +46,13 @@ pub(super) struct Search<'a, M: Model> {
     history: &'a [ModelOp<M>],
     /// History positions of the completed operations, sorted by invocation time.
     completed: Vec<usize>,
+    /// The calls and returns of the completed operations that are not linearized yet, by time.
     events: Events,
     groups: Vec<UnknownGroup>,
-    /// The linearized operations: the completed ones, and those with unknown outcome.
-    linearized: (Bits, Bits),
+    /// The completed operations that are linearized.
+    linearized_completed: Bits,
+    /// The operations with unknown outcome that are linearized.
+    linearized_unknown: Bits,
     /// The visited search states. The key is the set of linearized completed operations and the
     /// model's state. The value lists, for each visit, the operations with unknown outcome that had
     /// been used. A later visit that has used a superset of these has fewer options left, so it
@@ -60,8 +63,8 @@ pub(super) struct Search<'a, M: Model> {
     stack: Vec<(Choice, M::State)>,
     state: M::State,
     /// The valid order with the most completed operations so far, used to explain a violation.
-    longest: Vec<usize>,
-    /// The number of completed operations that `longest` omits.
+    longest_order: Vec<usize>,
+    /// The number of completed operations that `longest_order` omits.
     min_remaining: usize,
     /// The number of completed operations that are not linearized yet.
     remaining: usize,
@@ -95,11 +98,12 @@ impl<'a, M: Model> Search<'a, M> {
             history,
             events: Events::new(&spans),
             groups,
-            linearized: (Bits::new(remaining), Bits::new(bit_offset)),
+            linearized_completed: Bits::new(remaining),
+            linearized_unknown: Bits::new(bit_offset),
             visited: BTreeMap::new(),
             stack: Vec::new(),
             state: model.initial(),
-            longest: Vec::new(),
+            longest_order: Vec::new(),
             min_remaining: remaining + 1,
             remaining,
             completed,
@@ -109,14 +113,14 @@ impl<'a, M: Model> Search<'a, M> {
     /// Runs the search.
     pub(super) fn run(mut self, budget: Budget) -> Verdict {
         let mut steps = 0;
-        let mut cursor = Cursor::Returned(self.events.first());
+        let mut cursor = Cursor::Completed(self.events.first());
         // Operations with unknown outcome need not be linearized.
         while self.remaining > 0 {
             let Some(choice) = self.next_choice(&mut cursor) else {
-                self.update_longest();
+                self.update_longest_order();
                 let Some(resume_at) = self.backtrack() else {
                     return Verdict::Violation {
-                        explanation: describe::explain(self.model, self.history, &self.longest),
+                        explanation: describe::explain(self.model, self.history, &self.longest_order),
                     };
                 };
                 cursor = resume_at;
@@ -127,7 +131,7 @@ impl<'a, M: Model> Search<'a, M> {
             }
             steps += 1;
             if self.try_linearize(choice) {
-                cursor = Cursor::Returned(self.events.first());
+                cursor = Cursor::Completed(self.events.first());
             }
         }
         Verdict::Linearizable
@@ -138,23 +142,23 @@ impl<'a, M: Model> Search<'a, M> {
     /// last: most of them can be omitted, and the rest have no return time that limits how late
     /// they can be placed.
     fn next_choice(&self, cursor: &mut Cursor) -> Option<Choice> {
-        if let Cursor::Returned(position) = *cursor {
+        if let Cursor::Completed(position) = *cursor {
             match self.events.at(position) {
                 Event::Call(operation) => {
-                    *cursor = Cursor::Returned(self.events.next(position));
-                    return Some(Choice::Returned(operation));
+                    *cursor = Cursor::Completed(self.events.next(position));
+                    return Some(Choice::Completed(operation));
                 }
                 Event::Return(at) => *cursor = Cursor::Unknown(0, at),
             }
         }
-        let Cursor::Unknown(from, deadline) = *cursor else { return None };
+        let Cursor::Unknown(from, latest_invocation) = *cursor else { return None };
         let is_ready = |group: &UnknownGroup| {
             let next = group.operations.get(group.used_count);
-            next.is_some_and(|&position| self.history[position].invoked <= deadline)
+            next.is_some_and(|&position| self.history[position].invoked <= latest_invocation)
         };
         let group = from + self.groups[from..].iter().position(is_ready)?;
-        *cursor = Cursor::Unknown(group + 1, deadline);
-        Some(Choice::Unknown(group, deadline))
+        *cursor = Cursor::Unknown(group + 1, latest_invocation);
+        Some(Choice::Unknown(group, latest_invocation))
     }
 
     /// Linearizes `choice` if the model allows it and the resulting search state is new.
@@ -171,15 +175,15 @@ impl<'a, M: Model> Search<'a, M> {
         }
         self.flip(choice);
         let visits =
-            self.visited.entry((self.linearized.0.packed(), next_state.clone())).or_default();
-        if visits.iter().any(|visited_set| visited_set.is_subset(&self.linearized.1)) {
+            self.visited.entry((self.linearized_completed.packed(), next_state.clone())).or_default();
+        if visits.iter().any(|visited_set| visited_set.is_subset(&self.linearized_unknown)) {
             self.flip(choice);
             return false;
         }
-        visits.push(self.linearized.1.clone());
+        visits.push(self.linearized_unknown.clone());
         match choice {
-            Choice::Returned(number) => {
-                self.events.remove(number);
+            Choice::Completed(completed_index) => {
+                self.events.remove(completed_index);
                 self.remaining -= 1;
             }
             Choice::Unknown(group, _) => self.groups[group].used_count += 1,
@@ -217,14 +221,14 @@ impl<'a, M: Model> Search<'a, M> {
         let (choice, previous_state) = self.stack.pop()?;
         self.state = previous_state;
         let cursor = match choice {
-            Choice::Returned(number) => {
-                self.events.restore(number);
+            Choice::Completed(completed_index) => {
+                self.events.restore(completed_index);
                 self.remaining += 1;
-                Cursor::Returned(self.events.next(self.events.call_position(number)))
+                Cursor::Completed(self.events.next(self.events.call_position(completed_index)))
             }
-            Choice::Unknown(group, deadline) => {
+            Choice::Unknown(group, latest_invocation) => {
                 self.groups[group].used_count -= 1;
-                Cursor::Unknown(group + 1, deadline)
+                Cursor::Unknown(group + 1, latest_invocation)
             }
         };
         self.flip(choice);
@@ -234,7 +238,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// Returns the history position of the operation that `choice` selects.
     fn history_position(&self, choice: Choice) -> usize {
         match choice {
-            Choice::Returned(number) => self.completed[number],
+            Choice::Completed(completed_index) => self.completed[completed_index],
             Choice::Unknown(group, _) => {
                 self.groups[group].operations[self.groups[group].used_count]
             }
@@ -244,26 +248,25 @@ impl<'a, M: Model> Search<'a, M> {
     /// Toggles the operation that `choice` selects in the linearized sets.
     fn flip(&mut self, choice: Choice) {
         match choice {
-            Choice::Returned(number) => self.linearized.0.flip(number),
+            Choice::Completed(completed_index) => self.linearized_completed.flip(completed_index),
             Choice::Unknown(group, _) => {
-                self.linearized
-                    .1
+                self.linearized_unknown
                     .flip(self.groups[group].bit_offset + self.groups[group].used_count);
             }
         }
     }
 
     /// Saves the current order if it is the longest so far.
-    fn update_longest(&mut self) {
+    fn update_longest_order(&mut self) {
         if self.remaining >= self.min_remaining {
             return;
         }
         self.min_remaining = self.remaining;
         let mut used_counts = vec![0; self.groups.len()];
-        self.longest.clear();
+        self.longest_order.clear();
         for (choice, _) in &self.stack {
-            self.longest.push(match *choice {
-                Choice::Returned(number) => self.completed[number],
+            self.longest_order.push(match *choice {
+                Choice::Completed(completed_index) => self.completed[completed_index],
                 Choice::Unknown(group, _) => {
                     used_counts[group] += 1;
                     self.groups[group].operations[used_counts[group] - 1]

@@ -46,8 +46,8 @@ fn entry_is_durable_after_fsync() {
     assert!(terms(&mut record).is_empty());
     disk.make_durable_below(6);
     assert_eq!(terms(&mut record), [1, 1]);
-    assert_eq!(record.durable_term(LogIndex(3)), None);
-    assert_eq!(record.durable_term(LogIndex(0)), Some(Term::ZERO));
+    assert_eq!(record.durable_term_at(LogIndex(3)), None);
+    assert_eq!(record.durable_term_at(LogIndex(0)), Some(Term::ZERO));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn tracks_durable_snapshot() {
     assert!(record.take_violation().is_none());
     disk.make_durable_below(4);
     assert_eq!((record.durable_snapshot(), record.durable_last_index()), (last_id(4), LogIndex(4)));
-    assert_eq!(record.durable_term(LogIndex(4)), Some(Term(1)));
+    assert_eq!(record.durable_term_at(LogIndex(4)), Some(Term(1)));
     record.snapshot_opened(LogId::NONE, 5);
     assert!(record.take_violation().unwrap().starts_with("I-15: "));
 }

@@ -71,7 +71,7 @@ pub struct AppSpec {
     /// Creates an instance in its initial state.
     pub init: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
     /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::session`].
-    pub command: Option<CommandGenerator>,
+    pub command_generator: Option<CommandGenerator>,
     /// Formats a command or a reply for display.
     pub display: fn(&[u8]) -> String,
     /// The version of the application.
@@ -174,7 +174,7 @@ impl AppChecker {
     /// Returns the statistics of the run.
     pub fn stats(&self) -> AppStats {
         let reference = self.reference.lock();
-        let sessions = self.spec.command.is_none().then(|| self.sessions.load(Ordering::Relaxed));
+        let sessions = self.spec.command_generator.is_none().then(|| self.sessions.load(Ordering::Relaxed));
         let mut stats =
             AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
         let commands = reference.outcomes.iter().filter(|((_, is_command), _)| *is_command);

@@ -56,13 +56,14 @@ async fn expect_rejection(
 /// Builds the requests of the foreign group, whose log is more up to date than that of any
 /// simulated node.
 fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
+    // In a request, `server` is the sender and `peer` is the receiver.
     let (Ok(group), Ok(server)) = (GROUP.parse::<GroupId>(), "z:1".parse::<PeerId>()) else {
         return Vec::new();
     };
     let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
     cluster_id.current = 1;
     let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
-    let vote = |pre_vote| {
+    let vote_request = |pre_vote| {
         let (group, server, peer) = (group.clone(), server.clone(), peer.clone());
         let (term, needs_all_votes) = (FOREIGN_TERM, false);
         RaftRequest::RequestVote(RequestVoteRequest {
@@ -95,7 +96,8 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
         })
     };
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));
-    let (votes, heartbeat) = ([vote(true), vote(false)], append(AppendKind::Heartbeat, vec![]));
+    let votes = [vote_request(/* pre_vote */ true), vote_request(/* pre_vote */ false)];
+    let heartbeat = append(AppendKind::Heartbeat, vec![]);
     let entries = append(AppendKind::Entries, vec![entry]);
     let timeout_now = TimeoutNowRequest {
         group,

@@ -81,7 +81,7 @@ impl World {
             let is_stable = backup.members.is_stable() && current.is_stable();
             is_stable
                 && has_same_members(&backup.members.conf, &current.conf)
-                && backup.record_copy.last() < match_index
+                && backup.record_copy.max_last_index() < match_index
         })
     }
 

@@ -29,7 +29,7 @@ pub struct Observer {
     /// The log of events for tools to read.
     pub trace: Trace,
     /// Tracks the client requests. Present only if the nodes forward proposals to their leader.
-    pub requests: Option<RequestTracker>,
+    pub request_tracker: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
     pub app_checker: OnceLock<AppChecker>,
     nodes: Mutex<Vec<Option<RegisteredNode>>>,
@@ -54,7 +54,7 @@ impl Observer {
         checker: Checker,
         timeline: Timeline,
         trace: Trace,
-        requests: Option<RequestTracker>,
+        request_tracker: Option<RequestTracker>,
     ) -> Arc<Self> {
         let nodes = Mutex::new(checker.facts.nodes.iter().map(|_| None).collect());
         Arc::new(Self {
@@ -62,7 +62,7 @@ impl Observer {
             checker: Mutex::new(checker),
             timeline,
             trace,
-            requests,
+            request_tracker,
             app_checker: OnceLock::new(),
             nodes,
         })

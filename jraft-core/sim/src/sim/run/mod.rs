@@ -223,7 +223,7 @@ fn recovery_phase(world: &Arc<World>) {
     // Once the group is marked healthy, members must determine the outcome of every new request. Do
     // not mark it healthy if the phase was shortened for an application, because a member may then
     // still be waiting for a message that was lost during the faults.
-    if let Some(requests) = world.observer.requests.as_ref().filter(|_| !has_app) {
+    if let Some(requests) = world.observer.request_tracker.as_ref().filter(|_| !has_app) {
         requests.mark_healthy(world.executor.now());
     }
     if has_lost_quorum(world) {
@@ -312,7 +312,7 @@ fn has_requests_in_flight(world: &World) -> bool {
     let has_request_in_flight = |requests: &RequestTracker| {
         requests.first_in_flight(|pid| world.executor.is_alive(pid)).is_some()
     };
-    world.observer.requests.as_ref().is_some_and(has_request_in_flight)
+    world.observer.request_tracker.as_ref().is_some_and(has_request_in_flight)
 }
 
 /// Returns whether too few voters have intact disks. Progress requires a quorum, and bootstrap
@@ -340,7 +340,7 @@ pub(crate) fn await_or_fail(
 }
 
 fn check_history(world: &World) {
-    if let Err(error) = world.history.check(world.observer.requests.as_ref()) {
+    if let Err(error) = world.history.check(world.observer.request_tracker.as_ref()) {
         world.executor.fail(error);
     }
 }

@@ -13,7 +13,7 @@ impl Scenario {
     pub(super) fn disk(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.parse_nodes(words)?;
         loop {
-            let is_log = match words.word_if(|_| true) {
+            let is_log = match words.next_word() {
                 Some("log") => true,
                 Some("meta") => false,
                 Some(other) => return Err(format!("unknown disk {other:?}: expected log or meta")),
@@ -38,6 +38,11 @@ impl Scenario {
     /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`: sets the
     /// network behaviour. Probabilities are per mille, so `tail=20/300ms` adds up to 300 ms to the
     /// delay of 2% of the messages.
+    ///
+    /// With `report-loss=yes`, the sender of a lost request gets an error instead of a timeout.
+    /// `uplink` is each node's outgoing bandwidth in bytes per second. With `queues=one`,
+    /// heartbeats and votes share a connection with entries; with `queues=two`, they have their
+    /// own.
     pub(super) fn net(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut profile = self.world.net.links.lock().profile;
         for word in words.rest() {

@@ -44,7 +44,7 @@ impl Scenario {
     /// and can be in any order.
     fn parse_filter(&self, words: &mut Words<'_>) -> Result<MessageFilter, String> {
         let mut filter = MessageFilter::default();
-        while let Some(word) = words.word_if(|_| true) {
+        while let Some(word) = words.next_word() {
             match word {
                 "from" => filter.from = self.parse_nodes(words)?,
                 "to" => filter.to = self.parse_nodes(words)?,

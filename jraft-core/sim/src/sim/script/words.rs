@@ -19,6 +19,11 @@ impl<'a> Words<'a> {
         self.0.next().ok_or_else(|| "unexpected end of line".to_owned())
     }
 
+    /// Consumes the next word, if there is one.
+    pub(super) fn next_word(&mut self) -> Option<&'a str> {
+        self.0.next()
+    }
+
     /// Consumes the next word if it satisfies `predicate`.
     pub(super) fn word_if(&mut self, predicate: impl FnOnce(&str) -> bool) -> Option<&'a str> {
         self.0.next_if(|word| predicate(word))

@@ -26,7 +26,7 @@ const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
     // If the application under test has its own clients (`app/sessions.rs`), start only one client
     // here. That client only reads.
-    let clients = if has_sessions(observer) { 1 } else { load.clients };
+    let clients = if app_has_own_clients(observer) { 1 } else { load.clients };
     history.set_client_count(clients);
     for number in 0..clients {
         let client = Client {
@@ -44,13 +44,13 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
             last_call_failed: false,
             write_count: 0,
         };
-        observer.executor.spawn(None, "client", Box::pin(client.run()));
+        observer.executor.spawn(/* pid */ None, "client", Box::pin(client.run()));
     }
 }
 
 /// Returns whether the application under test has its own clients.
-fn has_sessions(observer: &Observer) -> bool {
-    observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command.is_none())
+fn app_has_own_clients(observer: &Observer) -> bool {
+    observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command_generator.is_none())
 }
 
 /// Proposes an operation to node `to` without waiting for the outcome, and returns the operation's
@@ -64,7 +64,7 @@ pub fn submit(
 ) -> u64 {
     // Each operation gets a client number of its own, above those of the regular clients.
     let client = 1000 + history.counts().started as u32;
-    let number = history.begin(client, 0, call, observer.executor.now());
+    let number = history.begin(client, /* key */ 0, call, observer.executor.now());
     let command = Command { number, key: 0, call }.encode(padding);
     let (shared_history, shared_observer) = (Arc::clone(history), Arc::clone(observer));
     let on_outcome = move |outcome| {
@@ -101,12 +101,13 @@ fn build_task(
         if pid.is_some_and(|pid| !executor.is_alive(pid)) {
             return;
         }
-        if history.count_callback_run(number) > 1 {
+        if history.increment_callback_runs(number) > 1 {
             executor.fail(format!("I-29: the callback of operation {number} ran twice"));
         }
         history.count_outcome(&outcome);
         match &outcome {
             Outcome::Rejected(_) => history.record_late_rejection(number),
+            // A state machine or storage error justifies any unknown outcome.
             Outcome::Unknown(status)
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
@@ -163,7 +164,7 @@ impl Client {
     async fn run(mut self) {
         while !self.history.is_stopped() {
             let think_time = self.think_time();
-            self.observer.executor.sleep(None, think_time).await;
+            self.observer.executor.sleep(/* node */ None, think_time).await;
             if self.history.is_paused() {
                 continue;
             }
@@ -171,9 +172,10 @@ impl Client {
             let call = self.generate_call();
             self.perform(key, call).await;
         }
-        // Read every key at the end to expose lost writes (I-23).
+        // At the end, read every register and counter to expose lost writes (I-23). Adding 0 reads
+        // a counter.
         if self.observer.app_checker.get().is_some() {
-            self.retry_until_success(0, Call::AppRead).await;
+            self.retry_until_success(/* key */ 0, Call::AppRead).await;
         }
         for key in 0..self.load.keys {
             self.retry_until_success(key, Call::Read).await;
@@ -191,9 +193,12 @@ impl Client {
         Duration::from_micros(self.rng.within(from, to))
     }
 
+    /// Generates the next call. If there is an application under test, the call is a read of its
+    /// state (`AppRead`) with a probability of 200 per mille, and otherwise one of its commands
+    /// (`App`). If the application has its own clients, every call is a read.
     fn generate_call(&mut self) -> Call {
         if self.observer.app_checker.get().is_some() {
-            let is_read = self.rng.chance(200) || has_sessions(&self.observer);
+            let is_read = self.rng.chance(200) || app_has_own_clients(&self.observer);
             return if is_read { Call::AppRead } else { Call::App };
         }
         match self.rng.below(10) {
@@ -257,8 +262,8 @@ impl Client {
         }
         let observer = Arc::clone(&self.observer);
         // The observer has a request tracker only if the group forwards proposals.
-        if let Some(requests) = &observer.requests {
-            return self.perform_forwarded(requests, key, call).await;
+        if let Some(request_tracker) = &observer.request_tracker {
+            return self.perform_forwarded(request_tracker, key, call).await;
         }
         let executor = &observer.executor;
         let number = self.history.begin(self.number, key, call, executor.now());
@@ -304,9 +309,9 @@ impl Client {
     /// Switches to the leader known to the current target, or to a random node. In a group that
     /// forwards proposals, switches to the next member instead.
     fn switch_target(&mut self) {
-        let forwards_proposals = self.observer.requests.is_some();
+        let forwards_proposals = self.observer.request_tracker.is_some();
         if forwards_proposals {
-            return self.next_member();
+            return self.switch_to_next_member();
         }
         let nodes = self.observer.checker.lock().facts.peers.len();
         let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());

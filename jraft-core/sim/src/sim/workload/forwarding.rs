@@ -63,7 +63,7 @@ impl Client {
                 AttemptOutcome::Rejected => {}
                 AttemptOutcome::Unknown => completion = Completion::Unknown,
             }
-            self.next_member();
+            self.switch_to_next_member();
             if self.history.is_paused() {
                 break;
             }
@@ -88,14 +88,14 @@ impl Client {
 
     fn encode_command(&mut self, command: Command) -> Bytes {
         let app_checker = self.observer.app_checker.get();
-        match app_checker.and_then(|app_checker| app_checker.spec().command.as_ref()) {
+        match app_checker.and_then(|app_checker| app_checker.spec().command_generator.as_ref()) {
             Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
             None => command.encode(self.load.payload),
         }
     }
 
     /// Switches to the next member in round-robin order, preferring members that know a leader.
-    pub(crate) fn next_member(&mut self) {
+    pub(crate) fn switch_to_next_member(&mut self) {
         self.last_call_failed = true;
         let member_count = self.member_count();
         let mut others = (1..=member_count).map(|steps| (self.target + steps) % member_count);
@@ -185,7 +185,7 @@ impl AttemptChecker {
         result: Result<(Bytes, LogIndex), ProposeError>,
     ) -> AttemptOutcome {
         let executor = &self.observer.executor;
-        let Some(requests) = &self.observer.requests else { return AttemptOutcome::Unknown };
+        let Some(requests) = &self.observer.request_tracker else { return AttemptOutcome::Unknown };
         let (verdict, outcome) = match result {
             Ok((reply, index)) => match Output::decode(&reply) {
                 Some((reply_number, output)) if reply_number == self.number => (

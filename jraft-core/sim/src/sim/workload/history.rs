@@ -125,7 +125,7 @@ impl History {
     }
 
     /// Records that the operation's callback ran, and returns how many times it has run.
-    pub(crate) fn count_callback_run(&self, number: u64) -> u32 {
+    pub(crate) fn increment_callback_runs(&self, number: u64) -> u32 {
         let op = &mut self.ops.lock()[number as usize];
         op.callback_runs += 1;
         op.callback_runs

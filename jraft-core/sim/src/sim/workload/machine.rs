@@ -287,7 +287,7 @@ impl SimStateMachine {
     /// Encodes the reply to command `number`. The application's reply is appended if the test runs
     /// the application's own client code, rather than a command generator.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
-        let has_own_clients = |app_checker: &AppChecker| app_checker.spec().command.is_none();
+        let has_own_clients = |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
         match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(has_own_clients)) {
             Some(app_reply) => [output.encode(number), app_reply].concat().into(),
             None => output.encode(number),
@@ -296,7 +296,7 @@ impl SimStateMachine {
 
     /// Records that a forwarded client request was applied.
     fn record_applied(&self, request: u64, id: LogId, output: Output) {
-        if let Some(requests) = &self.observer.requests
+        if let Some(requests) = &self.observer.request_tracker
             && self.observer.executor.is_alive(self.pid)
             && let Err(error) =
                 requests.record_apply(request, id, output, self.observer.executor.now())
@@ -352,7 +352,7 @@ impl StateMachine for SimStateMachine {
                 let (node, state) = (self.pid.node, self.machine_state.hash());
                 self.observer.observe(&Observation::Applies { node, fingerprint, state });
             }
-            let forwards_proposals = self.observer.requests.is_some();
+            let forwards_proposals = self.observer.request_tracker.is_some();
             if !forwards_proposals {
                 entry.reply((command.number, output));
                 continue;
@@ -400,7 +400,7 @@ impl StateMachine for SimStateMachine {
         if self.observer.executor.is_alive(self.pid) {
             let (node, last, state) = (self.pid.node, snapshot.last(), self.machine_state.hash());
             self.observer.observe(&Observation::Loads { node, last, state });
-            if let Some(requests) = &self.observer.requests {
+            if let Some(requests) = &self.observer.request_tracker {
                 requests.record_snapshot_load(node, self.observer.executor.now());
             }
         }

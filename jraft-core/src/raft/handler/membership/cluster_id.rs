@@ -37,7 +37,7 @@ impl NodeState {
         step: &mut Step,
     ) -> Option<ReplyTo> {
         let reply = self.reject_if_inactive(reply, step)?;
-        let reply = self.check_not_diverged(reply, step)?;
+        let reply = self.reject_if_log_diverged(reply, step)?;
         if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
             step.reject(reply, Reason::RenewingIncarnation);
             return None;
@@ -46,6 +46,7 @@ impl NodeState {
             return Some(reply);
         }
         self.membership.cluster_id_mismatches += 1;
+        // Limit the log volume: log only mismatches number 1, 2, 4, 8 and so on.
         if self.membership.cluster_id_mismatches.is_power_of_two() {
             step.record(LogEvent::ClusterIdMismatch(sender.clone()));
         }
@@ -53,11 +54,13 @@ impl NodeState {
         None
     }
 
-    /// Returns the cluster ID that this node sends, and compares with the ID in requests.
+    /// Returns the cluster ID that this node sends in its requests, and against which it checks
+    /// incoming requests.
     ///
     /// If the log has an uncommitted configuration entry from a fork, the node has left the old
-    /// history. The fork's ID is not final, since another leader may replace that entry, so the
-    /// result names only the parent.
+    /// history. The fork's ID is not final, since another leader may replace that entry. The result
+    /// is then the `child` of the old ID: its `parent` is the old ID, and its `current` is 0
+    /// (unknown).
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
         let log_cluster_id = self.conf.cluster_id;
         if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current
@@ -102,8 +105,9 @@ impl NodeState {
         {
             self.persist.membership_changed = true;
         }
-        // A member that catches up replays entries with IDs from before a fork. Adopting such an ID
-        // could make the member reject its leader.
+        // A follower that catches up replays entries with IDs from before a fork. Adopting such an
+        // ID could make the follower reject its leader. (`a.accepts(b)` means that a node with ID
+        // `a` accepts requests from a node with ID `b`.)
         let predates_fork =
             self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
         // Never revert to the parent history.

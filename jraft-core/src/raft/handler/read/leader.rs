@@ -50,7 +50,7 @@ impl Leadership {
             self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
-        let read_timeout = self.sender.setup.timing.read;
+        let read_timeout = self.sender.setup.timing.read_timeout;
         let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= read_timeout;
         while let Some(ReadBatch { responders, .. }) = self.reads.pop_front_if(has_timed_out) {
             step.push(Effect::RespondReads { responders, result: Err(Reason::ReadTimedOut) });

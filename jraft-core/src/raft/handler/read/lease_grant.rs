@@ -19,12 +19,12 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Grants the lease that `request` asks for, or releases the current one if the requested
-    /// duration is zero. Returns the value for the response: the lease's sequence number to confirm
-    /// the request, or 0 to decline it.
+    /// duration is zero. Returns the value for the response: the request's sequence number if the
+    /// voter confirms the request, or 0 if it declines.
     ///
-    /// A lease longer than this node's election timeout is declined. A running voter waits that
-    /// long before an election anyway, so a lease delays an election only after the voter has
-    /// restarted.
+    /// A lease longer than this node's election timeout is declined. A running voter waits for an
+    /// election timeout before it campaigns anyway, so a lease delays an election only if the voter
+    /// has restarted.
     pub(in crate::raft::handler) fn grant_lease(
         &mut self,
         request: &AppendEntriesRequest,
@@ -32,13 +32,13 @@ impl NodeState {
     ) -> u64 {
         let Some(lease) = request.lease else { return 0 };
         let duration = Duration::from_millis(lease.ms);
-        let latest_request = (request.term, lease.number);
+        let this_request = (request.term, lease.number);
         if duration > self.timing().election_timeout
-            || latest_request < self.read.lease.latest_request
+            || this_request < self.read.lease.latest_request
         {
             return 0;
         }
-        self.read.lease.latest_request = latest_request;
+        self.read.lease.latest_request = this_request;
         self.read.lease.expires_at = now + duration;
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);

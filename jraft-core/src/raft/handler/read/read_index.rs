@@ -71,7 +71,7 @@ impl NodeState {
             option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
-        let timeout = self.timing().read;
+        let timeout = self.timing().read_timeout;
         step.push(Effect::Send { to: leader, request, timeout, sent });
     }
 

@@ -42,7 +42,7 @@ impl Leadership {
     fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {
         let kind = RequestKind::Snapshot { version, last };
         let sent = SentRequest { peer: peer.clone(), term: self.sender.term, at: step.now, kind };
-        let timeout = self.sender.setup.timing.install;
+        let timeout = self.sender.setup.timing.install_snapshot_timeout;
         let cluster_id = self.sender.cluster_id;
         step.push(Effect::SendSnapshot { to: peer, timeout, sent, cluster_id });
     }

@@ -11,11 +11,12 @@ use jraft_spi::env::MonoTime;
 use crate::node_status::Halted;
 
 /// The interval between transfer attempts, in election timeouts.
-const TRANSFER_RETRY_TIMEOUTS: u32 = 10;
+const ELECTION_TIMEOUTS_BETWEEN_TRANSFER_ATTEMPTS: u32 = 10;
 
 /// A halt, and the transfer attempts that followed it.
 #[derive(Debug)]
 pub(crate) struct Halt {
+    /// The entry at which the state machine halted, and the reason.
     pub(crate) halted: Halted,
     /// The time of the next transfer attempt.
     next_attempt_at: MonoTime,
@@ -37,8 +38,8 @@ impl Halt {
         is_due
     }
 
-    pub(crate) fn record_attempt(&mut self, now: MonoTime, timeout: Duration) {
-        self.next_attempt_at = now + timeout * TRANSFER_RETRY_TIMEOUTS;
+    pub(crate) fn record_attempt(&mut self, now: MonoTime, election_timeout: Duration) {
+        self.next_attempt_at = now + election_timeout * ELECTION_TIMEOUTS_BETWEEN_TRANSFER_ATTEMPTS;
     }
 
     pub(crate) fn record_rejection(&mut self, peer: PeerId) {

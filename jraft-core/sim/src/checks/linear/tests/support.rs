@@ -113,6 +113,8 @@ pub(super) fn generate_history<M: ExecutableModel>(
                 history[operation].completion = Completion::Failed;
                 None
             }
+            // Half of the unknown outcomes arise here, where the client gives up before the
+            // operation takes effect. The other half arise below, where the response is lost.
             Some((operation, None)) if rng.percent(load.unknown_percent.div_ceil(2)) => {
                 abandoned.push(operation);
                 None
