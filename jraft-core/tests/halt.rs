@@ -80,7 +80,9 @@ impl TestHost {
 
     pub(crate) fn builder(&self, i: usize) -> RaftGroupBuilder {
         let (log, meta) = &self.disks[i];
-        self.builder_with_empty_storage(PEERS[i], &PEERS.join(",")).log_engine(log).meta_storage(meta.clone())
+        self.builder_with_empty_storage(PEERS[i], &PEERS.join(","))
+            .log_engine(log)
+            .meta_storage(meta.clone())
     }
 
     /// Returns a builder for a node with new, empty storage.
@@ -348,7 +350,8 @@ fn wiped_member_replays_log_if_snapshot_fails() {
         members[0].handle().propose(5).await.unwrap();
         assert_eq!(read_total(&members[2]).await, 5);
         members.pop().unwrap().shutdown().await;
-        let empty_member = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), true).await;
+        let empty_member =
+            start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), true).await;
         assert_eq!(read_total(&empty_member).await, 5);
     });
 }
@@ -378,7 +381,8 @@ fn halted_leader_transfers_leadership() {
         // The member after the leader in `PEERS` halts too, so only the third member can take over.
         should_panic[leader_position].store(true, Ordering::SeqCst);
         should_panic[(leader_position + 1) % 3].store(true, Ordering::SeqCst);
-        let error = nodes[leader_position].node().propose::<i64>(encode_number(5)).await.unwrap_err();
+        let error =
+            nodes[leader_position].node().propose::<i64>(encode_number(5)).await.unwrap_err();
         let ProposeError::Unknown { status } = error else { panic!("{error}") };
         assert!(status.message().contains("injected panic"), "{status}");
         let successor = nodes[(leader_position + 2) % 3].node();

@@ -139,7 +139,11 @@ fn change_peers_at_random_with_snapshots() {
                 sleep_ms(10).await;
             }
         }
-        group.change_members_with_retries(ConfigurationChange::set_peers((0..6).map(peer).collect::<Vec<_>>())).await;
+        group
+            .change_members_with_retries(ConfigurationChange::set_peers(
+                (0..6).map(peer).collect::<Vec<_>>(),
+            ))
+            .await;
         let history = group.history(0).await;
         assert!((added..=added + unknown).contains(&history.len()), "{added}, {unknown}");
         assert!(history.is_sorted() && unknown < 20, "{unknown}");

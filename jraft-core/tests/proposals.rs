@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{
     FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, encode_number,
-    in_real_time, in_virtual_time, runtime, start_single_voter, sleep_ms, test_options,
+    in_real_time, in_virtual_time, runtime, sleep_ms, start_single_voter, test_options,
 };
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::option::ApplyTaskMode;
@@ -404,7 +404,11 @@ fn start_and_stop_following_callbacks_are_paired() {
         let follower_events = cluster.events[1 - new_leader].lock().unwrap().clone();
         assert_eq!(
             (follower_events[0].as_str(), follower_events[1].as_str(), follower_events.len()),
-            (&*format!("following {}", PEERS[leader]), &*format!("stopped following {}", PEERS[leader]), 3),
+            (
+                &*format!("following {}", PEERS[leader]),
+                &*format!("stopped following {}", PEERS[leader]),
+                3
+            ),
             "{follower_events:?}"
         );
     });

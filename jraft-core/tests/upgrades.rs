@@ -181,7 +181,8 @@ fn rolling_upgrade_under_load_enables_new_command() {
             endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
             if i < 2 {
                 let reason = rejection_reason(&new_members[i]).await;
-                let is_named_in_reason = |old: &&str| reason.contains(&format!("upgrade {old} first"));
+                let is_named_in_reason =
+                    |old: &&str| reason.contains(&format!("upgrade {old} first"));
                 assert!(PEERS[i + 1..].iter().any(is_named_in_reason), "{reason}");
                 assert_eq!(new_members[i].handle().common_version(), 1);
             }

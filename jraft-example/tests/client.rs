@@ -47,7 +47,11 @@ async fn skips_unreachable_or_slow_node() {
         let mut client = fake.client(Duration::from_secs(10));
         assert_eq!(client.add(5).await, Ok(5), "{case}");
         assert_eq!(client.get().await, Ok(5), "{case}");
-        assert_eq!(fake.request_targets(), ["a:1", "b:1", "b:1"], "must stay with the responsive node");
+        assert_eq!(
+            fake.request_targets(),
+            ["a:1", "b:1", "b:1"],
+            "must stay with the responsive node"
+        );
     }
 }
 

@@ -162,7 +162,8 @@ async fn three_servers_serve_all_client_commands() {
     // Repeat until a read completes, because an election can last for the whole one-second run.
     let (mut total, mut reads) = (0, 0);
     for _ in 0..60 {
-        let (status, out, err) = client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
+        let (status, out, err) =
+            client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
         assert_eq!(status, 0, "{out}{err}");
         let line: serde_json::Value = serde_json::from_str(&out).unwrap();
         total += line["acked"].as_i64().unwrap();

@@ -95,7 +95,10 @@ mod tests {
         observations.record(&member, "10.0.0.7:43210", at(100));
         let expected = Some("10.0.0.7:8081".parse().unwrap());
         assert_eq!(
-            [observations.address_to_try(&member, at(101)), observations.address_to_try(&member, at(103))],
+            [
+                observations.address_to_try(&member, at(101)),
+                observations.address_to_try(&member, at(103))
+            ],
             [expected, expected]
         );
         for secs in 104..161 {
@@ -108,7 +111,11 @@ mod tests {
             observations.address_to_try(&member, at(165)),
             Some("[fd00::8]:8081".parse().unwrap())
         );
-        assert_eq!(observations.address_to_try(&member, at(175)), None, "the observation must expire");
+        assert_eq!(
+            observations.address_to_try(&member, at(175)),
+            None,
+            "the observation must expire"
+        );
     }
 
     #[test]

@@ -150,14 +150,18 @@ fn rejects_invalid_install_snapshot_request() {
     };
     let invalid_meta = |reason: &str| invalid(&format!("invalid snapshot metadata: {reason}"));
     let negative_index = "negative last included index -1";
-    assert_eq!(meta_error(|meta| meta.last_included_index = Some(-1)), invalid_meta(negative_index));
+    assert_eq!(
+        meta_error(|meta| meta.last_included_index = Some(-1)),
+        invalid_meta(negative_index)
+    );
     let zero_index = "last included index 0 or term 6 is out of range";
     assert_eq!(meta_error(|meta| meta.last_included_index = Some(0)), invalid_meta(zero_index));
     let missing_term = "missing last included term";
     assert_eq!(meta_error(|meta| meta.last_included_term = None), invalid_meta(missing_term));
     assert_eq!(meta_error(|meta| meta.peers.clear()), invalid_meta("invalid configuration"));
     assert!(
-        meta_error(|meta| meta.peers[0] = "a".into()).contains("invalid member: peer id \"a\": no port")
+        meta_error(|meta| meta.peers[0] = "a".into())
+            .contains("invalid member: peer id \"a\": no port")
     );
     let too_many_members = invalid_meta("more than 4096 members");
     assert_eq!(meta_error(|meta| meta.learners = vec!["a:1".into(); 5000]), too_many_members);

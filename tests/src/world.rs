@@ -17,8 +17,8 @@ use jraft_example::real_time;
 use jraft_rpc::io::{Net, PipeNet, TcpNet};
 use tokio::sync::oneshot;
 
-use crate::programs::free_addresses;
 use crate::env_setting;
+use crate::programs::free_addresses;
 
 /// The timeout of every wait, measured on the world's clock.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -112,8 +112,11 @@ struct Members {
 impl Members {
     fn start(dir: TempDir, programs: [&Path; 3]) -> Self {
         let (http_addresses, peers) = (free_addresses(), free_addresses());
-        let spawn = |index: usize| spawn_member(programs[index], index, &http_addresses, &peers, dir.path());
-        let members = Self { processes: [spawn(0), spawn(1), spawn(2)], http_addresses, peers, dir };
+        let spawn = |index: usize| {
+            spawn_member(programs[index], index, &http_addresses, &peers, dir.path())
+        };
+        let members =
+            Self { processes: [spawn(0), spawn(1), spawn(2)], http_addresses, peers, dir };
         (0..3).for_each(|index| members.wait_until_responsive(index));
         members
     }

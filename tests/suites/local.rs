@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jraft_tests::programs::{Server, cargo, free_addresses, run, target_dir};
-use jraft_tests::{print_uncaptured, env_setting, until_some};
+use jraft_tests::{env_setting, print_uncaptured, until_some};
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
 /// is lost or duplicated. `victim_flag` selects the node to kill.
@@ -22,7 +22,8 @@ fn check_kill_loop(victim_flag: &str, rounds: &str) {
     let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
     let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
-    let arguments = [&["--rounds", rounds, victim_flag], &settings[..], &relaxed_limits[..]].concat();
+    let arguments =
+        [&["--rounds", rounds, victim_flag], &settings[..], &relaxed_limits[..]].concat();
     let output = run("kill-loop", &arguments);
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

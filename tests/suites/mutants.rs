@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::thread::available_parallelism;
 
-use jraft_tests::mutants::copy::{Programs, MUTANT_ENV_VAR, build, copy_dir};
+use jraft_tests::mutants::copy::{MUTANT_ENV_VAR, Programs, build, copy_dir};
 use jraft_tests::mutants::{Detector, DetectorKind, MUTANTS_FILE, Mutant, parse};
 use jraft_tests::print_uncaptured;
 use jraft_tests::programs::root;

@@ -11,7 +11,7 @@ use jraft_tests::programs::{root, simulator};
 use jraft_tests::sim::fault::points::POINTS;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
-use jraft_tests::{print_uncaptured, env_setting};
+use jraft_tests::{env_setting, print_uncaptured};
 use serde_json::Value;
 
 /// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.

@@ -155,7 +155,8 @@ fn certificates_and_cas_rotate_under_load() {
 #[ignore = "takes several seconds"]
 fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let mut cluster = TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
+    let mut cluster =
+        TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
     cluster.commit_number(1);
     // First accept TLS as well as plaintext, then also connect with TLS, then reject plaintext.
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
@@ -169,7 +170,11 @@ fn group_migrates_to_tls_without_downtime() {
             cluster.stop(index);
             cluster.commit_number(number + 1);
             let files = step(certificates.issue(&index.to_string()));
-            cluster.start_node_on(&runtime_in(&world, files), index, &cluster::options(ELECTION_TIMEOUT_MS));
+            cluster.start_node_on(
+                &runtime_in(&world, files),
+                index,
+                &cluster::options(ELECTION_TIMEOUT_MS),
+            );
             number += 2;
             cluster.commit_number(number);
             // Wait for this member to catch up before stopping the next one.

@@ -222,7 +222,11 @@ fn invalid_requests_are_rejected_without_side_effects() {
     let other = fixture.cluster.address(1).to_owned();
     let parse_error = Expect::Status(ResponseStatus::SERVER_DESERIAL_EXCEPTION);
     let no_processor = Expect::Status(ResponseStatus::SERVER_EXCEPTION);
-    fixture.assert_reaction("an unknown class", &frame(b"org.example.Gadget", b"", b"x"), &no_processor);
+    fixture.assert_reaction(
+        "an unknown class",
+        &frame(b"org.example.Gadget", b"", b"x"),
+        &no_processor,
+    );
     fixture.assert_reaction(
         "a class that is not a request",
         &frame(class(Class::RequestVoteResponse), b"", b"x"),
@@ -238,7 +242,11 @@ fn invalid_requests_are_rejected_without_side_effects() {
         &frame(class(Class::TimeoutNowRequest), b"", &[0xff; 40]),
         &parse_error,
     );
-    fixture.assert_reaction("no content", &frame(class(Class::PingRequest), b"", b""), &parse_error);
+    fixture.assert_reaction(
+        "no content",
+        &frame(class(Class::PingRequest), b"", b""),
+        &parse_error,
+    );
     fixture.assert_reaction(
         "an invalid ReadIndex request",
         &frame(class(Class::ReadIndexRequest), b"", b"x"),
@@ -246,8 +254,10 @@ fn invalid_requests_are_rejected_without_side_effects() {
     );
 
     let with_data_len = |len: u8| {
-        let mut bytes =
-            request_frame(&append(group, &other, &target, &[b"0123456789", b"0123456789"]), REQUEST_ID);
+        let mut bytes = request_frame(
+            &append(group, &other, &target, &[b"0123456789", b"0123456789"]),
+            REQUEST_ID,
+        );
         // `0x20` is the protobuf key of an entry's data length, which is 10 here.
         let offset = bytes
             .windows(2)
@@ -340,7 +350,11 @@ fn rejects_requests_for_other_group_or_peer() {
     let get_leader =
         RaftRequest::GetLeader(GetLeaderRequest { group: "other".parse().unwrap(), peer: None });
     let empty = Expect::Error(RaftError::ENOENT, "Empty nodes in group other");
-    fixture.assert_reaction("GetLeader for another group", &request_frame(&get_leader, REQUEST_ID), &empty);
+    fixture.assert_reaction(
+        "GetLeader for another group",
+        &request_frame(&get_leader, REQUEST_ID),
+        &empty,
+    );
     fixture.check_and_shut_down();
 }
 

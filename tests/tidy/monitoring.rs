@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::process::Command;
 
 use jraft_core::Runtime;
-use jraft_tests::{print_uncaptured, env_setting};
+use jraft_tests::{env_setting, print_uncaptured};
 
 use super::assert_clean;
 use super::source::{root, words};

@@ -32,7 +32,8 @@ pub(crate) struct Function {
 
 impl Source {
     pub(crate) fn new(path: &str, text: &str) -> Self {
-        let code = if path.ends_with(".rs") { blank_comments_and_literals(text) } else { String::new() };
+        let code =
+            if path.ends_with(".rs") { blank_comments_and_literals(text) } else { String::new() };
         let next_starts = text.match_indices('\n').map(|(offset, _)| offset + 1);
         Self {
             path: path.to_owned(),
@@ -378,7 +379,10 @@ mod tests {
     fn imports_are_expanded_and_exclude_tests() {
         let text = "use a::{b, c::{d as e, self}};\nfn f() { use g::h; }\n#[cfg(test)]\nmod t {\nuse i::j;\n}";
         for text in [text, &text.replace("(test)", "(all(test, not(x)))")] {
-            assert_eq!(Source::new("x.rs", text).import_paths(), ["a::b", "a::c::d", "a::c::self", "g::h"]);
+            assert_eq!(
+                Source::new("x.rs", text).import_paths(),
+                ["a::b", "a::c::d", "a::c::self", "g::h"]
+            );
         }
     }
 

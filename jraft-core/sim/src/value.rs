@@ -53,7 +53,9 @@ impl Value {
                 Self::List(items)
             }
             Self::Map(items) => Self::sorted_map(
-                items.iter().map(|(key, value)| (key.with_sorted_lists(), value.with_sorted_lists())),
+                items
+                    .iter()
+                    .map(|(key, value)| (key.with_sorted_lists(), value.with_sorted_lists())),
             ),
             other => other.clone(),
         }

@@ -155,8 +155,9 @@ impl Overview {
         let leader = confirmed_leader(statuses);
         let conf = leader.and_then(|leader| leader.members.as_ref());
         let mut statuses: Vec<_> = statuses.iter().collect();
-        statuses
-            .sort_by_key(|member| (conf.map(|conf| position_in_conf(conf, &member.peer)), &member.peer));
+        statuses.sort_by_key(|member| {
+            (conf.map(|conf| position_in_conf(conf, &member.peer)), &member.peer)
+        });
         let clocks = statuses.iter().filter_map(|member| Some(member.report.as_ref()?.wall_ms));
         let median_ms = median_clock(clocks.collect());
         let mut members: Vec<_> =
@@ -210,7 +211,8 @@ impl MemberRow {
             role,
             reachable: role != MemberRole::Unreachable,
             // A non-member is never unhealthy, because its failure does not affect the group.
-            unhealthy: kind != Membership::NonMember && !(knows_current_leader && warnings.is_empty()),
+            unhealthy: kind != Membership::NonMember
+                && !(knows_current_leader && warnings.is_empty()),
             leader: member.leader.as_ref().ok().map(ToString::to_string),
             term: status.map(|status| status.term.0),
             last_log_index: status.map(|status| status.last_log.index.0),

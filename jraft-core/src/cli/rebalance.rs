@@ -31,11 +31,14 @@ impl CliService {
         let max_leaders = groups.len().div_ceil(conf.peers().len().max(1));
         let mut leader_counts: BTreeMap<PeerId, usize> = BTreeMap::new();
         for group in groups {
-            let mut leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
+            let mut leader =
+                self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
             leaders.insert(group.clone(), leader.clone());
             if leader_counts.get(&leader).is_some_and(|count| *count >= max_leaders) {
-                let alive_peers =
-                    self.get_alive_peers(group, conf).await.map_err(Rejection::from_remote_status)?;
+                let alive_peers = self
+                    .get_alive_peers(group, conf)
+                    .await
+                    .map_err(Rejection::from_remote_status)?;
                 let has_capacity = |peer: &&PeerId| {
                     leader_counts.get(peer).is_none_or(|count| *count < max_leaders)
                 };

@@ -89,7 +89,8 @@ impl CliService {
             best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
         }
         let (_, offset_ms) = best_sample;
-        let mut records: Vec<Record> = self.query(RECORDS_RPC, group, peer, RECORDS_TIMEOUT).await?;
+        let mut records: Vec<Record> =
+            self.query(RECORDS_RPC, group, peer, RECORDS_TIMEOUT).await?;
         for record in &mut records {
             record.at = record.at.saturating_add_signed(offset_ms);
         }

@@ -119,7 +119,9 @@ impl<'a> TermEnd<'a> {
         let mut pending_causes = BTreeMap::new();
         for record in self.records {
             match &record.kind {
-                RecordKind::TimeoutNowReceived { leader, cause } if *leader == self.old_term.leader => {
+                RecordKind::TimeoutNowReceived { leader, cause }
+                    if *leader == self.old_term.leader =>
+                {
                     pending_causes.insert(&record.by, *cause);
                 }
                 RecordKind::Campaigned { term } => {

@@ -18,7 +18,8 @@ use super::{Diagnosis, order};
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
-    let last = terms.last().map(|old_term| TermEnd { records: &records, old_term, next_term: None });
+    let last =
+        terms.last().map(|old_term| TermEnd { records: &records, old_term, next_term: None });
     if last.as_ref().is_some_and(|last| !last.has_ended()) {
         return None;
     }

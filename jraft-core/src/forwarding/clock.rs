@@ -91,7 +91,8 @@ impl LeaderClock {
     }
 
     fn has_recent_timestamp(&self, now: MonoTime) -> bool {
-        let last_timestamp_at = MonoTime::from_nanos(self.last_timestamp_at.load(Ordering::Relaxed));
+        let last_timestamp_at =
+            MonoTime::from_nanos(self.last_timestamp_at.load(Ordering::Relaxed));
         last_timestamp_at != MonoTime::ZERO && now.since(last_timestamp_at) < TICK_INTERVAL
     }
 

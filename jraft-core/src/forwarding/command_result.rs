@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 
-use super::envelope::{EnvelopeError, ENCODING_VERSION};
+use super::envelope::{ENCODING_VERSION, EnvelopeError};
 use crate::closure::{Outcome, Reply};
 use crate::node::ProposeError;
 
@@ -47,8 +47,9 @@ impl CommandResult {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let response =
-            |kind: u8, number: &[u8], rest: &[u8]| [&[ENCODING_VERSION, kind], number, rest].concat();
+        let response = |kind: u8, number: &[u8], rest: &[u8]| {
+            [&[ENCODING_VERSION, kind], number, rest].concat()
+        };
         let with_status = |kind: u8, status: &Status| {
             response(kind, &status.code().to_be_bytes(), status.message().as_bytes())
         };

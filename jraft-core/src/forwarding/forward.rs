@@ -317,7 +317,9 @@ impl Forwarder<'_> {
 }
 
 /// Converts a resolution to a result. Returns `None` if the result cannot be determined locally.
-fn resolution_to_result(resolution: Result<Resolution, oneshot::error::RecvError>) -> Option<CommandResult> {
+fn resolution_to_result(
+    resolution: Result<Resolution, oneshot::error::RecvError>,
+) -> Option<CommandResult> {
     match resolution {
         Ok(Resolution::Applied(result)) => Some(result),
         Ok(Resolution::Dropped) => {

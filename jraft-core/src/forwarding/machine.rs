@@ -125,7 +125,8 @@ impl EnvelopeMachine {
                 }
                 self.dedup.insert(request, entry.id.index, Some(checksum));
             }
-            self.offsets.push((start, envelope.forward_id.is_some() || envelope.request_id.is_some()));
+            self.offsets
+                .push((start, envelope.forward_id.is_some() || envelope.request_id.is_some()));
             self.envelopes.push(envelope);
         }
     }

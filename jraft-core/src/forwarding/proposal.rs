@@ -17,7 +17,7 @@ use super::interceptor::ProposalCallback;
 use super::member::Member;
 use super::versions::Requirements;
 use crate::closure::{Outcome, Rejection};
-use crate::node::{ProposeError, OutcomeFuture};
+use crate::node::{OutcomeFuture, ProposeError};
 use crate::sync::atomic::{AtomicBool, Ordering};
 
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).

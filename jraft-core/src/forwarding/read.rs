@@ -44,7 +44,10 @@ impl RawHandle {
             ControlFlow::Break(result) => result,
             ControlFlow::Continue(_) => {
                 let node = self.node().clone();
-                self.node().inner().run_on_event_loop(async move { retry_read_index(&node).await }).await
+                self.node()
+                    .inner()
+                    .run_on_event_loop(async move { retry_read_index(&node).await })
+                    .await
             }
         }
     }

@@ -33,7 +33,8 @@ pub fn apply_standalone(
     let commands = Commands { offsets: &starts, time: context.time, version: context.version };
     let (mut on_commit, deadline_passed) = (|_: LogIndex| {}, || false);
     machine.on_apply(
-        &mut Entries::new(&entry, &mut slots, &mut on_commit, &deadline_passed).without_envelopes(commands),
+        &mut Entries::new(&entry, &mut slots, &mut on_commit, &deadline_passed)
+            .without_envelopes(commands),
     )?;
     Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
 }

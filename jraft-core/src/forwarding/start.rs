@@ -32,7 +32,8 @@ impl RaftGroupBuilder {
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
         // `required_version` validates a command and returns the application version that it requires.
         // These commands are opaque bytes, so each one is valid and requires only version 1.
-        let app_info = AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
+        let app_info =
+            AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }
 

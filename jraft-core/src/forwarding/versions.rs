@@ -78,7 +78,9 @@ impl Requirements {
             }
             return Ok(());
         }
-        if self.app_version <= node_impl.cluster_app_version() && clock.all_members_support_current_protocol(&leader.node) {
+        if self.app_version <= node_impl.cluster_app_version()
+            && clock.all_members_support_current_protocol(&leader.node)
+        {
             let message = "all members run the version that the command needs, but the log records it \
              only once every member responds";
             return Err(Status::new(RaftError::EBUSY, message));
@@ -166,7 +168,8 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             let version = version_to_record(&leader);
             if let Some(time) = forwarding.clock.time(&leader.node)
-                && (version > forwarding.recorded_app_version() || !forwarding.clock.is_protocol_version_recorded())
+                && (version > forwarding.recorded_app_version()
+                    || !forwarding.clock.is_protocol_version_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise_version(version, time).into()).await);

@@ -67,7 +67,12 @@ fn render(reports: &[NodeReport]) -> String {
                 }
                 Reader::Gauges(label, read) => {
                     for (label_value, number) in read(report) {
-                        write_sample(&mut text, name, &with_label(labels, label, label_value), number);
+                        write_sample(
+                            &mut text,
+                            name,
+                            &with_label(labels, label, label_value),
+                            number,
+                        );
                     }
                 }
                 Reader::Counters(label, read) => {

@@ -82,8 +82,11 @@ pub(super) fn write_port_metrics(text: &mut String, ports: &[(Endpoint, PortStat
         for (address, port) in ports {
             let address = escape_label(&address.to_string());
             for (label_value, sample) in values(port) {
-                let extra_label =
-                    if label.is_empty() { String::new() } else { format!(",{label}=\"{label_value}\"") };
+                let extra_label = if label.is_empty() {
+                    String::new()
+                } else {
+                    format!(",{label}=\"{label_value}\"")
+                };
                 write_sample(
                     text,
                     name,

@@ -57,7 +57,8 @@ impl NodeImpl {
     /// the previous check. The end of a long call is reported by one more event, with an empty
     /// method name.
     fn check_current_call(&self, was_long: bool) -> bool {
-        let long_call = self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
+        let long_call =
+            self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);
         if long_call.is_none() && !was_long {
             return false;
         }

@@ -291,7 +291,12 @@ impl NodeDriver {
         if let Some(last) = tasks.last() {
             let times = (self.batch_queued_at, self.last_step_at);
             let metrics = &self.node.metrics.iteration;
-            self.proposal_tracker.record_appended(last.id.index, tasks.len() as u64, times, metrics);
+            self.proposal_tracker.record_appended(
+                last.id.index,
+                tasks.len() as u64,
+                times,
+                metrics,
+            );
         }
         self.pending.extend(tasks);
     }

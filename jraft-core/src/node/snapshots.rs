@@ -33,7 +33,8 @@ impl NodeImpl {
     /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
     /// start. Skips the snapshot if the state machine is blocked in a long call.
     pub(super) async fn save_final_snapshot(&self) {
-        let is_blocked = self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
+        let is_blocked =
+            self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
         if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
             return;
         }

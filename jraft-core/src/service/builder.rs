@@ -379,7 +379,8 @@ impl RaftGroupBuilder {
         if let Some(logger) = self.logger {
             env.log = runtime.wrap_user_logger(logger);
         }
-        let missing = |what, builder_method| StartError::Missing { missing: what, call: builder_method };
+        let missing =
+            |what, builder_method| StartError::Missing { missing: what, call: builder_method };
         let mut storages = self.storages;
         let mut rpc = self.rpc;
         let transport = match (&rpc, &self.network) {

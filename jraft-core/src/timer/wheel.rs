@@ -115,8 +115,7 @@ impl<T> Wheel<T> {
     ///
     /// Values are ordered by tick, then by insertion. A `now` in the past fires nothing.
     pub fn advance(&mut self, now: MonoTime, fired: &mut Vec<T>) {
-        let target_tick =
-            now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
+        let target_tick = now.as_nanos().saturating_sub(self.start.as_nanos()) / self.tick_nanos;
         while let Some(due) = self.next_due()
             && due <= target_tick
         {

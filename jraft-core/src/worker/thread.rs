@@ -67,8 +67,14 @@ impl<W: Work> WorkerThread<W> {
     ) -> impl Future<Output = ()> + Send + use<T, W> {
         let queue = Arc::clone(&self.queue);
         let alive_guard = self.alive.subscribe();
-        RunLoop { queue, batch: Vec::new(), worker, has_closed_normally: false, _alive_guard: alive_guard }
-            .run()
+        RunLoop {
+            queue,
+            batch: Vec::new(),
+            worker,
+            has_closed_normally: false,
+            _alive_guard: alive_guard,
+        }
+        .run()
     }
 
     pub(crate) fn push(&self, work: W) {

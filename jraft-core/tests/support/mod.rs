@@ -126,7 +126,10 @@ pub(crate) fn test_options() -> NodeOptions {
 
 /// Starts a group with one voter and waits until it is leader. Unlike a larger group, it cannot
 /// lose its leader when the test machine is overloaded.
-pub(crate) async fn start_single_voter(runtime: &Runtime, options: NodeOptions) -> RaftGroupService {
+pub(crate) async fn start_single_voter(
+    runtime: &Runtime,
+    options: NodeOptions,
+) -> RaftGroupService {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
     let builder = builder.in_memory(&Network::new()).options(options);
     let service = builder.start(Sum::default()).await.unwrap();

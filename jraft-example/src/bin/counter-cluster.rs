@@ -217,7 +217,8 @@ fn report_verdict(
     [verdict, verdict_after_restart]: [Verdict; 2],
 ) -> bool {
     let non_monotonic_count = harness.workload_stats.non_monotonic_responses();
-    let passed = verdict.is_consistent() && verdict == verdict_after_restart && non_monotonic_count == 0;
+    let passed =
+        verdict.is_consistent() && verdict == verdict_after_restart && non_monotonic_count == 0;
     harness.report(&match passed {
         true => format!(
             "counter     {} on all three nodes, before and after the full restart\n\

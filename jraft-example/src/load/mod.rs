@@ -88,7 +88,8 @@ impl WorkloadStats {
 
     fn record_ack(&self, delta: i64, started: Instant) {
         self.latency.record(started.elapsed());
-        self.last_acked_write_start_us.fetch_max(self.micros_since_start(started), Ordering::Relaxed);
+        self.last_acked_write_start_us
+            .fetch_max(self.micros_since_start(started), Ordering::Relaxed);
         let now = self.micros_since_start(real_time::now());
         let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
         // The time before the first acknowledgement does not count as a gap, because the statistics

@@ -204,7 +204,8 @@ impl Connection {
         loop {
             let now = self.now();
             self.expire_calls(now);
-            let (deadline, awaiting_response_since) = self.state.lock().calls.next_deadline_and_awaiting_since();
+            let (deadline, awaiting_response_since) =
+                self.state.lock().calls.next_deadline_and_awaiting_since();
             let mut suspect_at =
                 awaiting_response_since.map(|since| since.max(last_suspected_at) + SUSPECT_TIMEOUT);
             if suspect_at.is_some_and(|time| time <= now) {

@@ -49,7 +49,8 @@ mod tests {
     fn frame_is_stalled_only_below_minimum_rate() {
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let header_bytes = 22;
-        for (bytes_per_sec, expected_stall_secs) in [(10_000, None), (100, Some(30)), (0, Some(30))] {
+        for (bytes_per_sec, expected_stall_secs) in [(10_000, None), (100, Some(30)), (0, Some(30))]
+        {
             let mut progress = FrameProgress::default();
             let stalled_at = (0..6000_u64).find(|&secs| {
                 progress.record(at(secs), header_bytes + bytes_per_sec * secs as usize);

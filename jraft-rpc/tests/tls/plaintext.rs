@@ -61,7 +61,7 @@ fn accepts_tls_and_plaintext_during_migration() {
         net.change(files).unwrap();
         wait_until("plaintext connections are closed", || {
             port.listener.stats().connections.members == 1
-        // Only the TLS client is still connected.
+            // Only the TLS client is still connected.
         })
         .await;
         ping(&clients[0], &port.endpoint).await.unwrap();

@@ -31,8 +31,9 @@ impl Disk for SimDisk {
         let op = Op::Create(path.to_path_buf());
         // Create the handle inside the closure. If a hook then fails the call, the handle is
         // dropped, which closes the file.
-        let file = self
-            .run_mutating_op(op, |image, _| Ok(SimFile { disk: self.clone(), id: image.create(path)? }))?;
+        let file = self.run_mutating_op(op, |image, _| {
+            Ok(SimFile { disk: self.clone(), id: image.create(path)? })
+        })?;
         Ok(Arc::new(file))
     }
 
@@ -147,7 +148,8 @@ impl DiskFile for SimFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk.run_mutating_op(Op::SetLen(self.path(), len), |image, _| image.set_len(self.id, len))
+        self.disk
+            .run_mutating_op(Op::SetLen(self.path(), len), |image, _| image.set_len(self.id, len))
     }
 
     fn sync_data(&self) -> io::Result<()> {

@@ -149,7 +149,8 @@ impl Image {
 
     /// Lists the files and subdirectories in `dir`.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
-        let paths = self.file_ids.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
+        let paths =
+            self.file_ids.keys().chain(&self.dirs).filter(|path| path.parent() == Some(dir));
         let names: BTreeSet<&OsStr> = paths.filter_map(|path| path.file_name()).collect();
         if names.is_empty() && !self.has_dir(dir) {
             return Err(io::ErrorKind::NotFound.into());
@@ -159,7 +160,10 @@ impl Image {
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo.
     pub(super) fn oldest_unsynced_op(&self, dir: &Path) -> Option<u64> {
-        self.oldest_unsynced_dir_op(dir).into_iter().chain(self.unsynced_ops.oldest_under(dir)).min()
+        self.oldest_unsynced_dir_op(dir)
+            .into_iter()
+            .chain(self.unsynced_ops.oldest_under(dir))
+            .min()
     }
 
     fn oldest_unsynced_dir_op(&self, dir: &Path) -> Option<u64> {
@@ -168,10 +172,17 @@ impl Image {
     }
 
     /// Like `oldest_unsynced_op`, but considers only the files that match `filter`.
-    pub(super) fn oldest_unsynced_op_matching(&self, dir: &Path, filter: &dyn Fn(&Path) -> bool) -> Option<u64> {
+    pub(super) fn oldest_unsynced_op_matching(
+        &self,
+        dir: &Path,
+        filter: &dyn Fn(&Path) -> bool,
+    ) -> Option<u64> {
         let matches = |path: &Path| path.starts_with(dir) && filter(path);
-        let files =
-            self.files.values().filter(|file| matches(&file.name)).filter_map(File::oldest_unsynced_op);
+        let files = self
+            .files
+            .values()
+            .filter(|file| matches(&file.name))
+            .filter_map(File::oldest_unsynced_op);
         let names = self.name_changes.iter().filter(|(_, change)| matches(change.path()));
         let numbers = files.chain(names.map(|(op_number, _)| *op_number));
         numbers.chain(self.oldest_unsynced_dir_op(dir)).min()

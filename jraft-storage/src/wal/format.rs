@@ -212,7 +212,13 @@ mod tests {
     #[test]
     fn batch_header_is_bound_to_offset_and_seed() {
         let durable = Position::new(6, 4096);
-        let header = BatchHeader { offset: 4104, length: 99, record_count: 2, durable, previous_checksum: 5 };
+        let header = BatchHeader {
+            offset: 4104,
+            length: 99,
+            record_count: 2,
+            durable,
+            previous_checksum: 5,
+        };
         let bytes = header.encode(3);
         assert_eq!(BatchHeader::decode(&bytes, 4104, 3), Some(header));
         assert_eq!(BatchHeader::decode(&bytes, 4112, 3), None);

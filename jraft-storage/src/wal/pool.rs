@@ -237,7 +237,11 @@ impl Pool {
 
     /// Activates a spare as the next segment. Fills a new file instead if there is no spare, or if
     /// `min_bytes` exceeds the configured segment size.
-    fn prepare_next(&self, spare_files: &mut SpareFiles, min_bytes: u64) -> Result<(), StorageError> {
+    fn prepare_next(
+        &self,
+        spare_files: &mut SpareFiles,
+        min_bytes: u64,
+    ) -> Result<(), StorageError> {
         let segment_bytes = self.options.segment_bytes;
         if min_bytes <= segment_bytes
             && let Some(spare) = spare_files.spares.last()

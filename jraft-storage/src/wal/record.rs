@@ -147,8 +147,8 @@ impl Record {
     /// Decodes the entry stored at `offset` of `bytes`, without copying its payload.
     pub(super) fn entry(&self, bytes: &Bytes, offset: usize) -> Result<LogEntry, &'static str> {
         let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
-        let payload =
-            offset + RECORD_HEADER_BYTES + self.extra_length..offset + self.length - RECORD_TRAILER_BYTES;
+        let payload = offset + RECORD_HEADER_BYTES + self.extra_length
+            ..offset + self.length - RECORD_TRAILER_BYTES;
         let id = LogId::new(LogIndex(self.index), Term(self.term));
         let mut entry = LogEntry::data(id, bytes.slice(payload));
         entry.kind = kind;

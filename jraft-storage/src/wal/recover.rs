@@ -271,8 +271,8 @@ impl Scan<'_> {
     ) -> Result<(), StorageError> {
         while self.segments.len() > self.current + 1 {
             let segment = self.segments.pop().expect("a later segment exists");
-            let spare =
-                (segment.header.file_size == segment_bytes).then(|| new_spare_path(self.dir, spares));
+            let spare = (segment.header.file_size == segment_bytes)
+                .then(|| new_spare_path(self.dir, spares));
             retire_segment(self.files, self.dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }

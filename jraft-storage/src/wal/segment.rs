@@ -85,7 +85,9 @@ impl Segment {
                 "segment belongs to another data directory; if files were mixed up, move it back",
             ));
         }
-        if size < header.file_size || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size) {
+        if size < header.file_size
+            || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size)
+        {
             return Err(corrupt(&format!(
                 "size mismatch: expected {} bytes, found {size}",
                 header.file_size

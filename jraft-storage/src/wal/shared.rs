@@ -146,7 +146,13 @@ impl Tail {
         let chain = self.initial_chain;
         let length =
             u32::try_from(self.bytes.len() - BATCH_HEADER_BYTES).expect("batch fits in a segment");
-        let header = BatchHeader { offset, length, record_count: self.records, durable, previous_checksum: chain };
+        let header = BatchHeader {
+            offset,
+            length,
+            record_count: self.records,
+            durable,
+            previous_checksum: chain,
+        };
         self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
         self.offset += self.bytes.len() as u64;

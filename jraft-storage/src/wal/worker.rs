@@ -58,7 +58,11 @@ impl FileWorker {
                 on_error(error);
             }
         };
-        self.env.spawn_on_thread(/* task name */ "log files", /* thread name */ "log files", task);
+        self.env.spawn_on_thread(
+            /* task name */ "log files",
+            /* thread name */ "log files",
+            task,
+        );
     }
 }
 
@@ -102,8 +106,11 @@ impl Throttle {
             if is_due || self.idle_time >= IDLE_THRESHOLD {
                 return;
             }
-            let pause =
-                if progress.urgency == Urgency::SegmentReady { IDLE_THRESHOLD } else { POLL_INTERVAL };
+            let pause = if progress.urgency == Urgency::SegmentReady {
+                IDLE_THRESHOLD
+            } else {
+                POLL_INTERVAL
+            };
             env.clock.sleep_blocking(pause);
             self.idle_time += pause;
         }

@@ -134,7 +134,9 @@ impl Writer {
                 Change::TruncatePrefix(first) => {
                     (group_index.truncate_prefix(first), Kind::TruncatePrefix, first)
                 }
-                Change::TruncateSuffix(last) => (group_index.truncate_suffix(last), Kind::TruncateSuffix, last),
+                Change::TruncateSuffix(last) => {
+                    (group_index.truncate_suffix(last), Kind::TruncateSuffix, last)
+                }
                 Change::Reset(next) => (true, Kind::Reset, next),
             };
             if let Change::Reset(next) = change {
@@ -206,7 +208,8 @@ impl Writer {
         let mut expected = None;
         for entry in entries {
             let actual = entry.id.index.0;
-            if !expected.map_or_else(|| group_index.accepts(actual), |expected| expected == actual) {
+            if !expected.map_or_else(|| group_index.accepts(actual), |expected| expected == actual)
+            {
                 let expected = expected.unwrap_or_else(|| group_index.next());
                 return Err(StorageError::Other(format!(
                     "non-contiguous entries: expected index {expected}, got {actual}"

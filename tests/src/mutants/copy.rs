@@ -104,7 +104,8 @@ fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>,
         }
         if path == Path::new(LINTS_FILE) {
             let relaxed_lints = format!("{LINTS_HEADER}warnings = \"allow\"\n");
-            text = String::from_utf8_lossy(&text).replace(LINTS_HEADER, &relaxed_lints).into_bytes();
+            text =
+                String::from_utf8_lossy(&text).replace(LINTS_HEADER, &relaxed_lints).into_bytes();
         }
         mutated.insert(path, text);
     }

@@ -39,7 +39,8 @@ pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -
 impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.was_conf_forced) else {
+        let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.was_conf_forced)
+        else {
             return Ok(());
         };
         let violation = |reason: &str| {
@@ -50,8 +51,8 @@ impl Check for Changes {
             ))
         };
         if is_first_in_term(new, *view) {
-            let is_repeated =
-                has_same_members(&new.conf, &old.conf) && has_same_members(&new.old_conf, &old.old_conf);
+            let is_repeated = has_same_members(&new.conf, &old.conf)
+                && has_same_members(&new.old_conf, &old.old_conf);
             return if is_repeated {
                 Ok(())
             } else {

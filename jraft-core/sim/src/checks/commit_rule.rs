@@ -62,9 +62,12 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
             "I-10: leader {node} of term {term} committed {id} of another term by counting replicas"
         ));
     }
-    let has_entry =
-        |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.counts_as_durable(node, id));
-    let Some((count, voters)) = find_voter_set_without_quorum(facts.conf_at(view, id.index), has_entry) else {
+    let has_entry = |peer: &PeerId| {
+        facts.node_index(peer).is_some_and(|node| facts.counts_as_durable(node, id))
+    };
+    let Some((count, voters)) =
+        find_voter_set_without_quorum(facts.conf_at(view, id.index), has_entry)
+    else {
         return Ok(());
     };
     let disk = facts.nodes[node].record.lock().describe();

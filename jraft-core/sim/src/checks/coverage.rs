@@ -486,7 +486,9 @@ mod tests {
         world.start(0).unwrap();
         inspect(&mut world, 0, Role::Follower, 1, &[1]);
         let appended = entries(1, &[1, 1]);
-        world.observe(&Observation::Appends { node: 0, prev_term: None, entries: &appended }).unwrap();
+        world
+            .observe(&Observation::Appends { node: 0, prev_term: None, entries: &appended })
+            .unwrap();
         for last_kept in [2, 0] {
             world
                 .observe(&Observation::Truncates { node: 0, last_kept: LogIndex(last_kept) })

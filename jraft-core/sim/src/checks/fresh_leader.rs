@@ -31,7 +31,8 @@ impl FreshLeader {
     fn check_campaign(&self, node: usize, kind: &str, facts: &Facts) -> Verdict {
         let ContactHistory { contact, early_campaign_allowed_at } = self.0[node];
         let timeout = facts.options.election_timeout_ms * 1_000_000;
-        let may_campaign_early = early_campaign_allowed_at.is_some_and(|at| facts.now - at < 2 * timeout);
+        let may_campaign_early =
+            early_campaign_allowed_at.is_some_and(|at| facts.now - at < 2 * timeout);
         let Some(contact) = contact.filter(|_| !may_campaign_early) else { return Ok(()) };
         if !has_recent_contact(node, contact, facts) {
             return Ok(());
@@ -55,7 +56,9 @@ impl Check for FreshLeader {
             Observation::Receives { node, request: RaftRequest::TimeoutNow(_) } => {
                 self.0[*node].early_campaign_allowed_at = Some(facts.now);
             }
-            Observation::ConnectionRefused { node } => self.0[*node].early_campaign_allowed_at = Some(facts.now),
+            Observation::ConnectionRefused { node } => {
+                self.0[*node].early_campaign_allowed_at = Some(facts.now)
+            }
             Observation::Responds {
                 node,
                 received_at,

@@ -66,7 +66,8 @@ impl Installs {
         let clock_jumped_at = facts.nodes[node].clock_jumped_at.unwrap_or_default();
         self.0.retain(|key, tracked| {
             *key != (node, peer)
-                || facts.now - tracked.last_contact <= timeout && clock_jumped_at <= tracked.last_contact
+                || facts.now - tracked.last_contact <= timeout
+                    && clock_jumped_at <= tracked.last_contact
         });
     }
 

@@ -49,8 +49,9 @@ impl PreVotes {
         if history.pending.len() == MAX_PENDING {
             history.pending.remove(0);
         }
-        let current_contact =
-            history.leader_contact.filter(|(_, term)| *term == voter.term && voter.leader.is_some());
+        let current_contact = history
+            .leader_contact
+            .filter(|(_, term)| *term == voter.term && voter.leader.is_some());
         history.pending.push(PendingPreVote {
             received_at: facts.now,
             candidate: request.server.clone(),
@@ -67,9 +68,9 @@ impl PreVotes {
         received_at: u64,
     ) -> Option<PendingPreVote> {
         let pending = &mut self.0[node].pending;
-        let position = pending
-            .iter()
-            .position(|pre_vote| pre_vote.received_at == received_at && pre_vote.candidate == *candidate)?;
+        let position = pending.iter().position(|pre_vote| {
+            pre_vote.received_at == received_at && pre_vote.candidate == *candidate
+        })?;
         Some(pending.remove(position))
     }
 }
@@ -81,8 +82,9 @@ fn check_grant(
     facts: &Facts,
 ) -> Verdict {
     let (voter, candidate) = (&facts.nodes[node], &request.server);
-    let violation =
-        |reason: &str| Err(format!("I-32: node {node} granted {candidate} a pre-vote but {reason}"));
+    let violation = |reason: &str| {
+        Err(format!("I-32: node {node} granted {candidate} a pre-vote but {reason}"))
+    };
     if request.term < pending.term {
         return violation(&format!("is in term {}, not {}", pending.term, request.term));
     }

@@ -60,7 +60,8 @@ impl Durability for SimDisk {
             !matches!(kind, Some("new" | "spare" | "tmp"))
         };
         // The first comparison is only a fast path that avoids examining each file.
-        op < self.oldest_unsynced_op_under(target) || op < self.oldest_unsynced_op_matching(target, holds_data)
+        op < self.oldest_unsynced_op_under(target)
+            || op < self.oldest_unsynced_op_matching(target, holds_data)
     }
 }
 

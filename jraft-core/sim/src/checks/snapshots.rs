@@ -77,7 +77,9 @@ fn check_against_disk(
     facts: &Facts,
 ) -> Verdict {
     let (id, committed) = (last.id, facts.committed_conf(last.id.index));
-    if !has_same_members(&last.conf, &committed.conf) || !has_same_members(&last.old_conf, &committed.old_conf) {
+    if !has_same_members(&last.conf, &committed.conf)
+        || !has_same_members(&last.old_conf, &committed.old_conf)
+    {
         let (actual, expected) = (describe_conf(last), describe_conf(committed));
         return Err(format!(
             "I-21: node {node} has a snapshot with configuration {actual}, expected {expected}"

@@ -29,9 +29,13 @@ impl Check for Transfer {
             return Err(format!("I-37: node {node} sent TimeoutNow before committing {last}"));
         }
         match facts.node_index(&request.peer) {
-            Some(target) if !facts.nodes[target].lost_data && !facts.counts_as_durable(target, last) => Err(
-                format!("I-37: node {node} sent TimeoutNow to node {target}, which lacks {last}"),
-            ),
+            Some(target)
+                if !facts.nodes[target].lost_data && !facts.counts_as_durable(target, last) =>
+            {
+                Err(format!(
+                    "I-37: node {node} sent TimeoutNow to node {target}, which lacks {last}"
+                ))
+            }
             _ => Ok(()),
         }
     }

@@ -38,7 +38,8 @@ mod tests {
                 entries: &current_term_entries,
             })
             .unwrap();
-        let newer_entries = Observation::Appends { node: 0, prev_term: None, entries: &newer_entries };
+        let newer_entries =
+            Observation::Appends { node: 0, prev_term: None, entries: &newer_entries };
         assert_violates(&world.observe(&newer_entries), "I-15");
     }
 }

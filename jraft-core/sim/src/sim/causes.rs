@@ -179,8 +179,9 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     }
     let fault_at = world.executor.now() + 3 * timeout_ns + rng.within(0, SECOND);
     world.run_until(fault_at, |_| false);
-    let old_leader = current_leader(world)
-        .ok_or_else(|| format!("no leader before the fault: {}", super::run::describe_world(world)))?;
+    let old_leader = current_leader(world).ok_or_else(|| {
+        format!("no leader before the fault: {}", super::run::describe_world(world))
+    })?;
     let fault_at_ms = global_time_ms(world);
     for action in fault_actions(fault, old_leader, world, rng) {
         world.inject(&action);

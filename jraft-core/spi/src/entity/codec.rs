@@ -123,7 +123,8 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
     let missing = DecodeEntryError::MissingField;
     let kind = message.r#type.ok_or_else(|| missing("type"))?;
     let index = message.index.ok_or_else(|| missing("index"))?;
-    let (kind, id) = validate_type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
+    let (kind, id) =
+        validate_type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
     Ok(LogEntry {
         id,
         kind,

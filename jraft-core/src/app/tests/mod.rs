@@ -109,7 +109,8 @@ fn rejects_undecodable_forwarded_command() {
         wait_for_leadership(&service).await;
         // Empty, an invalid MessagePack byte, an unknown version, and a string instead of a number.
         for body in [vec![], vec![1, 0, 0xc1], vec![9, 9], b"\x01\x00\xa4text".to_vec()] {
-            let status = host.forward_payload(&service, body.clone()).await.expect_err(&format!("{body:?}"));
+            let status =
+                host.forward_payload(&service, body.clone()).await.expect_err(&format!("{body:?}"));
             assert!(status.is(RaftError::EINVAL), "{status}");
             assert!(status.message().starts_with("a:1 cannot decode the command"), "{status}");
         }
@@ -173,7 +174,8 @@ fn rejects_command_if_leader_has_no_app() {
     in_virtual_time(async {
         let host = TestHost::new();
         let plain_leader = host.builder("a:1", "a:1,b:1").start(NoopMachine).await.unwrap();
-        let service = host.follower_builder("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
+        let service =
+            host.follower_builder("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
         wait_for_leader(&service, plain_leader.node()).await;
         let error = service.handle().propose(1).await.unwrap_err();
         let status = rejection_status(&error);
@@ -280,7 +282,12 @@ impl App for LossyReplies {
     type Out = Reply;
 
     fn apply(&mut self, should_fail: bool) -> Reply {
-        Reply { optional_unit: Some(()), encoded: 1, skipped: 2, should_fail: FailingField(should_fail) }
+        Reply {
+            optional_unit: Some(()),
+            encoded: 1,
+            skipped: 2,
+            should_fail: FailingField(should_fail),
+        }
     }
 }
 
@@ -291,7 +298,8 @@ fn reply_is_identical_on_every_member() {
         let leader = host.builder("a:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         // This is proposed before the election, so it is retried until this node has become leader.
         let early_proposal = leader.handle().propose(false);
-        let follower = host.follower_builder("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
+        let follower =
+            host.follower_builder("b:1", "a:1,b:1").start_app(LossyReplies).await.unwrap();
         wait_for_leader(&follower, leader.node()).await;
         let expected =
             Reply { optional_unit: None, encoded: 1, skipped: 0, should_fail: FailingField(false) };

@@ -52,10 +52,7 @@ pub(in crate::forwarding) fn compute_hash(
                 Some((len, crc)) => format!("{}:{len}:{crc:08x}", file.name),
                 None => file.name.clone(),
             });
-            StateHash::Computed {
-                app_version,
-                hash: file_hashes.collect::<Vec<_>>().join(","),
-            }
+            StateHash::Computed { app_version, hash: file_hashes.collect::<Vec<_>>().join(",") }
         }
         Err(error) => StateHash::Unavailable(error),
     }

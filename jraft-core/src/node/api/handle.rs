@@ -13,7 +13,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::admin_error::AdminError;
-use super::proposal::{Proposal, OutcomeFuture};
+use super::proposal::{OutcomeFuture, Proposal};
 use super::reads::ReadIndex;
 use crate::closure::{Done, RejectedTask, Rejection, Task};
 use crate::explain::Record;

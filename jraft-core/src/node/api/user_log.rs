@@ -11,8 +11,8 @@ use super::handle::Node;
 use crate::closure::NODE_SHUT_DOWN;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
-use crate::worker::storage_error_status;
 use crate::worker::log::reader::{AppReadJob, Job};
+use crate::worker::storage_error_status;
 
 /// A command in the log, as returned by [`Node::read_committed_user_log`].
 #[non_exhaustive]
@@ -157,7 +157,8 @@ impl NodeImpl {
             _permit: permit,
         }));
         let entries = response.await.map_err(|_| shutdown_error())?;
-        let entries = entries.map_err(|error| read_error(index, storage_error_status(&error).message()))?;
+        let entries =
+            entries.map_err(|error| read_error(index, storage_error_status(&error).message()))?;
         let entry = entries.into_iter().find(|entry| entry.id.index == index);
         entry.ok_or_else(|| read_error(index, "entry not found in the log storage"))
     }

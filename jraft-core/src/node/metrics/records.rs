@@ -107,7 +107,10 @@ impl NodeImpl {
 /// Returns the cause if the event is a node failure or an unintended step-down.
 fn dump_cause(event: &LogEvent) -> Option<Cause> {
     const INTENTIONAL: [Cause; 3] = [Cause::ShutDown, Cause::Removed, Cause::ResetPeers];
-    let LogEvent::Role { from: (old_role, _), to: (new_role, _), reason, .. } = event else { return None };
-    let needs_dump = *old_role == Role::Leader && *new_role != Role::Transferring || *new_role == Role::Error;
+    let LogEvent::Role { from: (old_role, _), to: (new_role, _), reason, .. } = event else {
+        return None;
+    };
+    let needs_dump =
+        *old_role == Role::Leader && *new_role != Role::Transferring || *new_role == Role::Error;
     Some(reason.cause()).filter(|cause| needs_dump && !INTENTIONAL.contains(cause))
 }

@@ -32,7 +32,9 @@ impl NodeState {
                     step.push(Effect::CampaignEarly { rank });
                 }
             }
-            Event::EarlyCampaign(leaderless_since) => self.on_early_campaign(leaderless_since, step),
+            Event::EarlyCampaign(leaderless_since) => {
+                self.on_early_campaign(leaderless_since, step)
+            }
             Event::Durable(write_id) => self.on_durable(write_id, step),
             Event::DiskFull(blocked_write, reason) => {
                 self.on_full_disk(blocked_write, &reason, step);

@@ -103,7 +103,13 @@ impl NodeState {
         self.forget_leader(&reason, step);
         self.election.candidacy = None;
         self.election.pre_vote = None;
-        self.change_role_with_peer_health(Role::Follower, term.max(self.term), reason, peer_health, step);
+        self.change_role_with_peer_health(
+            Role::Follower,
+            term.max(self.term),
+            reason,
+            peer_health,
+            step,
+        );
         self.election.last_leader_contact = step.now;
         if term > self.term {
             self.cancel_snapshot_fetch(step);
@@ -196,7 +202,7 @@ impl NodeState {
         step.record(LogEvent::NodeFailed(status.clone()));
         for timer in TimerKind::ALL {
             step.update_timer(timer, TimerAction::Stop);
-        // The next leader decides whether the pending tasks commit.
+            // The next leader decides whether the pending tasks commit.
         }
         step.push(Effect::OrphanPending { reason });
         step.notify_fsm(FsmNotice::Error(status.clone()));

@@ -100,15 +100,26 @@ impl Leadership {
     /// Adds replicators for all other members, including learners. The replicators of removed
     /// members remain until the configuration commits, because those members must receive the entry
     /// that removes them.
-    pub(crate) fn add_member_replicators(&mut self, conf: &ConfigurationEntry, last_index: LogIndex, now: MonoTime) {
+    pub(crate) fn add_member_replicators(
+        &mut self,
+        conf: &ConfigurationEntry,
+        last_index: LogIndex,
+        now: MonoTime,
+    ) {
         self.add_replicators([conf.list_peers(), conf.list_learners()].concat(), last_index, now);
     }
 
     /// Adds a replicator for each of `peers` that has none.
-    pub(crate) fn add_replicators(&mut self, peers: Vec<PeerId>, last_index: LogIndex, now: MonoTime) {
+    pub(crate) fn add_replicators(
+        &mut self,
+        peers: Vec<PeerId>,
+        last_index: LogIndex,
+        now: MonoTime,
+    ) {
         for peer in peers {
             if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
-                let replicator = Replicator::new(peer.clone(), self.next_replicator_version(), last_index, now);
+                let replicator =
+                    Replicator::new(peer.clone(), self.next_replicator_version(), last_index, now);
                 self.replicators.insert(peer, replicator);
             }
         }
@@ -116,7 +127,12 @@ impl Leadership {
 
     /// Sends the commit index to the members that `conf` removes. They stop campaigning once they
     /// know that their removal is committed.
-    pub(crate) fn send_commit_index_to_removed_members(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
+    pub(crate) fn send_commit_index_to_removed_members(
+        &mut self,
+        conf: &ConfigurationEntry,
+        log: &Log,
+        step: &mut Step,
+    ) {
         let is_member = |peer: &PeerId| conf.contains(peer) || conf.is_learner(peer);
         for replicator in
             self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer))
@@ -155,7 +171,10 @@ impl Leadership {
 
     /// Returns the index of this leader's first entry when `committed` first reaches it, and `None`
     /// otherwise.
-    pub(crate) fn take_first_index_if_committed(&mut self, committed: LogIndex) -> Option<LogIndex> {
+    pub(crate) fn take_first_index_if_committed(
+        &mut self,
+        committed: LogIndex,
+    ) -> Option<LogIndex> {
         self.start_index.take_if(|start| *start <= committed)
     }
 

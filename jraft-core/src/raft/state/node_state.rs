@@ -314,7 +314,11 @@ impl NodeState {
     }
 
     /// Returns `reply` if this node is active. Otherwise rejects the request and returns `None`.
-    pub(in crate::raft) fn reject_if_inactive(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    pub(in crate::raft) fn reject_if_inactive(
+        &self,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
         if self.role.is_active() {
             return Some(reply);
         }
@@ -328,8 +332,10 @@ impl NodeState {
         self.log.commit(upto);
         let conf_index = self.conf.id.index;
         let commits_conf = from <= conf_index && conf_index <= upto;
-        let leader_first_index =
-            self.leadership.as_mut().and_then(|leadership| leadership.take_first_index_if_committed(upto));
+        let leader_first_index = self
+            .leadership
+            .as_mut()
+            .and_then(|leadership| leadership.take_first_index_if_committed(upto));
         if let Some(leader_first_index) = leader_first_index {
             self.commit_range(from, leader_first_index, step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));

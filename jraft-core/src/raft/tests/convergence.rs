@@ -26,8 +26,12 @@ pub(super) fn check_timers(group: &Group) {
                     .as_ref()
                     .is_some_and(|leadership| leadership.has_pending_commit_broadcast())
         };
-        let running: Vec<TimerKind> =
-            member.timers.keys().copied().filter(|kind| !has_pending_commit_broadcast(kind)).collect();
+        let running: Vec<TimerKind> = member
+            .timers
+            .keys()
+            .copied()
+            .filter(|kind| !has_pending_commit_broadcast(kind))
+            .collect();
         assert_eq!(
             running,
             expected,
@@ -64,7 +68,11 @@ pub(super) fn heal_and_converge(group: &mut Group) {
             if has_converged(group, leader) {
                 let pending_calls = group.members.iter().map(Member::pending_calls).sum::<usize>();
                 assert_eq!(pending_calls, 0, "every request must get a response");
-                let reads = group.members.iter().map(|member| member.linearizable_reads.len()).sum::<usize>();
+                let reads = group
+                    .members
+                    .iter()
+                    .map(|member| member.linearizable_reads.len())
+                    .sum::<usize>();
                 assert_eq!(reads, 0, "every read must complete");
                 return;
             }

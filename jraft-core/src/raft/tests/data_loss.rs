@@ -51,7 +51,8 @@ impl Group {
 
 #[test]
 fn leader_records_incarnations_once() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
+    let mut group =
+        Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();

@@ -9,7 +9,8 @@ use super::convergence::{heal_and_converge, leader_with_highest_term};
 use super::disk::{Disk, Image, meta_with_vote};
 use super::messages::append;
 use super::random::{
-    ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action, run_schedule,
+    ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action,
+    run_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -40,7 +41,8 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
 
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
+    let mut group =
+        Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };

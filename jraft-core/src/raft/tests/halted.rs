@@ -185,8 +185,8 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
             .leadership
             .as_ref()
             .and_then(|leadership| leadership.log_hash_check.describe_mismatches())
-    // Make the member report a different hash of the applied entries than the leader has.
-    // Installing the snapshot must clear that difference.
+        // Make the member report a different hash of the applied entries than the leader has.
+        // Installing the snapshot must clear that difference.
     };
     group.step(0, |state, _| {
         state.health.applied_hashes.add(applied_hash(1));

@@ -94,7 +94,9 @@ fn leader_that_removes_itself_transfers_leadership_immediately() {
     }
     group.settle();
     assert_eq!(group.state(0).role(), Role::Follower);
-    assert!((1..=group.task_count).all(|task| ["committed", "rejected"].contains(&group.outcome(task))));
+    assert!(
+        (1..=group.task_count).all(|task| ["committed", "rejected"].contains(&group.outcome(task)))
+    );
     assert_eq!(group.outcome(1), "committed");
     let is_leader = |i: usize| group.state(i).role() == Role::Leader;
     assert!(is_leader(1) || is_leader(2), "a successor must be elected without a timeout");

@@ -98,7 +98,8 @@ impl Group {
     fn deliver_request(&mut self, to: usize, request: RaftRequest, packet: Packet) {
         let (reply, response) = reply_to();
         if let RaftRequest::AppendEntries(append) = &request {
-            validate_append_entries(append, /* verify_checksums */ true).expect("nodes must send valid requests");
+            validate_append_entries(append, /* verify_checksums */ true)
+                .expect("nodes must send valid requests");
         }
         self.members[to].calls.push(Call { request: request.clone(), packet, response });
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));

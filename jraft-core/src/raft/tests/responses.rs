@@ -212,5 +212,8 @@ fn heartbeats_and_probes_have_own_timeouts() {
     assert_eq!(outbox_timeouts(&group, AppendKind::Entries), [Duration::from_millis(rpc)]);
     group.run_iteration(0);
     group.step(0, |state, step| state.on_heartbeat_tick(step));
-    assert_eq!(outbox_timeouts(&group, AppendKind::Heartbeat), [Duration::from_millis(election / 2)]);
+    assert_eq!(
+        outbox_timeouts(&group, AppendKind::Heartbeat),
+        [Duration::from_millis(election / 2)]
+    );
 }

@@ -179,7 +179,10 @@ fn busy_peer_is_retried_with_backoff_and_without_pipelining() {
         }
         requests_per_second.push(sent);
     }
-    assert!(requests_per_second[0] <= 4 && requests_per_second[1..].iter().all(|&sent| sent <= 2), "{requests_per_second:?}");
+    assert!(
+        requests_per_second[0] <= 4 && requests_per_second[1..].iter().all(|&sent| sent <= 2),
+        "{requests_per_second:?}"
+    );
     group.advance_ms(1000);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();

@@ -205,7 +205,8 @@ impl Group {
     pub(super) fn crash_keeping(&mut self, i: usize, surviving_writes: usize, keeps_meta: bool) {
         let member = &mut self.members[i];
         let image = member.disk.crash(surviving_writes, keeps_meta);
-        let (id, generation, directory_id) = (member.id.clone(), member.generation, member.directory_id);
+        let (id, generation, directory_id) =
+            (member.id.clone(), member.generation, member.directory_id);
         let (is_wiped, is_disk_paused) = (member.is_wiped, member.is_disk_paused);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
@@ -214,8 +215,7 @@ impl Group {
             generation,
             is_wiped,
             is_disk_paused,
-            directory_id:
-            directory_id,
+            directory_id: directory_id,
             clock_offset_ms,
             app_version,
             ..Member::new(id, image)
@@ -302,7 +302,11 @@ impl Group {
     }
 
     pub(super) fn finish_disk_operations(&mut self, i: usize) {
-        while self.finish_meta_save(i) || self.write_next_log_change(i) || self.sync_log(i) || self.finish_log_read(i) {}
+        while self.finish_meta_save(i)
+            || self.write_next_log_change(i)
+            || self.sync_log(i)
+            || self.finish_log_read(i)
+        {}
     }
 
     /// Completes the pending metadata save. Returns `false` if there is none.
@@ -390,7 +394,9 @@ impl Group {
             Effect::Abandoned(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.start_timer(i, kind, Duration::ZERO),
-            Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => self.start_timer(i, kind, elapsed),
+            Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => {
+                self.start_timer(i, kind, elapsed)
+            }
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }

@@ -110,7 +110,10 @@ fn done_runs_exactly_once_during_worker_shutdown() {
                 },
                 completed,
             ),
-            call_with(|queue, done| queue.push(FsmCommand::Apply(range_without_entries(done))), applied),
+            call_with(
+                |queue, done| queue.push(FsmCommand::Apply(range_without_entries(done))),
+                applied,
+            ),
             call_with(|_, done| drop(done), waiting),
             Box::new(move || assert!(matches!(block_on(outcome), Ok(Outcome::Unknown(_))))),
             Box::new({

@@ -96,8 +96,11 @@ impl TlsAcceptor {
         current: &Arc<ActiveConfig>,
     ) -> io::Result<Authenticated> {
         let configs = &current.configs;
-        let config =
-            if self.allows_anonymous { &configs.optional_client_auth_server } else { &configs.server };
+        let config = if self.allows_anonymous {
+            &configs.optional_client_auth_server
+        } else {
+            &configs.server
+        };
         let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
         let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();

@@ -64,13 +64,17 @@ impl TlsConfigs {
                     server_config(&chain, &key, &trust_store.optional_client_verifier, providers)?,
                 ))
             });
-        let (client, server, optional_client_auth_server) = configs.map_err(|error| match error {
-            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
-                &files.key,
-                format!("key does not match the certificate in {}", files.certificate.display()),
-            ),
-            error => TlsError::file(&files.key, error),
-        })?;
+        let (client, server, optional_client_auth_server) =
+            configs.map_err(|error| match error {
+                Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsError::file(
+                    &files.key,
+                    format!(
+                        "key does not match the certificate in {}",
+                        files.certificate.display()
+                    ),
+                ),
+                error => TlsError::file(&files.key, error),
+            })?;
         Ok(Self {
             client: Arc::new(client),
             server: Arc::new(server),

@@ -157,7 +157,10 @@ fn rejects_and_counts_operations_of_dead_process() {
     assert!(dead_disk.lock(&path("LOCK")).err().unwrap().to_string().contains("dead"));
     assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the ID generator");
     drop(handle);
-    assert_eq!((disk.rejected_ops_after_crash(), disk.last_op()), (rejected_ops_after_crash, last_op));
+    assert_eq!(
+        (disk.rejected_ops_after_crash(), disk.last_op()),
+        (rejected_ops_after_crash, last_op)
+    );
     assert_eq!(disk.bytes(&path("f")), content);
 }
 

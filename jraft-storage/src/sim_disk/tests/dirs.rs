@@ -46,7 +46,10 @@ fn directory_rename_is_atomic_under_power_loss() {
     // directory has after the power loss.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
-    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]]));
+    assert_eq!(
+        power_loss_outcomes(&disk),
+        file_lists(&[&["a/f", "a/g", "a/h"], &["b/f", "b/g", "b/h"]])
+    );
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
         (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
@@ -64,7 +67,10 @@ fn renames_unsynced_directory() {
     disk.sync_dir(&path("a/sub")).unwrap();
     disk.rename(&path("a"), &path("b")).unwrap();
     assert!(disk.is_dir(&path("b/sub")).unwrap());
-    assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]]));
+    assert_eq!(
+        power_loss_outcomes(&disk),
+        file_lists(&[&["x"], &["a/sub/f", "x"], &["b/sub/f", "x"]])
+    );
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(
         power_loss_outcomes(&disk),
@@ -88,7 +94,10 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     disk.remove(&path("a/g")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());
-    assert_eq!((oldest_unsynced_op(&disk), disk.oldest_unsynced_op_under(&path("a"))), (first_op, first_op));
+    assert_eq!(
+        (oldest_unsynced_op(&disk), disk.oldest_unsynced_op_under(&path("a"))),
+        (first_op, first_op)
+    );
     assert_eq!(power_loss_outcomes(&disk), file_lists(&[&[], &["a/f"], &["a/g"], &["a/f", "a/g"]]));
     // A new directory with the same name never contains files of the old one.
     disk.create_dir_all(&path("a")).unwrap();
@@ -116,7 +125,10 @@ fn tree_removal_is_durable_after_parent_fsync() {
     assert_eq!(power_loss_outcomes(&disk).len(), 4);
     let disk = disk.crash(Crash::Kill);
     disk.sync_dir(Path::new("/d")).unwrap();
-    assert_eq!((power_loss_outcomes(&disk), oldest_unsynced_op(&disk)), (file_lists(&[&[]]), u64::MAX));
+    assert_eq!(
+        (power_loss_outcomes(&disk), oldest_unsynced_op(&disk)),
+        (file_lists(&[&[]]), u64::MAX)
+    );
 }
 
 #[test]

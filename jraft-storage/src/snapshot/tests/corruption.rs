@@ -59,7 +59,11 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         let disk = disk_with_snapshots(&[10, 20], 2);
         corrupt(&disk, &dir(20));
         let names = disk.list(&dir(20)).unwrap();
-        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (10, NO_INSTALL_PENDING), "{expected}");
+        assert_eq!(
+            open_and_verify(&mut storage_retaining(&disk, 2)),
+            (10, NO_INSTALL_PENDING),
+            "{expected}"
+        );
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
         // The node replays the log and snapshots the same index again. A later snapshot is then
@@ -70,7 +74,11 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
             save(&mut storage, index, TAKEN_LOCALLY).unwrap();
         }
         corrupt(&disk, &dir(30));
-        assert_eq!(open_and_verify(&mut storage_retaining(&disk, 2)), (20, NO_INSTALL_PENDING), "{expected}");
+        assert_eq!(
+            open_and_verify(&mut storage_retaining(&disk, 2)),
+            (20, NO_INSTALL_PENDING),
+            "{expected}"
+        );
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_30", "snapshot_20"]);
     }
 }
@@ -103,7 +111,11 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
             assert!(error.contains(part), "{part}: {error}");
         }
         assert_eq!(disk.files(), files);
-        assert!(disk.ops()[op_count_before..].iter().all(|op| matches!(op, crate::sim_disk::Op::SyncDir(_))));
+        assert!(
+            disk.ops()[op_count_before..]
+                .iter()
+                .all(|op| matches!(op, crate::sim_disk::Op::SyncDir(_)))
+        );
     }
 }
 

@@ -6,7 +6,9 @@ use crate::testing::sample_size;
 /// Returns the kinds of crash to test: a killed process, a power loss that drops all unsynced
 /// changes, and several power losses that drop a random subset of them.
 fn crashes() -> impl Iterator<Item = Crash> {
-    [Crash::Kill, Crash::LoseUnsynced].into_iter().chain((0..sample_size(12) as u64).map(Crash::Tear))
+    [Crash::Kill, Crash::LoseUnsynced]
+        .into_iter()
+        .chain((0..sample_size(12) as u64).map(Crash::Tear))
 }
 
 /// The index of the recovered snapshot (0 if there is none), and whether its install marker is set.

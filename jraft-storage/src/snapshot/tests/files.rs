@@ -238,7 +238,10 @@ fn resume_keeps_only_intact_required_files() {
     draft.create(name).unwrap().write_all(bytes).unwrap();
     draft.seal(&table(20)).unwrap();
     storage.publish(draft, true).unwrap();
-    assert_eq!(open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced))), (20, true));
+    assert_eq!(
+        open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced))),
+        (20, true)
+    );
     // Saving a local snapshot removes the partial download to free its space.
     drop(storage.resume(&[]).unwrap());
     save(&mut storage, 30, false).unwrap();

@@ -34,7 +34,10 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
     );
     save(&mut storage, 30, NOT_INSTALLED)
         .unwrap_or_else(|error| panic!("after a full disk at {op_index}: {error}"));
-    assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (30, NOT_INSTALLED));
+    assert_eq!(
+        open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))),
+        (30, NOT_INSTALLED)
+    );
     count.load(Ordering::Relaxed) > op_index
 }
 

@@ -322,8 +322,11 @@ fn rejects_nonzero_padding() {
 #[test]
 fn rejects_segment_from_other_directory() {
     let disk = new_disk();
-    let options =
-        |directory_id| WalOptions { segment_bytes: TINY_SEGMENT, directory_id, ..WalOptions::default() };
+    let options = |directory_id| WalOptions {
+        segment_bytes: TINY_SEGMENT,
+        directory_id,
+        ..WalOptions::default()
+    };
     let shared = || crate::testing::shared(disk.clone());
     drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
     let error = WalEngine::open(shared(), dir(), options(8), null_logger()).err().unwrap();

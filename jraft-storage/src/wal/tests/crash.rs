@@ -154,7 +154,13 @@ pub(super) fn recovers_from_crash_during_recovery() {
 pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
         let crash = |op_index, mode, second_crash| {
-            crash_runner_at(Runner::with_preallocation_worker(steps), &script(), op_index, mode, second_crash)
+            crash_runner_at(
+                Runner::with_preallocation_worker(steps),
+                &script(),
+                op_index,
+                mode,
+                second_crash,
+            )
         };
         let mut op_index = 0;
         while crash(op_index, Crash::Kill, None) {

@@ -68,7 +68,10 @@ impl CountingDisk {
     fn take_counts(&self) -> CountsSnapshot {
         let open_count = self.counts.open.load(Ordering::Relaxed);
         let max = self.counts.max.swap(open_count, Ordering::Relaxed);
-        CountsSnapshot { peak_open: max, total_opens: self.counts.opened.swap(0, Ordering::Relaxed) }
+        CountsSnapshot {
+            peak_open: max,
+            total_opens: self.counts.opened.swap(0, Ordering::Relaxed),
+        }
     }
 
     fn open_log(&self) -> Log {

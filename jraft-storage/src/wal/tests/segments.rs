@@ -92,7 +92,10 @@ fn preallocates_incrementally_without_worker() {
         max_spare_writes = max_spare_writes.max(ops.iter().filter(is_spare_write).count());
     }
     assert!(disk.paths().contains(&segment(2)));
-    assert!(max_spare_writes <= 4, "expected at most 4 writes to spares per sync, got {max_spare_writes}");
+    assert!(
+        max_spare_writes <= 4,
+        "expected at most 4 writes to spares per sync, got {max_spare_writes}"
+    );
 }
 
 /// Opens a log that keeps at most five segment files, unless its live entries need more. Two files

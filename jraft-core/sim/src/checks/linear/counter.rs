@@ -150,7 +150,8 @@ fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<
     let mut acknowledged_sum = 0;
     for transition in transitions {
         let missing = transition.from - acknowledged_sum;
-        let invoked_count = unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.at);
+        let invoked_count =
+            unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.at);
         let covered = invoked_count.checked_sub(1).map_or(0, |last| unknown_additions[last].1);
         if missing > covered {
             return Err(vec![

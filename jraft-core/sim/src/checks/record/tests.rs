@@ -108,7 +108,10 @@ fn tracks_durable_snapshot() {
     disk.make_durable_below(3);
     record.snapshot_sealed(last_id(4));
     record.snapshot_published(3);
-    assert_eq!((record.durable_snapshot(), record.durable_last_index()), (LogId::NONE, LogIndex(0)));
+    assert_eq!(
+        (record.durable_snapshot(), record.durable_last_index()),
+        (LogId::NONE, LogIndex(0))
+    );
     record.snapshot_opened(last_id(4), 3);
     assert!(record.take_violation().is_none());
     disk.make_durable_below(4);
@@ -132,7 +135,9 @@ fn retains_votes_of_older_terms() {
     assert_eq!(record.durable_meta_term(), Term(3));
     disk.make_durable_below(u64::MAX);
     assert_eq!(record.durable_meta(), meta(4, None));
-    assert!(record.was_vote_durable(Term(3), &peer(1)) && !record.was_vote_durable(Term(3), &peer(2)));
+    assert!(
+        record.was_vote_durable(Term(3), &peer(1)) && !record.was_vote_durable(Term(3), &peer(2))
+    );
 }
 
 #[test]

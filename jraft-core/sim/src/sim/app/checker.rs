@@ -208,7 +208,8 @@ impl AppChecker {
             )));
         }
         self.compare_state(app, outcome.state, step.position()).map_err(add_context)?;
-        let app_state = AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
+        let app_state =
+            AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
         Ok((expected.reply, app_state))
     }
 

@@ -128,7 +128,8 @@ impl ClientInterceptor for Interceptor {
         // A retry with the same request ID reuses the operation number of the first attempt.
         let number =
             id.map_or_else(begin_operation, |id| requests.operation_number(id, begin_operation));
-        let command = Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
+        let command =
+            Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
         let proposal = self.member.propose_version(id, &command, version);
         let pending = PendingProposal { number, attempt, has_request_id: id.is_some() };

@@ -60,9 +60,16 @@ fn paused_and_dead_processes_do_not_run() {
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
     spawn_counter(&executor);
     executor.stop(0);
-    assert_eq!(executor.take_tasks_of_dead_processes().len(), 1, "the pending task must be returned");
+    assert_eq!(
+        executor.take_tasks_of_dead_processes().len(),
+        1,
+        "the pending task must be returned"
+    );
     spawn_counter(&executor);
-    assert!(executor.take_tasks_of_dead_processes().is_empty(), "a dead process must not spawn tasks");
+    assert!(
+        executor.take_tasks_of_dead_processes().is_empty(),
+        "a dead process must not spawn tasks"
+    );
     run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
 }

@@ -78,8 +78,13 @@ impl ArmedFaults {
     pub fn disarm(&mut self) {
         let injected = std::mem::take(&mut self.injected);
         let Self { has_disk_fault, has_state_machine_fault, was_disk_full, .. } = *self;
-        *self =
-            Self { has_disk_fault, has_state_machine_fault, was_disk_full, injected, ..Self::default() };
+        *self = Self {
+            has_disk_fault,
+            has_state_machine_fault,
+            was_disk_full,
+            injected,
+            ..Self::default()
+        };
     }
 
     /// Records a disk read, and returns whether it must fail.

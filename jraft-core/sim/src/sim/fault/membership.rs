@@ -66,7 +66,9 @@ impl World {
     /// member's incarnation (the random ID of its data directory).
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         let mut others = (0..self.voter_count()).filter(|&other| other != node);
-        if !self.is_wiped_member_readmitted() || !others.all(|other| self.knows_incarnation(other, node)) {
+        if !self.is_wiped_member_readmitted()
+            || !others.all(|other| self.knows_incarnation(other, node))
+        {
             return;
         }
         let Some(old_incarnation) = self.committed_incarnation(node) else { return };
@@ -125,7 +127,10 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     // Wait for messages delayed during the fault phase, which could depose the leader.
     let last_delayed_arrival = world.observer.checker.lock().facts.last_delayed_arrival;
     world.run_until(last_delayed_arrival, |_| false);
-    if world.run_until(world.executor.now() + world.election_and_commit_limit_nanos(), World::restore_backup) {
+    if world.run_until(
+        world.executor.now() + world.election_and_commit_limit_nanos(),
+        World::restore_backup,
+    ) {
         await_readmission(world);
     }
 }

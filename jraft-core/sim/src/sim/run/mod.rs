@@ -231,7 +231,10 @@ fn recovery_phase(world: &Arc<World>) {
         return check_history(world);
     }
     // Allow extra time, because a lost message may be retried only after several seconds.
-    if !await_convergence(world, 2 * world.election_and_commit_limit_nanos() + full_phase_nanos - client_run_nanos) {
+    if !await_convergence(
+        world,
+        2 * world.election_and_commit_limit_nanos() + full_phase_nanos - client_run_nanos,
+    ) {
         let state = describe_world(world);
         return world
             .executor

@@ -82,7 +82,8 @@ impl Scenario {
     /// `members a b`, `members a b learners c`: requests a membership change.
     pub(super) fn members(&mut self, words: &mut Words<'_>) -> CommandResult {
         let voters = self.parse_nodes(words)?;
-        let learners = if words.take_keyword("learners") { self.parse_nodes(words)? } else { Vec::new() };
+        let learners =
+            if words.take_keyword("learners") { self.parse_nodes(words)? } else { Vec::new() };
         self.world.inject(&Action::Members(voters, learners));
         NO_OUTPUT
     }

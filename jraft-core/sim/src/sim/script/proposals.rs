@@ -102,6 +102,9 @@ impl Scenario {
         if run::await_convergence(&self.world, 2 * self.world.election_and_commit_limit_nanos()) {
             return Ok(());
         }
-        Err(format!("I-27: the healed group did not converge: {}", run::describe_world(&self.world)))
+        Err(format!(
+            "I-27: the healed group did not converge: {}",
+            run::describe_world(&self.world)
+        ))
     }
 }

@@ -35,7 +35,8 @@ impl Scenario {
             "down" | "up" | "leader" | "candidate" | "follower" | "failed" => LogIndex::ZERO,
             other => return Err(format!("unknown condition {other:?}")),
         };
-        let term: Option<u64> = if words.take_keyword("term") { Some(words.value()?) } else { None };
+        let term: Option<u64> =
+            if words.take_keyword("term") { Some(words.value()?) } else { None };
         let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         let is_reached = |scenario: &Self| {
             let Some(handle) = scenario.node(node) else {

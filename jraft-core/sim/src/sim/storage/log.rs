@@ -384,7 +384,11 @@ impl RaftMetaStorage for SimMeta {
         let meta = self.file.lock().load()?;
         let context = &self.context;
         context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op());
-        context.observer.trace.write_recovered_vote(context.executor.now(), context.pid.node, meta.as_ref());
+        context.observer.trace.write_recovered_vote(
+            context.executor.now(),
+            context.pid.node,
+            meta.as_ref(),
+        );
         Ok(meta)
     }
 

@@ -210,7 +210,8 @@ impl AttemptChecker {
             Err(ProposeError::Unknown { status }) => {
                 let now = executor.now();
                 executor.sleep(None, MAX_STATUS_LAG).await;
-                let verdict = requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait());
+                let verdict =
+                    requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait());
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (

@@ -284,7 +284,8 @@ fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
     for (number, op) in (0..).zip(ops) {
         if matches!(op.completion, None | Some(Completion::Unknown)) {
             let returned = |(response, at)| Completion::Returned { at, response };
-            op.completion = Some(requests.applied_output(number).map_or(Completion::Failed, returned));
+            op.completion =
+                Some(requests.applied_output(number).map_or(Completion::Failed, returned));
         }
     }
 }

@@ -87,7 +87,11 @@ impl RequestTracker {
     /// Returns the first request with an attempt in flight on a live process.
     pub fn first_in_flight(&self, is_alive: impl Fn(ProcessId) -> bool) -> Option<u64> {
         let state = self.0.lock();
-        state.attempts_in_flight.values().find(|(pid, _)| is_alive(*pid)).map(|(_, request)| *request)
+        state
+            .attempts_in_flight
+            .values()
+            .find(|(pid, _)| is_alive(*pid))
+            .map(|(_, request)| *request)
     }
 
     /// Records that a state machine applied a request.

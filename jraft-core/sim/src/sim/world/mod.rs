@@ -364,8 +364,10 @@ impl World {
         let rejected_ops_after_crash =
             || self.nodes.iter().map(|node| node.disk.rejected_ops_after_crash()).sum::<u64>();
         let before = rejected_ops_after_crash();
-        let (futures, dead_services) =
-            (self.executor.take_tasks_of_dead_processes(), std::mem::take(&mut *self.dead_services.lock()));
+        let (futures, dead_services) = (
+            self.executor.take_tasks_of_dead_processes(),
+            std::mem::take(&mut *self.dead_services.lock()),
+        );
         drop((futures, dead_services));
         if rejected_ops_after_crash() != before {
             self.executor.fail("I-17: a destructor of a dead process wrote to its disk");

@@ -42,8 +42,8 @@ impl NodeState {
 
     /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
     fn diagnose_no_leader(&mut self, step: &mut Step) {
-        let defers_to_higher_priority =
-            self.election.priority.defers_to_higher_priority() && !self.election.no_leader.has_vote_results();
+        let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
+            && !self.election.no_leader.has_vote_results();
         // The other member, if any, for which the configuration records this node's data directory.
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
@@ -213,7 +213,8 @@ impl NodeState {
         let ballot = self.ballot();
         let incarnations = Incarnations::default();
         let reports = PeerReports::default();
-        self.election.candidacy = Some(Candidacy { ballot, own_vote_write_id, incarnations, reports });
+        self.election.candidacy =
+            Some(Candidacy { ballot, own_vote_write_id, incarnations, reports });
         let request_votes = Deferred::RequestVotes { term, last_log: self.log.last() };
         self.defer_until_persisted(own_vote_write_id, request_votes, step);
     }

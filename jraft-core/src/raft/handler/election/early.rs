@@ -51,8 +51,8 @@ impl NodeState {
             .is_none_or(|candidate| candidate == self.me());
         // A node with priority 0 (a last resort) does not campaign early during a round that is
         // reserved for higher priorities.
-        let defers_to_others =
-            self.election.priority.has_priority_zero() && self.election.priority.defers_to_higher_priority();
+        let defers_to_others = self.election.priority.has_priority_zero()
+            && self.election.priority.defers_to_higher_priority();
         let is_due = self.role == Role::Follower
             && self.leader.is_none()
             && self.election.last_leader_request_arrival <= since;

@@ -28,8 +28,9 @@ impl NodeState {
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
-        let can_campaign =
-            |successor: &Replicator| !leadership.is_lease_enabled() || successor.contact.can_campaign();
+        let can_campaign = |successor: &Replicator| {
+            !leadership.is_lease_enabled() || successor.contact.can_campaign()
+        };
         candidates
             .max_by_key(|(successor, priority)| {
                 (can_campaign(successor), successor.matched(), *priority)
@@ -44,7 +45,11 @@ impl NodeState {
         let reported_halt =
             reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
         reported_halt
-            || self.health.halt.as_ref().is_some_and(|halt| halt.was_transfer_rejected_by(&replicator.peer))
+            || self
+                .health
+                .halt
+                .as_ref()
+                .is_some_and(|halt| halt.was_transfer_rejected_by(&replicator.peer))
     }
 
     /// Transfers leadership to the caught-up voter with the highest priority, if its priority is
@@ -68,8 +73,9 @@ impl NodeState {
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);
         let best_peer = ready_peers.max_by_key(|peer| priority_sort_key(peer.priority()));
         let own_key = priority_sort_key(self.election.priority.own_priority());
-        let Some(target) =
-            best_peer.filter(|best_peer| priority_sort_key(best_peer.priority()) > own_key).cloned()
+        let Some(target) = best_peer
+            .filter(|best_peer| priority_sort_key(best_peer.priority()) > own_key)
+            .cloned()
         else {
             return;
         };

@@ -169,7 +169,8 @@ impl NodeState {
             if let Some(leadership) = &mut self.leadership {
                 // The successor may still campaign, and a lease would stop the voters from voting
                 // for it.
-                leadership.earliest_lease_request_at = step.now + self.setup.timing.election_timeout;
+                leadership.earliest_lease_request_at =
+                    step.now + self.setup.timing.election_timeout;
             }
         }
         if let Some(responder) = transfer.and_then(|transfer| transfer.responder) {

@@ -28,7 +28,8 @@ impl NodeState {
             let last = self.last_log().index.0;
             let peers = leadership.replicators.values();
             let contact_timeout = self.timing().election_timeout;
-            report.peers = peers.map(|peer| peer_report(peer, last, contact_timeout, now)).collect();
+            report.peers =
+                peers.map(|peer| peer_report(peer, last, contact_timeout, now)).collect();
             report.failure_tolerance = Some(self.failure_tolerance(leadership, now));
             report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
@@ -116,7 +117,12 @@ impl NodeState {
     }
 }
 
-fn peer_report(replicator: &Replicator, last: u64, contact_timeout: Duration, now: MonoTime) -> PeerReport {
+fn peer_report(
+    replicator: &Replicator,
+    last: u64,
+    contact_timeout: Duration,
+    now: MonoTime,
+) -> PeerReport {
     PeerReport {
         peer: replicator.peer.to_string(),
         state: replicator.replication_state(),

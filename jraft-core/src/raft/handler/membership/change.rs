@@ -90,7 +90,11 @@ impl NodeState {
                 ),
             };
         }
-        leadership.add_replicators([new_conf.peers(), new_conf.learners()].concat(), last, step.now);
+        leadership.add_replicators(
+            [new_conf.peers(), new_conf.learners()].concat(),
+            last,
+            step.now,
+        );
         let stage = ChangeStage::CatchingUp;
         leadership.change =
             Some(Box::new(Change { new_conf, stage, forced: is_forced, responder }));
@@ -159,7 +163,8 @@ impl NodeState {
             return self.abort_change(reason, step);
         }
         if !added.iter().all(|peer| {
-            find_replicator(peer).is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
+            find_replicator(peer)
+                .is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
         }) {
             return;
         }
@@ -293,7 +298,9 @@ impl NodeState {
         if !self.role.is_active() {
             return Err(Reason::NotActive(self.id().clone(), self.role));
         }
-        self.leadership.as_ref().map_or(Ok(()), |leadership| leadership.check_no_membership_change())?;
+        self.leadership
+            .as_ref()
+            .map_or(Ok(()), |leadership| leadership.check_no_membership_change())?;
         if !conf.is_valid() {
             return Err(Reason::InvalidChange(format!(
                 "{conf:?} has no voters, or lists a voter as a learner"

@@ -114,7 +114,8 @@ impl NodeState {
         // Readmission is automatic if the option is set, and otherwise requires a request.
         let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
-        let is_settled = self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
+        let is_settled =
+            self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
         let is_enabled = self.setup.options.raft.readmit_after_data_loss || is_requested;
         if !(is_enabled && is_idle && is_settled) || now < leadership.earliest_readmission_at {
             return None;
@@ -171,7 +172,10 @@ impl NodeState {
     /// Appends a copy of the current configuration if the leader has learned incarnations that the
     /// log does not record yet. This is needed because a leader's first entry covers only the
     /// voters that elected it.
-    pub(in crate::raft::handler) fn append_conf_if_incarnations_changed(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn append_conf_if_incarnations_changed(
+        &mut self,
+        step: &mut Step,
+    ) {
         let Some(leadership) = &self.leadership else { return };
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         if !is_idle || !self.conf.is_stable() || self.committed() < self.conf.id.index {

@@ -82,7 +82,8 @@ impl NodeState {
     /// announced cluster version applies only to the nodes that were members when it was announced.
     pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
         let conf_at_announcement = self.log.conf_at(self.membership.announced_version.committed);
-        let members = [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
+        let members =
+            [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
         PeerReports::inherited(members, self.membership.announced_version.versions)
     }
 

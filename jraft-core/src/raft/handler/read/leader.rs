@@ -39,9 +39,10 @@ impl Leadership {
 
     /// Completes the reads that a quorum has confirmed, and fails those that have timed out.
     fn complete_reads(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
-        let confirmed_at = self.time_reached_by_quorum(conf, step.now, |replicator: &Replicator| {
-            replicator.contact.leadership_confirmed_at()
-        });
+        let confirmed_at =
+            self.time_reached_by_quorum(conf, step.now, |replicator: &Replicator| {
+                replicator.contact.leadership_confirmed_at()
+            });
         let is_confirmed = |batch: &mut ReadBatch| {
             Some(batch.at) <= confirmed_at && batch.index <= log.committed()
         };
@@ -128,7 +129,8 @@ impl NodeState {
     /// this event loop iteration's AppendEntries requests are sent, because their responses can
     /// confirm the reads without an extra heartbeat.
     pub(in crate::raft::handler) fn advance_reads(&mut self, step: &mut Step) {
-        let Some(leadership) = self.leadership.as_mut().filter(|leadership| leadership.has_pending_reads())
+        let Some(leadership) =
+            self.leadership.as_mut().filter(|leadership| leadership.has_pending_reads())
         else {
             return;
         };

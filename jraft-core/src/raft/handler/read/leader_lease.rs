@@ -33,7 +33,9 @@ impl Leadership {
         let Some(lease) = &mut self.sender.lease else { return };
         lease.number += 1;
         lease.ms = if is_wanted { self.sender.setup.options.election_timeout_ms } else { 0 };
-        self.replicators.values_mut().for_each(|replicator| replicator.contact.forget_lease_confirmation());
+        self.replicators
+            .values_mut()
+            .for_each(|replicator| replicator.contact.forget_lease_confirmation());
     }
 
     /// Releases the lease, so that a successor need not wait for it to expire.
@@ -79,7 +81,9 @@ impl Leadership {
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
         let granted_at = || {
-            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| replicator.contact.lease_confirmed_at())
+            self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
+                replicator.contact.lease_confirmed_at()
+            })
         };
         self.is_lease_enabled()
             && granted_at().is_some_and(|granted_at| {
@@ -102,7 +106,10 @@ impl NodeState {
     pub(in crate::raft::handler) fn renew_lease_request_or_warn(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let is_wanted = leadership.is_lease_enabled();
-        if !is_wanted && leadership.transfer.is_none() && leadership.earliest_lease_request_at <= step.now {
+        if !is_wanted
+            && leadership.transfer.is_none()
+            && leadership.earliest_lease_request_at <= step.now
+        {
             leadership.set_lease_wanted(true);
         }
         if !is_wanted

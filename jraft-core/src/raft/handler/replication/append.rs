@@ -61,7 +61,8 @@ impl NodeState {
         let sender = (&request.server, request.cluster_id);
         // `check_cluster_id` returns `None` if it has rejected the request.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step) {
+        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step)
+        {
             return self.reject_append(request, reply, None, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;

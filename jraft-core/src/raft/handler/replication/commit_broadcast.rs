@@ -44,8 +44,10 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) {
-        for replicator in
-            self.replicators.values_mut().filter(|replicator| replicator.needs_commit_index(committed))
+        for replicator in self
+            .replicators
+            .values_mut()
+            .filter(|replicator| replicator.needs_commit_index(committed))
         {
             self.sender.send_heartbeat(replicator, log, step);
         }

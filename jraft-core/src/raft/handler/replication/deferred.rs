@@ -73,7 +73,9 @@ impl NodeState {
             Deferred::ClearInstallMarker(job_id) => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))
             }
-            Deferred::AcknowledgeInstall { term, reply } => self.send_deferred_install_response(term, reply, step),
+            Deferred::AcknowledgeInstall { term, reply } => {
+                self.send_deferred_install_response(term, reply, step)
+            }
         }
     }
 

@@ -167,10 +167,13 @@ pub(in crate::raft::handler) fn back_off(
 ) {
     // An error response usually means that the peer's log is full, so back off exponentially.
     let is_rejected = matches!(error, Some(RpcError::Remote(_)));
-    let doublings = if is_rejected { replicator.error_count().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
+    let doublings =
+        if is_rejected { replicator.error_count().min(MAX_BACKOFF_DOUBLINGS) } else { 0 };
     let max_backoff = timing.election_timeout.max(timing.heartbeat_interval);
-    replicator
-        .pause_after_failure(new_version, step.now + (timing.heartbeat_interval * (1 << doublings)).min(max_backoff));
+    replicator.pause_after_failure(
+        new_version,
+        step.now + (timing.heartbeat_interval * (1 << doublings)).min(max_backoff),
+    );
     let failures = replicator
         .contact
         .count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));

@@ -131,8 +131,8 @@ impl NodeState {
             .leadership
             .as_ref()
             .and_then(|leadership| leadership.max_compaction_index_for_peers(step.now));
-        if let Some(max_compaction_index_for_peers) =
-            max_compaction_index_for_peers.filter(|max_compaction_index_for_peers| *max_compaction_index_for_peers < upto)
+        if let Some(max_compaction_index_for_peers) = max_compaction_index_for_peers
+            .filter(|max_compaction_index_for_peers| *max_compaction_index_for_peers < upto)
         {
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
             if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {

@@ -178,7 +178,8 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step) {
+        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step)
+        {
             return self.respond_to_install(reply, false, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
@@ -208,7 +209,12 @@ impl NodeState {
     /// Returns `reply` if no job is running, so that the caller can start an install. If the same
     /// snapshot is already being installed, attaches `reply` to that install. Otherwise rejects the
     /// request.
-    fn admit_install_request(&mut self, last: LogId, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    fn admit_install_request(
+        &mut self,
+        last: LogId,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
         let Some(job) = &mut self.snapshots.job else { return Some(reply) };
         let job_id = job.job_id;
         let stage = job.stage;

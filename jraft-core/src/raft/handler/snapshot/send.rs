@@ -18,7 +18,11 @@ use crate::raft::state::replication::replicator::Replicator;
 impl Leadership {
     /// Sends the latest snapshot, which ends at `snapshot_index`, to each responsive peer that
     /// needs it.
-    pub(in crate::raft::handler) fn send_snapshots(&mut self, snapshot_index: LogIndex, step: &mut Step) {
+    pub(in crate::raft::handler) fn send_snapshots(
+        &mut self,
+        snapshot_index: LogIndex,
+        step: &mut Step,
+    ) {
         let is_responsive = self.responsive_filter(step.now);
         let recipients = self.replicators.values().filter(|replicator| {
             replicator.wants_snapshot(step.now)
@@ -69,7 +73,9 @@ impl Leadership {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_replicator_version();
         for replicator in self.replicators.values_mut() {
-            if replicator.is_installing_snapshot_older_than(compacted_index) && !is_responsive(replicator) {
+            if replicator.is_installing_snapshot_older_than(compacted_index)
+                && !is_responsive(replicator)
+            {
                 // A replicator's version changes on every reset. That invalidates the old
                 // InstallSnapshot request, which would otherwise be retried.
                 replicator.reset(new_version);
@@ -98,9 +104,7 @@ impl Leadership {
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
             Ok(_) => back_off(replicator, new_version, None, &self.sender.setup.timing, step),
-            Err(error) => {
-                back_off(replicator, new_version, error, &self.sender.setup.timing, step)
-            }
+            Err(error) => back_off(replicator, new_version, error, &self.sender.setup.timing, step),
         }
     }
 }

@@ -231,7 +231,8 @@ mod tests {
 
     /// The estimated size of a test entry: the fixed overhead plus a 10-byte payload.
     const ENTRY_BYTES: usize = 196 + 10;
-    const LARGE_LIMIT: BatchLimit = BatchLimit { entries: 100, bytes: 1 << 20, frame_bytes: 1 << 20 };
+    const LARGE_LIMIT: BatchLimit =
+        BatchLimit { entries: 100, bytes: 1 << 20, frame_bytes: 1 << 20 };
 
     fn slice(first: u64, count: u64) -> EntrySlice {
         let entry =

@@ -37,7 +37,9 @@ impl PeerReports {
     /// `versions`, which the previous leader announced as supported by all of them.
     pub(crate) fn inherited(members: Vec<PeerId>, versions: SupportedVersions) -> Self {
         let report = MemberReport { versions, ..MemberReport::default() };
-        Self(members.into_iter().map(|peer| (peer, ReportEntry { report, receipt: None })).collect())
+        Self(
+            members.into_iter().map(|peer| (peer, ReportEntry { report, receipt: None })).collect(),
+        )
     }
 
     /// Records the report in the response to a request sent at `sent_at`. Assumes that the member
@@ -51,8 +53,10 @@ impl PeerReports {
         now: MonoTime,
     ) {
         let read_at = sent_at + now.since(sent_at) / 2;
-        let clock_offset = (report.wall_ms != 0).then(|| wall_clock_offset(report.wall_ms, read_at));
-        self.0.insert(peer, ReportEntry { report, receipt: Some(Receipt { at: now, clock_offset }) });
+        let clock_offset =
+            (report.wall_ms != 0).then(|| wall_clock_offset(report.wall_ms, read_at));
+        self.0
+            .insert(peer, ReportEntry { report, receipt: Some(Receipt { at: now, clock_offset }) });
     }
 
     /// Adds `newer_reports`, replacing any existing reports of the same members. A new leader adds

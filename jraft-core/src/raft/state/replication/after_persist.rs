@@ -163,7 +163,10 @@ mod tests {
         assert!(writes.defer(meta, request_votes(3)).is_none());
         assert!(writes.pop_ready().is_none());
         assert!(writes.mark_durable(meta));
-        assert_eq!([vote_term(writes.pop_ready()), vote_term(writes.pop_ready())], [Some(2), Some(3)]);
+        assert_eq!(
+            [vote_term(writes.pop_ready()), vote_term(writes.pop_ready())],
+            [Some(2), Some(3)]
+        );
         assert!(writes.pop_ready().is_none() && writes.queue_len() == 1);
         assert!(
             writes.mark_durable(log) && !writes.mark_durable(meta) && !writes.mark_durable(log),

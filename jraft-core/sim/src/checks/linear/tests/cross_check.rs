@@ -200,7 +200,12 @@ fn search_matches_zones_on_longer_histories() {
     let mut linearizable_count = 0;
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
-        let load = Load { clients: 3, operations: 60 + rng.index(100), unknown_percent: 2, failed_percent: 5 };
+        let load = Load {
+            clients: 3,
+            operations: 60 + rng.index(100),
+            unknown_percent: 2,
+            failed_percent: 5,
+        };
         let history = mutated_register(load, 0, rng);
         let expected = preprocess(&history).is_ok();
         linearizable_count += u64::from(expected);

@@ -9,7 +9,8 @@ use crate::checks::linear::{
     check_counter, check_registers,
 };
 
-const LONG_LOAD: Load = Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };
+const LONG_LOAD: Load =
+    Load { clients: 5, operations: 2_000, unknown_percent: 5, failed_percent: 5 };
 
 /// Runs `check` and prints the elapsed time, to make regressions visible. The time is not asserted.
 #[expect(clippy::disallowed_methods, reason = "measures real elapsed time")]
@@ -37,7 +38,12 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
                     "seed {seed}, {clients} clients, {unknown_percent} % unknown, {cas_percent} % \
                      compare-and-set"
                 );
-                (label, Load { clients, unknown_percent, ..LONG_LOAD }, cas_percent, seed)
+                (
+                    label,
+                    Load { clients, unknown_percent, ..LONG_LOAD },
+                    cas_percent,
+                    seed,
+                )
             },
         )
     })
@@ -89,7 +95,8 @@ fn detects_stale_read_at_end() {
 /// history first, and the plain search (`check`) must detect this.
 #[test]
 fn detects_future_read_regardless_of_preprocessing() {
-    let mut history = register_history(Load { unknown_percent: 0, ..LONG_LOAD }, 30, &mut SimRng::new(4));
+    let mut history =
+        register_history(Load { unknown_percent: 0, ..LONG_LOAD }, 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
@@ -125,7 +132,8 @@ fn detects_unexplained_failed_swaps() {
     // such operation can explain one failure, and there is one more failure than there are such
     // operations. This is the worst case for the search, which tries every pairing, so only the
     // lighter loads are used.
-    let is_light = |load: &Load, cas_percent| load.clients == 5 && load.unknown_percent + cas_percent < 50;
+    let is_light =
+        |load: &Load, cas_percent| load.clients == 5 && load.unknown_percent + cas_percent < 50;
     for (label, load, cas_percent, seed) in
         loads().filter(|(_, load, cas_percent, _)| is_light(load, *cas_percent))
     {
@@ -164,15 +172,20 @@ fn totals_in_second_half(history: &mut [CounterOp]) -> impl Iterator<Item = &mut
 #[test]
 fn detects_lost_or_duplicated_addition() {
     for (unknown_percent, max_amount) in [(0, 1), (5, 1), (20, 1), (0, 5), (5, 5)] {
-        let label =
-            |kind: &str| format!("counter, {kind}, {unknown_percent} % unknown, amounts up to {max_amount}");
+        let label = |kind: &str| {
+            format!("counter, {kind}, {unknown_percent} % unknown, amounts up to {max_amount}")
+        };
         let timed_check = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check_counter(history, Budget::default()))
         };
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter_history(Load { unknown_percent, ..LONG_LOAD }, max_amount, &mut SimRng::new(6));
+        let history = counter_history(
+            Load { unknown_percent, ..LONG_LOAD },
+            max_amount,
+            &mut SimRng::new(6),
+        );
         assert_eq!(timed_check("linearizable", &history), Verdict::Linearizable);
 
         let mut with_lost = history.clone();

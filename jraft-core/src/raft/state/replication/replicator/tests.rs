@@ -49,11 +49,17 @@ fn window_is_bounded_by_count_and_bytes() {
     replicator.record_sent(1, 10);
     assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS));
     let second = replicator.record_sent(1, 10);
-    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS), "the request limit must close the window");
+    assert!(
+        !replicator.wants_entries(NOW, WINDOW_REQUESTS),
+        "the request limit must close the window"
+    );
     assert_eq!(replicator.on_accepted(second, NOW), Some(LogIndex(2)));
     let mut replicator = replicating(0);
     replicator.record_sent(1, WINDOW_BYTES + 1);
-    assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS), "the byte limit must close the window");
+    assert!(
+        !replicator.wants_entries(NOW, WINDOW_REQUESTS),
+        "the byte limit must close the window"
+    );
 }
 
 #[test]
@@ -136,7 +142,10 @@ fn full_window_opens_on_response() {
     assert!(!replicator.wants_entries(NOW, WINDOW_REQUESTS));
     replicator.on_accepted(full_request, NOW);
     replicator.record_sent(1, WINDOW_BYTES - 1);
-    assert!(replicator.wants_entries(NOW, WINDOW_REQUESTS), "acknowledged bytes must leave the window");
+    assert!(
+        replicator.wants_entries(NOW, WINDOW_REQUESTS),
+        "acknowledged bytes must leave the window"
+    );
 }
 
 #[test]
@@ -217,7 +226,9 @@ fn idle_peer_needs_commit_index_until_it_is_sent() {
     replicator.on_accepted(entries, NOW);
     assert!(replicator.needs_commit_index(LogIndex(3)));
     replicator.record_commit_sent(LogIndex(3));
-    assert!(!replicator.needs_commit_index(LogIndex(3)) && replicator.needs_commit_index(LogIndex(9)));
+    assert!(
+        !replicator.needs_commit_index(LogIndex(3)) && replicator.needs_commit_index(LogIndex(9))
+    );
     replicator.record_commit_sent(LogIndex(5));
     assert!(
         !replicator.needs_commit_index(LogIndex(9)),

@@ -541,7 +541,10 @@ fn meta_save_waits_for_fsync_despite_later_flush() {
     let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
     write(&mut worker, 0, 1);
     write(&mut worker, 1, 1);
-    assert_eq!((engine.flushes_and_pending_syncs(), reported_events(&flushed_inbox).durable.len()), ((1, 1), 1));
+    assert_eq!(
+        (engine.flushes_and_pending_syncs(), reported_events(&flushed_inbox).durable.len()),
+        ((1, 1), 1)
+    );
     let mut context = Context::from_waker(Waker::noop());
     let mut save = pin!(worker.execute(meta_command(0, 2)));
     assert!(
