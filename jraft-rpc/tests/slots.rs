@@ -32,7 +32,9 @@ fn ping() -> Vec<u8> {
 
 /// Returns a request to which the test application never responds, because its body is `keep`.
 fn unanswered_request() -> Vec<u8> {
-    encode_user_request(UserMessage::new("test.Echo", "keep")).to_frame(/* id */ 2, /* timeout_ms */ 60_000).to_vec()
+    encode_user_request(UserMessage::new("test.Echo", "keep"))
+        .to_frame(/* id */ 2, /* timeout_ms */ 60_000)
+        .to_vec()
 }
 
 /// Sends a request. Returns the class of the response, or `None` if the connection is closed.
@@ -93,7 +95,9 @@ fn new_client_waits_while_all_slots_are_busy() {
         *server.node.holds_append_responses.lock() = true;
         let mut busy_clients = [server.connect_raw().await, server.connect_raw().await];
         for (first_index, busy_client) in (1..).zip(&mut busy_clients) {
-            busy_client.send(&to_frame(&append(first_index, /* count */ 1), /* timeout_ms */ 60_000)).await;
+            busy_client
+                .send(&to_frame(&append(first_index, /* count */ 1), /* timeout_ms */ 60_000))
+                .await;
         }
         let mut waiting_client = server.connect_raw().await;
         waiting_client.send(&ping()).await;
@@ -197,7 +201,9 @@ fn silent_connections_do_not_delay_calls() {
         let server = server(/* max_connections */ 1024, Arc::new(PipeNet::new())).await;
         let (member, net) = server.client_with_connection_counter();
         assert_eq!(
-            member.call(&server.endpoint, append(/* first_index */ 1, /* count */ 1), TIMEOUT).await,
+            member
+                .call(&server.endpoint, append(/* first_index */ 1, /* count */ 1), TIMEOUT)
+                .await,
             Ok(append_response(1))
         );
         let started = tokio::time::Instant::now();

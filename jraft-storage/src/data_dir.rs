@@ -65,7 +65,11 @@ impl DataDir {
     ///
     /// Fails if the directory has lost its log. With an empty log, the node would vote for
     /// candidates that lack entries it has acknowledged.
-    pub(crate) fn open_wal(&self, options: WalOptions, logger: Logger) -> Result<WalEngine, StorageError> {
+    pub(crate) fn open_wal(
+        &self,
+        options: WalOptions,
+        logger: Logger,
+    ) -> Result<WalEngine, StorageError> {
         self.check_log_not_lost()?;
         let options = WalOptions { directory_id: self.id, ..options };
         WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, logger)

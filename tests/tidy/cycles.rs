@@ -72,7 +72,7 @@ fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> Str
 }
 
 /// Returns the longest prefix of `path` that is one of `modules`.
-fn owner(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
+fn containing_module(path: &str, modules: &BTreeMap<String, &Source>) -> Option<String> {
     let mut path = path;
     while !modules.contains_key(path) {
         path = path.rsplit_once("::")?.0;

@@ -48,8 +48,8 @@ fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
         let table = table.split("\n[").next().unwrap_or_default();
         let local_lines = table.lines().filter(|line| line.starts_with("jraft-"));
         let dependencies = local_lines.filter_map(|line| line.split(['.', ' ']).next());
-        let missing =
-            dependencies.filter(|dependency| !published_names.contains(dependency) || !has_version(dependency));
+        let missing = dependencies
+            .filter(|dependency| !published_names.contains(dependency) || !has_version(dependency));
         findings.extend(
             missing.map(|dependency| format!("{}: {dependency} is not published", manifest.path)),
         );
@@ -87,7 +87,12 @@ fn published_packages_have_metadata() {
     let sample = "[package]\nname = \"x\"\ndescription = \"y\"\n";
     let check = missing_package_metadata;
     assert_finds(/* expected */ 5, "x/Cargo.toml", sample, check);
-    assert_finds(/* expected */ 0, "x/Cargo.toml", &format!("{sample}publish = false\n"), check);
+    assert_finds(
+        /* expected */ 0,
+        "x/Cargo.toml",
+        &format!("{sample}publish = false\n"),
+        check,
+    );
 }
 
 #[test]

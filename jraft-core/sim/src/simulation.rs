@@ -225,7 +225,8 @@ impl<S> Sim<S> {
         };
         let new_plan = |seed| {
             let has_custom_clients = spec.command_generator.is_none();
-            let mut plan = if has_custom_clients { custom_client_plan(seed) } else { app_plan(seed) };
+            let mut plan =
+                if has_custom_clients { custom_client_plan(seed) } else { app_plan(seed) };
             plan.options.extend(self.options.iter().cloned());
             plan
         };
@@ -245,7 +246,10 @@ impl<S> Sim<S> {
                 .zip(reports)
                 .find_map(|(plan, report)| Some((plan, extract_violation(report)?)));
             if let Some((plan, violation)) = violation {
-                panic!("{}", minimize_failure(&spec, plan, violation, max_shrink_runs).report(&name));
+                panic!(
+                    "{}",
+                    minimize_failure(&spec, plan, violation, max_shrink_runs).report(&name)
+                );
             }
         }
     }
@@ -289,7 +293,8 @@ fn minimize_failure(
     let run_one = |plan: &plan::Plan, with_timeline| {
         run_plans(spec, std::slice::from_ref(plan), with_timeline).remove(0)
     };
-    let mut run_candidate = |plan: &plan::Plan| extract_violation(run_one(plan, /* with_timeline */ false));
+    let mut run_candidate =
+        |plan: &plan::Plan| extract_violation(run_one(plan, /* with_timeline */ false));
     let shrunk = shrink(plan, max_shrink_runs, &mut run_candidate, /* report */ &mut |_| {});
     let (plan, violation) = match shrunk {
         Ok(shrunk) => (shrunk.plan, shrunk.violation),
@@ -354,7 +359,8 @@ mod tests {
         };
         let spec = app_spec(Sum::default, Clients::Run(Arc::new(client)), Vec::new());
         let plan = custom_client_plan(/* seed */ 5);
-        let reports = run_plans(&Arc::new(spec), &[plan.clone(), plan], /* with_timeline */ false);
+        let reports =
+            run_plans(&Arc::new(spec), &[plan.clone(), plan], /* with_timeline */ false);
         let [first, second] = &reports[..] else { panic!("expected two reports") };
         assert_eq!((&first.violation, &second.violation), (&None, &None));
         // `sessions` counts the completed calls of `client`.

@@ -442,7 +442,8 @@ impl CliService {
     /// # }
     /// ```
     pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), AdminError> {
-        let response = self.send_command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
+        let response =
+            self.send_command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
         response.map(drop).map_err(AdminError::from_response)
     }
 

@@ -21,10 +21,12 @@ pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
     // `Class::find` knows the Java class names of SOFAJRaft's messages. A class without a required
     // access level is not a request that nodes handle.
     match Class::find(&request.class).map(|class| (class, required_access(class))) {
-        Some((class, Some(access))) => match denial_reason(connection.client_identity.get(), access) {
-            Some(reason) => deny(connection, &request, &reason),
-            None => handle_raft_request(connection, class, &request),
-        },
+        Some((class, Some(access))) => {
+            match denial_reason(connection.client_identity.get(), access) {
+                Some(reason) => deny(connection, &request, &reason),
+                None => handle_raft_request(connection, class, &request),
+            }
+        }
         Some((_, None)) => respond_no_processor(connection, &request),
         None => match find_processor(connection, &request) {
             Some(processor) => handle_user_request(connection, &*processor, request),

@@ -471,7 +471,8 @@ impl Record {
     pub fn snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
-        let is_older_after_corruption = recovered.index < self.snapshot.index && std::mem::take(&mut self.snapshot_may_be_corrupt);
+        let is_older_after_corruption = recovered.index < self.snapshot.index
+            && std::mem::take(&mut self.snapshot_may_be_corrupt);
         if recovered != self.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
                 "I-15: recovered a snapshot up to {recovered}, but one up to {} was durable",

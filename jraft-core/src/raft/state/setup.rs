@@ -26,8 +26,15 @@ impl Setup {
         // twice, and assumes that the other peer's ID is as long as this node's.
         let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
         let frame_bytes = options.rpc.max_frame_bytes as usize;
-        let max_entry_bytes_per_request = frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
-        Self { max_entry_bytes_per_request, timing: Timing::new(&options), app_version: 1, id, options }
+        let max_entry_bytes_per_request =
+            frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
+        Self {
+            max_entry_bytes_per_request,
+            timing: Timing::new(&options),
+            app_version: 1,
+            id,
+            options,
+        }
     }
 
     pub(crate) const fn me(&self) -> &PeerId {
@@ -61,7 +68,9 @@ impl Timing {
                 election_ms * u64::from(options.leader_lease_time_ratio) / 100,
             ),
             rpc_timeout: Duration::from_millis(options.rpc.rpc_default_timeout),
-            install_snapshot_timeout: Duration::from_millis(options.rpc.rpc_install_snapshot_timeout),
+            install_snapshot_timeout: Duration::from_millis(
+                options.rpc.rpc_install_snapshot_timeout,
+            ),
             read_timeout: Duration::from_secs(2),
             commit_broadcast_delay: Duration::from_millis(10),
         }

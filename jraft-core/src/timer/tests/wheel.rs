@@ -112,7 +112,8 @@ impl Model {
     fn check(&self, wheel: &Wheel<usize>) {
         assert_eq!(wheel.len(), self.waiting.len());
         assert_eq!(wheel.is_empty(), self.waiting.is_empty());
-        let first = self.waiting.first_key_value().map(|(&(due_tick, _), _)| self.tick_end(due_tick));
+        let first =
+            self.waiting.first_key_value().map(|(&(due_tick, _), _)| self.tick_end(due_tick));
         let next = wheel.next_deadline().map(MonoTime::as_nanos);
         assert_eq!(next.is_some(), first.is_some());
         assert!(next <= first, "next deadline is late: got {next:?}, expected {first:?}");

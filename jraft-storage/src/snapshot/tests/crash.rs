@@ -132,9 +132,15 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
 pub(super) fn crash_during_quarantine_keeps_intact_snapshot() {
     let disk = disk_with_snapshots(&[5, 10, 20, 30], /* max_snapshots */ 4);
     for index in [20, 30] {
-        disk.flip_bit(&Path::new(ROOT).join(format!("snapshot_{index}/data")), /* byte */ 2999, /* bit */ 0);
+        disk.flip_bit(
+            &Path::new(ROOT).join(format!("snapshot_{index}/data")),
+            /* byte */ 2999,
+            /* bit */ 0,
+        );
     }
-    crash_at_each_operation(&disk, &|storage| storage.prune(/* on_freed */ &|_| Ok(())), |snapshot, _| {
-        assert_eq!(snapshot, (10, UNMARKED))
-    });
+    crash_at_each_operation(
+        &disk,
+        &|storage| storage.prune(/* on_freed */ &|_| Ok(())),
+        |snapshot, _| assert_eq!(snapshot, (10, UNMARKED)),
+    );
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::model::{Call, Crash, Runner};
 use super::*;
-use crate::testing::{sample_size, crash_point_stride};
+use crate::testing::{crash_point_stride, sample_size};
 
 /// Returns a workload that uses every kind of call and spans several segments.
 ///

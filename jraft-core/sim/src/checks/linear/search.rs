@@ -120,7 +120,11 @@ impl<'a, M: Model> Search<'a, M> {
                 self.update_longest_order();
                 let Some(resume_at) = self.backtrack() else {
                     return Verdict::Violation {
-                        explanation: describe::explain(self.model, self.history, &self.longest_order),
+                        explanation: describe::explain(
+                            self.model,
+                            self.history,
+                            &self.longest_order,
+                        ),
                     };
                 };
                 cursor = resume_at;
@@ -174,8 +178,10 @@ impl<'a, M: Model> Search<'a, M> {
             return false;
         }
         self.flip(choice);
-        let visits =
-            self.visited.entry((self.linearized_completed.packed(), next_state.clone())).or_default();
+        let visits = self
+            .visited
+            .entry((self.linearized_completed.packed(), next_state.clone()))
+            .or_default();
         if visits.iter().any(|visited_set| visited_set.is_subset(&self.linearized_unknown)) {
             self.flip(choice);
             return false;

@@ -174,7 +174,8 @@ impl AppChecker {
     /// Returns the statistics of the run.
     pub fn stats(&self) -> AppStats {
         let reference = self.reference.lock();
-        let sessions = self.spec.command_generator.is_none().then(|| self.sessions.load(Ordering::Relaxed));
+        let sessions =
+            self.spec.command_generator.is_none().then(|| self.sessions.load(Ordering::Relaxed));
         let mut stats =
             AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
         let commands = reference.outcomes.iter().filter(|((_, is_command), _)| *is_command);

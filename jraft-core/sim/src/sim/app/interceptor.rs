@@ -78,7 +78,10 @@ impl Interceptor {
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
         if has_request_id && result.as_ref().is_err_and(is_client_error) {
-            return observer.request_tracker.iter().for_each(|requests| requests.end_attempt(attempt));
+            return observer
+                .request_tracker
+                .iter()
+                .for_each(|requests| requests.end_attempt(attempt));
         }
         let checker = AttemptChecker {
             observer,
@@ -117,7 +120,8 @@ impl ClientInterceptor for Interceptor {
         version: u32,
         callback: ProposalCallback,
     ) {
-        let (executor, Some(requests)) = (&self.observer.executor, &self.observer.request_tracker) else {
+        let (executor, Some(requests)) = (&self.observer.executor, &self.observer.request_tracker)
+        else {
             return;
         };
         self.count_call();

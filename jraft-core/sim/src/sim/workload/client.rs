@@ -50,7 +50,10 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
 
 /// Returns whether the application under test has its own clients.
 fn app_has_own_clients(observer: &Observer) -> bool {
-    observer.app_checker.get().is_some_and(|app_checker| app_checker.spec().command_generator.is_none())
+    observer
+        .app_checker
+        .get()
+        .is_some_and(|app_checker| app_checker.spec().command_generator.is_none())
 }
 
 /// Proposes an operation to node `to` without waiting for the outcome, and returns the operation's

@@ -287,7 +287,8 @@ impl SimStateMachine {
     /// Encodes the reply to command `number`. The application's reply is appended if the test runs
     /// the application's own client code, rather than a command generator.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
-        let has_own_clients = |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
+        let has_own_clients =
+            |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
         match app_reply.filter(|_| self.observer.app_checker.get().is_some_and(has_own_clients)) {
             Some(app_reply) => [output.encode(number), app_reply].concat().into(),
             None => output.encode(number),

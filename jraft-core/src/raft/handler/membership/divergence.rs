@@ -36,7 +36,11 @@ impl NodeState {
     }
 
     /// Returns `reply`, or rejects the request and returns `None` if the log has diverged.
-    pub(super) fn reject_if_log_diverged(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
+    pub(super) fn reject_if_log_diverged(
+        &self,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
         if self.membership.divergence.is_none() {
             return Some(reply);
         }

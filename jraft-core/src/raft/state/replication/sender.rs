@@ -129,7 +129,8 @@ impl Sender {
         let request_kind = RequestKind::Append { version: replicator.version(), seq };
         // This request is answered only after all earlier ones, so the timeout includes the time to
         // transmit all bytes in flight.
-        let timeout = self.setup.timing.rpc_timeout + transmission_timeout(replicator.inflight_bytes());
+        let timeout =
+            self.setup.timing.rpc_timeout + transmission_timeout(replicator.inflight_bytes());
         let request = (AppendKind::Entries, LogId::new(prev, term), entries);
         self.send(replicator, request, request_kind, timeout, log, step);
     }

@@ -38,12 +38,7 @@ fn loads() -> impl Iterator<Item = (String, Load, u64, u64)> {
                     "seed {seed}, {clients} clients, {unknown_percent} % unknown, {cas_percent} % \
                      compare-and-set"
                 );
-                (
-                    label,
-                    Load { clients, unknown_percent, ..LONG_LOAD },
-                    cas_percent,
-                    seed,
-                )
+                (label, Load { clients, unknown_percent, ..LONG_LOAD }, cas_percent, seed)
             },
         )
     })
@@ -181,11 +176,8 @@ fn detects_lost_or_duplicated_addition() {
         let search = |kind: &str, history: &[CounterOp]| {
             timed(&label(kind), || check(&Counter, history, Budget::default()))
         };
-        let history = counter_history(
-            Load { unknown_percent, ..LONG_LOAD },
-            max_amount,
-            &mut SimRng::new(6),
-        );
+        let history =
+            counter_history(Load { unknown_percent, ..LONG_LOAD }, max_amount, &mut SimRng::new(6));
         assert_eq!(timed_check("linearizable", &history), Verdict::Linearizable);
 
         let mut with_lost = history.clone();
