@@ -59,7 +59,7 @@ pub fn cargo_in(workspace: &Path, target: &Path, arguments: &[&str]) -> Output {
         command.arg("--release");
     }
     // Use one build directory for all workspaces, so that third-party packages are built only once.
-    command.env("CARGO_BUILD_BUILD_DIR", self::target_dir());
+    command.env("CARGO_BUILD_BUILD_DIR", target_dir());
     command.args(rest).current_dir(workspace).stdin(Stdio::null()).output().unwrap()
 }
 
