@@ -61,8 +61,7 @@ impl NodeState {
         let sender = (&request.server, request.cluster_id);
         // `check_cluster_id` returns `None` if it has rejected the request.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step)
-        {
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.reject_append(request, reply, None, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
@@ -111,7 +110,7 @@ impl NodeState {
     /// Makes this node a follower of `server`, the sender of a request in `term`. Returns `false`
     /// if this node already knows a different leader in that term. It then moves to the next term
     /// instead, which makes both leaders step down.
-    pub(in crate::raft::handler) fn try_follow_sender(
+    pub(in crate::raft::handler) fn check_step_down(
         &mut self,
         term: Term,
         server: &PeerId,

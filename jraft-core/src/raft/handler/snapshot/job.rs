@@ -178,8 +178,7 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if request.term < self.term || !self.try_follow_sender(request.term, &request.server, step)
-        {
+        if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.respond_to_install(reply, false, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
