@@ -100,7 +100,7 @@ pub enum MemberRole {
     Learner,
     /// The node is a member, but knows no leader.
     NoLeader,
-    /// The process at this address does not run such a node.
+    /// The process at this address responded, but runs no node with this group name and peer ID.
     NotFound,
     Unreachable,
     /// The node rejected the status request.
@@ -149,8 +149,8 @@ impl Overview {
     /// Assesses the group. Rates cover the time since the overview `previous`.
     ///
     /// The nodes may belong to several groups with the same name. The overview then describes only
-    /// one of them: that of the first leader that is named in `statuses` and also reports itself as
-    /// the leader.
+    /// one of these groups: it takes the first node that is reported as leader in `statuses` and
+    /// that also considers itself the leader, and describes that node's group.
     pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
         let leader = confirmed_leader(statuses);
         let conf = leader.and_then(|leader| leader.members.as_ref());

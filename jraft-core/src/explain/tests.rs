@@ -8,8 +8,8 @@ use super::support::record;
 use super::{Record, RecordKind, StepDown, explain, explain_no_leader};
 
 const SECOND: u64 = 1000;
-/// The time at which the old leader steps down, in milliseconds.
-const END: u64 = 100 * SECOND;
+/// The time at which term 7 ends because its leader steps down, in milliseconds.
+const TERM_END: u64 = 100 * SECOND;
 
 /// The records of a group of three in which `a` is leader in term 7. `diagnose` adds the election
 /// of `b` in term 8.
@@ -51,16 +51,16 @@ impl Scenario {
             peers: peers.into(),
             certificate_error: None,
         };
-        self.add("a:1", END, RecordKind::SteppedDown(step_down));
+        self.add("a:1", TERM_END, RecordKind::SteppedDown(step_down));
         self
     }
 
-    /// Records that both followers stop following the leader, 500 ms after `END`. They last
-    /// received a message from it `silence_ms` before `END`.
+    /// Records that both followers stop following the leader, 500 ms after `TERM_END`. Their last
+    /// message from the leader arrived `silence_ms` before `TERM_END`.
     fn with_leader_lost(mut self, cause: Cause, silence_ms: u64) -> Self {
         for name in ["b:1", "c:1"] {
             let leader = "a:1".parse().unwrap();
-            let time = END + 500;
+            let time = TERM_END + 500;
             let last_contact_ms = 500 + silence_ms;
             self.add(
                 name,
@@ -86,8 +86,8 @@ impl Scenario {
     }
 
     fn diagnose(mut self) -> super::Diagnosis {
-        self.add("b:1", END + 600, RecordKind::Campaigned { term: 8 });
-        self.add("b:1", END + 610, RecordKind::BecameLeader { term: 8 });
+        self.add("b:1", TERM_END + 600, RecordKind::Campaigned { term: 8 });
+        self.add("b:1", TERM_END + 610, RecordKind::BecameLeader { term: 8 });
         let mut diagnoses = explain(&self.0);
         assert_eq!(diagnoses.len(), 1, "{diagnoses:#?}");
         let diagnosis = diagnoses.remove(0);
@@ -131,7 +131,7 @@ fn self_reported_failure_takes_precedence() {
         .with_step_down(Cause::DiskHung, 5000)
         .with_leader_lost(Cause::Unresponsive, 5000);
     let timer_delay = RecordKind::TimersLate { delay_ms: 5000, suspended: false };
-    assert_eq!(scenario.with_record("a:1", END, timer_delay).cause(), Cause::DiskHung);
+    assert_eq!(scenario.with_record("a:1", TERM_END, timer_delay).cause(), Cause::DiskHung);
 }
 
 /// The followers report `Killed` when they find the leader's port closed. That does not prove that
@@ -150,7 +150,7 @@ fn finds_transfer_cause_on_leader_or_successor() {
     {
         let with_timeout_now = |scenario: Scenario| {
             let leader = "a:1".parse().unwrap();
-            scenario.with_record("b:1", END + 590, RecordKind::TimeoutNowReceived { leader, cause })
+            scenario.with_record("b:1", TERM_END + 590, RecordKind::TimeoutNowReceived { leader, cause })
         };
         // The old leader's process has since exited.
         let exited = with_timeout_now(
@@ -159,7 +159,7 @@ fn finds_transfer_cause_on_leader_or_successor() {
         assert_eq!(exited.cause(), cause);
         let transfer_started = RecordKind::TransferStarted { term: 7, cause };
         let running = Scenario::new()
-            .with_record("a:1", END - 10, transfer_started)
+            .with_record("a:1", TERM_END - 10, transfer_started)
             .with_step_down(Cause::HigherTerm, 50);
         assert_eq!(running.cause(), cause);
     }
@@ -168,8 +168,8 @@ fn finds_transfer_cause_on_leader_or_successor() {
 #[test]
 fn ignores_earlier_failed_transfer() {
     let transfer_started = RecordKind::TransferStarted { term: 7, cause: Cause::Transfer };
-    let scenario = Scenario::new().with_record("a:1", END - 5000, transfer_started);
-    let scenario = scenario.with_record("a:1", END - 4000, RecordKind::BecameLeader { term: 7 });
+    let scenario = Scenario::new().with_record("a:1", TERM_END - 5000, transfer_started);
+    let scenario = scenario.with_record("a:1", TERM_END - 4000, RecordKind::BecameLeader { term: 7 });
     assert_eq!(scenario.with_step_down(Cause::DiskHung, 50).cause(), Cause::DiskHung);
 }
 
@@ -185,7 +185,7 @@ fn names_caller_of_admin_request() {
     };
     let transfer_started = |scenario: Scenario, cause: Cause| {
         scenario
-            .with_record("a:1", END - 10, RecordKind::TransferStarted { term: 7, cause })
+            .with_record("a:1", TERM_END - 10, RecordKind::TransferStarted { term: 7, cause })
             .with_step_down(Cause::HigherTerm, 50)
     };
     let transfer = "10.0.0.7 (alice) requested a leadership transfer to b:1";
@@ -193,7 +193,7 @@ fn names_caller_of_admin_request() {
         "it was removed from the group by 10.0.0.7 (alice) and transferred leadership to b:1";
     let reset = "10.0.0.7 (alice) forced a new configuration";
     let text = transfer_started(
-        with_admin_request(Scenario::new(), END - 20, Cause::Transfer),
+        with_admin_request(Scenario::new(), TERM_END - 20, Cause::Transfer),
         Cause::Transfer,
     )
     .diagnose()
@@ -204,18 +204,18 @@ fn names_caller_of_admin_request() {
     let scenario = with_admin_request(Scenario::new(), 2 * SECOND, Cause::Removed);
     let text = transfer_started(scenario, Cause::Removed).diagnose().text;
     assert!(text.contains(removal), "{text}");
-    let diagnosis = with_admin_request(Scenario::new(), END - 20, Cause::ResetPeers)
+    let diagnosis = with_admin_request(Scenario::new(), TERM_END - 20, Cause::ResetPeers)
         .with_step_down(Cause::ResetPeers, 50)
         .diagnose();
     assert!(diagnosis.text.contains(reset), "{}", diagnosis.text);
 
     // None of these admin requests caused the transfer, so it is attributed to a direct API call
     // and no caller is named.
-    let failed_request = with_admin_request(Scenario::new(), END - 5000, Cause::Transfer);
+    let failed_request = with_admin_request(Scenario::new(), TERM_END - 5000, Cause::Transfer);
     let failed_request =
-        failed_request.with_record("a:1", END - 4000, RecordKind::BecameLeader { term: 7 });
-    let old_request = with_admin_request(Scenario::new(), END - 20 * SECOND, Cause::Transfer);
-    let other_request = with_admin_request(Scenario::new(), END - 20, Cause::Removed);
+        failed_request.with_record("a:1", TERM_END - 4000, RecordKind::BecameLeader { term: 7 });
+    let old_request = with_admin_request(Scenario::new(), TERM_END - 20 * SECOND, Cause::Transfer);
+    let other_request = with_admin_request(Scenario::new(), TERM_END - 20, Cause::Removed);
     for scenario in [failed_request, old_request, other_request] {
         let text = transfer_started(scenario, Cause::Transfer).diagnose().text;
         assert!(text.contains("it was asked to transfer leadership to b:1"), "{text}");
@@ -229,20 +229,20 @@ fn distinguishes_pause_from_clock_jump() {
         let scenario = Scenario::new()
             .with_step_down(Cause::QuorumLost, 5050)
             .with_leader_lost(Cause::Unresponsive, silence_ms);
-        scenario.with_record("a:1", END, timer_delay(false))
+        scenario.with_record("a:1", TERM_END, timer_delay(/* suspended */ false))
     };
     assert_eq!(scenario(5000).cause(), Cause::Paused);
     assert_eq!(scenario(50).cause(), Cause::ClockJumped);
     let scenario = Scenario::new()
         .with_step_down(Cause::QuorumLost, 5050)
         .with_leader_lost(Cause::Unresponsive, 5000);
-    assert_eq!(scenario.with_record("a:1", END, timer_delay(true)).cause(), Cause::Suspended);
+    assert_eq!(scenario.with_record("a:1", TERM_END, timer_delay(/* suspended */ true)).cause(), Cause::Suspended);
     // A timer delay long before the step-down is not considered its cause.
     let scenario = Scenario::new()
         .with_step_down(Cause::QuorumLost, 950)
         .with_leader_lost(Cause::Unresponsive, 900);
     assert_eq!(
-        scenario.with_record("a:1", END - 20_000, timer_delay(false)).cause(),
+        scenario.with_record("a:1", TERM_END - 20_000, timer_delay(/* suspended */ false)).cause(),
         Cause::Partitioned
     );
 }
@@ -263,7 +263,7 @@ fn detects_asymmetric_partition() {
     let candidate = || "b:1".parse().unwrap();
     let no_outbound = partitioned().with_record(
         "a:1",
-        END - 300,
+        TERM_END - 300,
         RecordKind::VoteRejected { candidate: candidate() },
     );
     assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
@@ -271,10 +271,10 @@ fn detects_asymmetric_partition() {
     // response from `a` for another second.
     let started_following = RecordKind::StartedFollowing { leader: candidate(), term: 8 };
     let peer = "a:1".parse().unwrap();
-    let no_outbound = partitioned().with_record("a:1", END + 650, started_following);
+    let no_outbound = partitioned().with_record("a:1", TERM_END + 650, started_following);
     let no_outbound = no_outbound.with_record(
         "b:1",
-        END + 1600,
+        TERM_END + 1600,
         RecordKind::PeerUnresponsive { peer, last_contact_ms: 990 },
     );
     assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
@@ -284,9 +284,9 @@ fn detects_asymmetric_partition() {
 fn stopped_members_are_not_diagnosed_as_partition() {
     let mut scenario = Scenario::new().with_step_down(Cause::QuorumLost, 950);
     scenario.0.retain(|record| record.by.to_string() == "a:1");
-    let scenario = scenario.with_record("b:1", END + 100, RecordKind::Started).with_record(
+    let scenario = scenario.with_record("b:1", TERM_END + 100, RecordKind::Started).with_record(
         "c:1",
-        END + 200,
+        TERM_END + 200,
         RecordKind::Started,
     );
     assert_eq!(scenario.cause(), Cause::QuorumLost);
@@ -332,7 +332,7 @@ fn reports_only_ended_terms() {
 #[test]
 fn no_leader_diagnosis_uses_current_reports() {
     let no_leader = |scenario: Scenario, member: &str, after_end: u64, code: Cause| {
-        scenario.with_record(member, END + after_end, RecordKind::NoLeader { code })
+        scenario.with_record(member, TERM_END + after_end, RecordKind::NoLeader { code })
     };
     let killed = || Scenario::new().with_leader_lost(Cause::Killed, 50).without_leader_records();
     let code = |scenario: &Scenario| explain_no_leader(&scenario.0).map(|diagnosis| diagnosis.code);
@@ -359,13 +359,13 @@ fn no_leader_diagnosis_uses_current_reports() {
         Some(Cause::DiskFull),
         "a local disk failure must take precedence"
     );
-    let restarted = disk_full.with_record("b:1", END + 8000, RecordKind::Started);
+    let restarted = disk_full.with_record("b:1", TERM_END + 8000, RecordKind::Started);
     assert_eq!(code(&restarted), Some(Cause::StaleLog));
     // `b` restarted without its data. The report of `c` predates that restart, so the new report of
     // `b` takes precedence.
     let data_lost = no_leader(restarted.clone(), "b:1", 8500, Cause::DataLoss);
     assert_eq!(code(&data_lost), Some(Cause::DataLoss));
-    let elected = restarted.with_record("b:1", END + 9000, RecordKind::BecameLeader { term: 8 });
+    let elected = restarted.with_record("b:1", TERM_END + 9000, RecordKind::BecameLeader { term: 8 });
     assert_eq!(code(&elected), None);
     // All members restarted, so no previous leader is known.
     let bootstrap = no_leader(Scenario(Vec::new()), "b:1", 0, Cause::NoQuorum);
@@ -397,19 +397,19 @@ fn paused_leader_term_ends_at_last_contact() {
             last_contact_ms: 1000,
             cause: Cause::Unresponsive,
         };
-        scenario.add(name, END - 4000, stopped_following);
+        scenario.add(name, TERM_END - 4000, stopped_following);
     }
-    scenario.add("b:1", END - 3990, RecordKind::Campaigned { term: 8 });
-    scenario.add("b:1", END - 3900, RecordKind::BecameLeader { term: 8 });
+    scenario.add("b:1", TERM_END - 3990, RecordKind::Campaigned { term: 8 });
+    scenario.add("b:1", TERM_END - 3900, RecordKind::BecameLeader { term: 8 });
     let scenario = scenario.with_step_down(Cause::QuorumLost, 5000);
     let scenario = scenario.with_record(
         "a:1",
-        END,
+        TERM_END,
         RecordKind::TimersLate { delay_ms: 5000, suspended: false },
     );
     let [diagnosis] = &explain(&scenario.0)[..] else {
         panic!("expected exactly one leader change")
     };
-    assert_eq!((diagnosis.code, diagnosis.at), (Cause::Paused, END - 5000));
+    assert_eq!((diagnosis.code, diagnosis.at), (Cause::Paused, TERM_END - 5000));
     assert!(diagnosis.text.ends_with("no leader for 1.1 s."), "{}", diagnosis.text);
 }

@@ -24,7 +24,7 @@ pub(crate) struct FileService(Mutex<Readers>);
 struct Readers {
     open: BTreeMap<i64, Reader>,
     /// Generates reader IDs. They are random so that a peer cannot guess another peer's ID.
-    next_id: Option<Box<dyn FnMut() -> u64 + Send>>,
+    generate_id: Option<Box<dyn FnMut() -> u64 + Send>>,
 }
 
 #[derive(Clone)]
@@ -51,8 +51,8 @@ impl FileService {
     ) -> OpenReader {
         let mut readers = self.0.lock();
         let id = loop {
-            let next_id = readers.next_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
-            let id = (next_id() >> 1).cast_signed();
+            let generate_id = readers.generate_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
+            let id = (generate_id() >> 1).cast_signed();
             if !readers.open.contains_key(&id) {
                 break id;
             }
@@ -74,6 +74,7 @@ impl FileService {
             let text = format!("Fail to find reader={}", request.reader_id);
             return reply.send(Err(Status::new(RaftError::ENOENT, text)));
         };
+        // The snapshot's table (its metadata and the list of its files) is served from memory.
         if request.name == TABLE_NAME {
             let data = files.table().encode().into();
             let table = GetFileResponse { data, eof: true };

@@ -92,7 +92,7 @@ impl WalEngine {
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
         if segments.is_empty() {
-            let first = pool.take_next(0)?;
+            let first = pool.take_next_segment(/* min_bytes */ 0)?;
             (end, chain) = (Position::new(1, DATA_START), first.seed);
             segments.push_back(first);
         }
@@ -107,7 +107,7 @@ impl WalEngine {
             groups.insert(number, group.index);
         }
         let shared = Arc::new(Shared::new(groups, tail));
-        pool.record_progress(end.offset, 0);
+        pool.record_write_progress(end.offset, /* new_bytes */ 0);
         let writer_pool = Arc::clone(&pool);
         let writer_shared = Arc::clone(&shared);
         let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());

@@ -112,7 +112,7 @@ impl Pool {
     /// Returns the next segment. `min_bytes` is the size that the caller needs, but a segment that
     /// was already prepared is returned even if it is smaller. The caller must then call again to
     /// get one that is large enough.
-    pub(super) fn take_next(&self, min_bytes: u64) -> Result<Arc<Segment>, StorageError> {
+    pub(super) fn take_next_segment(&self, min_bytes: u64) -> Result<Arc<Segment>, StorageError> {
         if let Some(next) = self.take_ready() {
             return Ok(next);
         }
@@ -130,7 +130,7 @@ impl Pool {
     }
 
     /// Records the write offset in the active segment, and the bytes written since the last call.
-    pub(super) fn record_progress(&self, offset: u64, new_bytes: u64) {
+    pub(super) fn record_write_progress(&self, offset: u64, new_bytes: u64) {
         let mut ready = self.ready.lock();
         ready.active_offset = offset;
         ready.written_bytes += new_bytes;

@@ -168,7 +168,7 @@ impl Writer {
         self.run_unless_failed(|this| {
             this.release_segments()?;
             this.pool
-                .record_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
+                .record_write_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
             Ok(())
         })
     }
@@ -292,7 +292,7 @@ impl Writer {
             self.sync_written()?;
             let record_bytes = self.preamble_length() + length as u64;
             let bytes = Segment::required_bytes(record_bytes).next_multiple_of(DATA_START);
-            let next = self.pool.take_next(bytes)?;
+            let next = self.pool.take_next_segment(bytes)?;
             debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
             self.written = Position::new(next.sequence(), DATA_START);
             self.segments.push_back(Arc::clone(&next));

@@ -61,13 +61,13 @@ impl Replication {
 
 impl Leadership {
     /// Returns the recorded state of peer `id`, and makes it the element at `position`. If the peer
-    /// is found further along the list, the peers from `position` up to it have left the group, and
-    /// are dropped. A new peer gets an impossible next index, so that its first progress is always
-    /// checked.
+    /// is found further along the list, the peers between `position` and its old place have left
+    /// the group, and are dropped. A new peer is recorded with a next index of `u64::MAX`, which
+    /// differs from every real value, so that its first progress is always checked.
     fn peer_state(&mut self, position: usize, id: &PeerId, facts: &Facts) -> &mut PeerState {
         let offset = self.peers[position..].iter().position(|known| known.id == *id);
         match offset {
-            Some(removed) => drop(self.peers.drain(position..position + removed)),
+            Some(skipped) => drop(self.peers.drain(position..position + skipped)),
             None => {
                 let (node_index, matched, next) =
                     (facts.node_index(id), LogIndex::ZERO, LogIndex(u64::MAX));
@@ -146,7 +146,7 @@ impl Check for Replication {
 mod tests {
     use jraft_core::status::Role;
 
-    use super::super::support::{FakeNode, World, assert_violates};
+    use super::super::support::{FakeNode, World, assert_violates, conf};
     use super::*;
 
     /// Returns a leader in term 3 whose entries have the terms 1, 3 and 3, with this match index
@@ -160,7 +160,7 @@ mod tests {
     fn world() -> World<Replication> {
         let world = World::new(Replication::new(3));
         world.persist_entries(1, &[1, 3]);
-        world.persist_meta(1, 3, None);
+        world.persist_meta(1, /* term */ 3, /* vote */ None);
         world
     }
 
@@ -198,7 +198,7 @@ mod tests {
         world.inspect(0, &with_both_peers).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3, 3]).with_peer(2, 0, 1)).unwrap();
         world.inspect(0, &with_both_peers).unwrap();
-        let conf = super::super::support::conf(3, 3, &[0, 2], &[]);
+        let conf = conf(/* index */ 3, /* term */ 3, /* voters */ &[0, 2], /* old */ &[]);
         world.inspect(0, &FakeNode { conf, ..leader(0, 4) }).unwrap();
     }
 
@@ -209,7 +209,7 @@ mod tests {
         lost_data.inspect(0, &leader(3, 4)).unwrap();
         lost_data.inspect(0, &leader(0, 1)).unwrap();
         let mut newer = world();
-        newer.persist_meta(1, 4, None);
+        newer.persist_meta(1, /* term */ 4, /* vote */ None);
         newer.inspect(0, &leader(3, 4)).unwrap();
     }
 }

@@ -153,7 +153,7 @@ fn rejects_request_id_with_future_timestamp() {
 }
 
 /// Starts three members. The third runs `third_machine`.
-async fn start_three_with_last_machine(
+async fn start_three_members_with_third_running(
     host: &TestHost,
     third_machine: Journal,
 ) -> Vec<RaftGroupService<RawHandle>> {
@@ -173,7 +173,7 @@ fn hash_check_names_diverged_member() {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
-        let members = start_three_with_last_machine(&host, journal).await;
+        let members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
         let cli = CliService::in_memory(&host.runtime, &host.network);
         let group = "g".parse().unwrap();
@@ -197,7 +197,7 @@ fn divergence_is_reported_until_check_passes() {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
-        let members = start_three_with_last_machine(&host, journal).await;
+        let members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
         let cli = CliService::in_memory(&host.runtime, &host.network);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
@@ -240,7 +240,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         let host = TestHost::new();
         let journal = Journal::default();
         let lines = Arc::clone(&journal.0);
-        let mut members = start_three_with_last_machine(&host, journal).await;
+        let mut members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
         lines.lock().push("injected".to_owned());
         let cli = CliService::in_memory(&host.runtime, &host.network);

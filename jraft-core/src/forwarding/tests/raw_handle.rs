@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Journal, start_three_with_last_machine};
+use super::{Journal, start_three_members_with_third_running};
 use crate::app::tests::{TestHost, in_virtual_time};
 use crate::closure::Rejection;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
@@ -14,7 +14,7 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
         let host = TestHost::new();
         let journal = Journal::default();
         let applied_on_reader = Arc::clone(&journal.0);
-        let members = start_three_with_last_machine(&host, journal).await;
+        let members = start_three_members_with_third_running(&host, journal).await;
         let reader = members[2].handle();
         // No leader has been elected yet, so this barrier must wait for one.
         reader.read_barrier().await.unwrap();

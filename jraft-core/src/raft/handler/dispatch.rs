@@ -49,7 +49,7 @@ impl NodeState {
             }
             // A state machine method has been running for `elapsed`.
             Event::StuckCall(method, elapsed) => {
-                let should_warn = self.on_long_call(elapsed, step);
+                let should_warn = self.on_long_state_machine_call(elapsed, step);
                 if should_warn {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }

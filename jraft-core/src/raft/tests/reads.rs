@@ -37,7 +37,7 @@ impl Group {
         let min_index = LogIndex(self.checker.committed.len() as u64);
         let option = self.options.raft.read_only_options;
         let pending_reads = Arc::new(AtomicUsize::new(0));
-        let reader = Reader::new(sender, option, &pending_reads, 1)
+        let reader = Reader::new(sender, option, &pending_reads, /* max_pending */ 1)
             .expect("the read limit must not be reached");
         let result = ReadSlot::default();
         self.members[i].linearizable_reads.push(PendingRead {
@@ -142,6 +142,7 @@ fn read_is_confirmed_only_by_later_requests() {
 #[test]
 fn append_requests_confirm_reads() {
     let mut group = group_with_entries(1);
+    // The event loop iteration stays open, so the entry is sent only after the read has started.
     group.propose_within_iteration(0, 1);
     let read = group.read_index(0);
     let heartbeats = group.net.iter().filter(|packet| packet.kind() == "Heartbeat").count();
@@ -327,6 +328,7 @@ fn read_lag_is_checked_against_maximum() {
     let exceeds_lag = |max_lag, index, applied| {
         NodeState::exceeds_read_lag(max_lag, LogIndex(index), LogIndex(applied))
     };
+    // A maximum lag of -1 disables the check.
     assert!(
         exceeds_lag(50, 52, 1)
             && !exceeds_lag(50, 51, 1)

@@ -243,7 +243,7 @@ fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>)
     for second in seconds {
         run_heartbeats(group, 0, 1000);
         let elapsed = Duration::from_secs(second);
-        if group.act(i, |state, step| state.on_long_call(elapsed, step)) {
+        if group.act(i, |state, step| state.on_long_state_machine_call(elapsed, step)) {
             logged_at.push(second);
         }
         group.settle();
@@ -275,7 +275,7 @@ fn stuck_members_are_not_transfer_targets() {
     assert_eq!(group.state(0).role(), Role::Leader);
     // An elapsed time of zero means that the stuck call has returned.
     for i in [1, 2] {
-        assert!(!group.act(i, |state, step| state.on_long_call(Duration::ZERO, step)));
+        assert!(!group.act(i, |state, step| state.on_long_state_machine_call(Duration::ZERO, step)));
     }
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 20..21);

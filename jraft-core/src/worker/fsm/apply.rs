@@ -8,7 +8,7 @@ use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
-use super::{FsmWorker, halt_at, replaced_by_snapshot_status, shutdown_status};
+use super::{FsmWorker, halted_at_entry, replaced_by_snapshot_status, shutdown_status};
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
@@ -113,7 +113,7 @@ impl FsmWorker {
         // Of the non-data entries, only configuration entries have an effect.
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
         // An entry from a SOFAJRaft leader lacks the cluster ID and the data directory IDs.
-        conf.inherit_missing(&self.members);
+        conf.inherit_missing(&self.applied_conf);
         self.set_configuration(conf);
     }
 
@@ -124,7 +124,7 @@ impl FsmWorker {
                 .call(method, |machine| machine.on_configuration_committed(&conf.conf, conf.id));
             self.log_if_panicked(result, method);
         }
-        self.members = conf;
+        self.applied_conf = conf;
     }
 
     fn apply_batch(&mut self, batch: &[LogEntry], tasks: &mut PendingTasks) -> Result<(), Status> {
@@ -167,7 +167,7 @@ impl FsmWorker {
         });
         self.publish_applied(applied);
         let is_interrupted = remaining > 0 && failure.is_none();
-        let failure = failure.map(|(_, cause)| halt_at(applied.next(), &cause));
+        let failure = failure.map(|(_, cause)| halted_at_entry(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_interrupted.then(shutdown_status));
         self.run_task_closures(|worker| {

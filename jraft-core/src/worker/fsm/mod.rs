@@ -60,6 +60,7 @@ pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn StateMachine>,
     pub(super) host: Arc<dyn FsmHost>,
     pub(super) inbox: Arc<Inbox>,
+    /// The handle through which other threads queue commands for this worker.
     handle: Arc<FsmThread>,
     pub(super) reader: Arc<dyn LogReader>,
     pub(super) snapshots: Option<Arc<SnapshotThread>>,
@@ -67,15 +68,17 @@ pub(crate) struct FsmWorker {
     /// The term of the last applied entry.
     pub(super) term: Term,
     /// The newest configuration among the applied entries.
-    pub(super) members: ConfigurationEntry,
+    pub(super) applied_conf: ConfigurationEntry,
     /// Whether the next entries to apply have been replaced by a snapshot from the leader, which
     /// the state machine has not loaded yet.
     pub(super) log_replaced_by_snapshot: bool,
+    /// The fatal error or shutdown status of the node. Once it is set, no entries are applied.
     pub(super) error: Option<Status>,
     /// Set after a failed apply. The failed entry may be partially applied.
     pub(super) halted: Option<Halted>,
     /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
     is_leader: bool,
+    /// The callbacks that wait for an index to be applied, by that index.
     applied_callbacks: BTreeMap<LogIndex, Vec<WhenApplied>>,
     /// The tasks that were still uncommitted when this node stepped down as leader.
     pub(super) orphans: Orphans,
@@ -96,7 +99,7 @@ impl Worker for FsmWorker {
                     self.inbox.send(Event::Tasks);
                 }
             }
-            FsmCommand::Dropped(callback, outcome) => {
+            FsmCommand::CompleteDroppedTask(callback, outcome) => {
                 self.run_task_closures(|worker| worker.catch_panic(|| callback.run(outcome)));
             }
             FsmCommand::Orphans(tasks) => {
@@ -145,7 +148,7 @@ impl FsmWorker {
             snapshots,
             applied: LogIndex::ZERO,
             term: Term::ZERO,
-            members: ConfigurationEntry::default(),
+            applied_conf: ConfigurationEntry::default(),
             log_replaced_by_snapshot: false,
             error: None,
             halted: None,
@@ -156,6 +159,7 @@ impl FsmWorker {
         }
     }
 
+    /// Completes a task: runs its closure `done`, and drops the application's `context` for it.
     pub(super) fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
         sim_point!("before closure");
         if matches!(outcome, Outcome::Unknown(_)) {
@@ -318,7 +322,7 @@ impl FsmWorker {
     }
 }
 
-pub(super) fn halt_at(index: LogIndex, cause: &str) -> Halted {
+pub(super) fn halted_at_entry(index: LogIndex, cause: &str) -> Halted {
     let text = format!(
         "the state machine has halted at entry {index}: {cause}. Restart this member with a fixed \
          binary or, if the leader runs the same binary, has applied the entry and has not halted, \

@@ -42,7 +42,7 @@ pub(crate) enum FsmCommand {
     /// they have timed out.
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
-    Dropped(Callback, Outcome),
+    CompleteDroppedTask(Callback, Outcome),
     /// Run the callback once all entries up to the index are applied.
     WhenApplied(LogIndex, WhenApplied),
     /// Capture the state for a snapshot.
@@ -65,7 +65,7 @@ impl Work for FsmCommand {
                     done.run(outcome);
                 }
             }
-            Self::Dropped(callback, outcome) => callback.run(outcome),
+            Self::CompleteDroppedTask(callback, outcome) => callback.run(outcome),
             // If one of these commands contains tasks, dropping it queues their callbacks as
             // `Dropped` commands.
             Self::Apply(_)
@@ -126,7 +126,7 @@ impl FsmThread {
 
 impl DoneQueue for FsmThread {
     fn enqueue(&self, callback: Callback, outcome: Outcome) {
-        self.push(FsmCommand::Dropped(callback, outcome));
+        self.push(FsmCommand::CompleteDroppedTask(callback, outcome));
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::{FsmWorker, halt_at, replaced_by_snapshot_status};
+use super::{FsmWorker, halted_at_entry, replaced_by_snapshot_status};
 use crate::fsm::SnapshotReader;
 use crate::raft::state::effect::SnapshotEvent;
 use crate::raft::state::event::Event;
@@ -24,7 +24,7 @@ impl FsmWorker {
         }
         // The snapshot's metadata: the ID of the last applied entry, and the configuration.
         let last =
-            ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.members.clone() };
+            ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.applied_conf.clone() };
         sim_point!("before snapshot capture");
         let result = self.call("on_snapshot_save", |machine| machine.on_snapshot_save());
         let event = match (result, &self.snapshots) {
@@ -74,7 +74,7 @@ impl FsmWorker {
             } else {
                 // The snapshot came from the leader and is already stored. Only applying halts; the
                 // node keeps replicating the entries that follow the snapshot.
-                self.halt(halt_at(last.id.index, &cause));
+                self.halt(halted_at_entry(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }
             return self.resolve_orphans_and_applied_callbacks();

@@ -14,7 +14,7 @@ const NOT_INSTALLED: bool = false;
 /// Saves a snapshot while disk operation number `op_index` fails with a disk-full error, and checks
 /// what can be recovered. Returns `false` if the save finished before reaching that operation.
 fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(/* indexes */ &[10], /* max_snapshots */ 1);
     let mut storage = storage_on(&disk);
     let old_snapshot = storage.open().unwrap().newest.unwrap();
     let count = Arc::new(AtomicUsize::new(0));
@@ -44,15 +44,15 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
 #[test]
 fn full_disk_at_any_operation_keeps_old_snapshot() {
     let mut op_count = 0;
-    while run_with_full_disk(op_count, op_count % 2 == 0) {
+    while run_with_full_disk(op_count, /* installed */ op_count % 2 == 0) {
         op_count += 1;
     }
     assert!(op_count > 20, "a save must perform over 20 operations, got {op_count}");
 }
 
 #[test]
-fn failed_draft_frees_its_space() {
-    let disk = disk_with_snapshots(&[10], 1);
+fn failed_save_frees_its_space() {
+    let disk = disk_with_snapshots(/* indexes */ &[10], /* max_snapshots */ 1);
     let used_bytes = |disk: &SimDisk| disk.files().iter().map(|(_, length)| length).sum::<u64>();
     let initial_bytes = used_bytes(&disk);
     let mut storage = storage_on(&disk);

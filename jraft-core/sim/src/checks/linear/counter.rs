@@ -59,8 +59,7 @@ pub fn check_counter(history: &[Op], budget: Budget) -> Verdict {
 struct Transition<'a> {
     from: u64,
     to: u64,
-    /// The time at which the operation returned.
-    at: u64,
+    returned_at: u64,
     operation: &'a Op,
 }
 
@@ -82,7 +81,7 @@ pub(super) fn check_totals(history: &[Op]) -> Result<(), Vec<String>> {
                 describe::line(operation)
             )]);
         };
-        transitions.push(Transition { from, to, at, operation });
+        transitions.push(Transition { from, to, returned_at: at, operation });
     }
     check_real_time_order(&transitions)?;
     // Sort a read after the addition that produced its total.
@@ -97,11 +96,11 @@ fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<Strin
     let mut calls: Vec<&Transition<'_>> = transitions.iter().collect();
     calls.sort_by_key(|transition| transition.operation.invoked);
     let mut returns = calls.clone();
-    returns.sort_by_key(|transition| transition.at);
+    returns.sort_by_key(|transition| transition.returned_at);
     let mut returns = returns.into_iter().peekable();
     let mut highest: Option<&Transition<'_>> = None;
     for call in calls {
-        while let Some(finished) = returns.next_if(|finished| finished.at < call.operation.invoked)
+        while let Some(finished) = returns.next_if(|other| other.returned_at < call.operation.invoked)
         {
             if highest.is_none_or(|highest| highest.to < finished.to) {
                 highest = Some(finished);
@@ -151,13 +150,13 @@ fn check_gaps(transitions: &[Transition<'_>], history: &[Op]) -> Result<(), Vec<
     for transition in transitions {
         let missing = transition.from - acknowledged_sum;
         let invoked_count =
-            unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.at);
-        let covered = invoked_count.checked_sub(1).map_or(0, |last| unknown_additions[last].1);
-        if missing > covered {
+            unknown_additions.partition_point(|(invoked, _)| *invoked <= transition.returned_at);
+        let explained = invoked_count.checked_sub(1).map_or(0, |last| unknown_additions[last].1);
+        if missing > explained {
             return Err(vec![
                 format!(
                     "the total exceeds the acknowledged additions by {missing}, but \
-                     additions with unknown outcome explain only {covered}"
+                     additions with unknown outcome explain only {explained}"
                 ),
                 describe::line(transition.operation),
             ]);

@@ -455,6 +455,7 @@ impl Executor {
         self.polls.fetch_add(1, Ordering::Relaxed);
         let waker = Waker::from(waker);
         let outer_pid = RUNNING.replace(pid);
+        // While armed, the tripwire detects nondeterministic calls, such as reading the real clock.
         jraft_tripwire::arm(true);
         let result = catch_unwind(AssertUnwindSafe(|| {
             future.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()

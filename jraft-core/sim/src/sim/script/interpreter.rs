@@ -82,15 +82,15 @@ impl Interpreter {
     /// non-members 1 seed 7 down wire election_timeout_ms=500`.
     ///
     /// The first number is the node count. `down` leaves the nodes stopped, `wire` passes messages
-    /// through the real codec and transport, and `sofajraft` lists the nodes that emulate
-    /// SOFAJRaft.
+    /// through the real codec and transport, `sofajraft` lists the nodes that emulate SOFAJRaft,
+    /// and `bootstrapped` completes the first election (see `Scenario::bootstrap`).
     fn group(&mut self, words: &mut Words<'_>) -> CommandResult {
         if self.scenario.is_some() {
             return Err("the script already has a group".to_owned());
         }
         let load = Workload { clients: 0, ..Plan::default().load };
         let mut plan = Plan { seed: 1, nodes: words.value()?, load, ..Plan::default() };
-        let (mut should_boot, mut is_bootstrapped) = (true, false);
+        let (mut should_boot, mut should_bootstrap) = (true, false);
         while let Ok(word) = words.word() {
             match (word, word.split_once('=')) {
                 ("learners", _) => plan.learners = words.value()?,
@@ -100,7 +100,7 @@ impl Interpreter {
                 ("sofajraft", _) => plan.sofajraft = words.numbers(),
                 ("wire", _) => plan.real_transport = true,
                 ("down", _) => should_boot = false,
-                ("bootstrapped", _) => is_bootstrapped = true,
+                ("bootstrapped", _) => should_bootstrap = true,
                 (_, Some((name, value))) => plan.options.push((name.to_owned(), value.to_owned())),
                 _ => return Err(format!("invalid group setting {word:?}")),
             }
@@ -119,7 +119,7 @@ impl Interpreter {
         if should_boot {
             scenario.start(&(0..plan.nodes).collect::<Vec<_>>());
         }
-        if is_bootstrapped { scenario.bootstrap(plan.nodes) } else { Ok(String::new()) }
+        if should_bootstrap { scenario.bootstrap(plan.nodes) } else { Ok(String::new()) }
     }
 }
 

@@ -40,7 +40,7 @@ impl NodeState {
         self.maybe_transfer_to_higher_priority(step);
         self.append_conf_if_incarnations_changed(step);
         self.readmit_voter(step);
-        self.renew_lease_request_or_warn(step);
+        self.resume_lease_requests_and_warn_if_no_lease(step);
     }
 
     /// Logs a warning if the local disk has stalled, or a peer has become unresponsive.
@@ -72,19 +72,20 @@ impl NodeState {
         })
     }
 
-    /// Handles a state machine call that has run for `elapsed`; zero means that it has returned.
-    /// Returns whether to log a warning.
+    /// Handles a state machine call that has run for `elapsed`; zero means that the call has
+    /// returned. Returns whether to log a warning. A warning is due when the call exceeds a
+    /// threshold, and again whenever its duration doubles.
     ///
-    /// A leader starts a leadership transfer at the second warning about the same call. By then, a
-    /// peer that is stuck on the same entry has noticed its own long call, and rejects the
-    /// transfer. In that case this node remains the leader, and retries at the next warning.
-    pub(in crate::raft) fn on_long_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
+    /// A leader starts a leadership transfer at the second warning about the same call. If the
+    /// target is stuck on the same entry, it has detected that by then, and rejects the transfer.
+    /// In that case this node remains the leader, and retries at the next warning.
+    pub(in crate::raft) fn on_long_state_machine_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
         let warning_number = self.health.fsm.observe(elapsed);
         if warning_number > 1
-            && let Ok(successor) = self.resolve_transfer_target(None, step.now)
+            && let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now)
         {
-            let timeout = self.timing().election_timeout;
-            self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
+            let (timeout, responder) = (self.timing().election_timeout, None);
+            self.start_transfer(successor, timeout, Cause::StateMachineFailed, responder, step);
         }
         warning_number > 0
     }
@@ -106,11 +107,11 @@ impl NodeState {
 
     /// Makes one attempt to transfer leadership away from this halted leader.
     fn attempt_transfer_after_halt(&mut self, step: &mut Step) {
-        let Ok(successor) = self.resolve_transfer_target(None, step.now) else { return };
-        let timeout = self.timing().election_timeout;
+        let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) else { return };
+        let (timeout, responder) = (self.timing().election_timeout, None);
         let Some(halt) = &mut self.health.halt else { return };
         halt.record_attempt(step.now, timeout);
-        self.start_transfer(successor, timeout, Cause::StateMachineFailed, None, step);
+        self.start_transfer(successor, timeout, Cause::StateMachineFailed, responder, step);
     }
 
     /// Tries the next successor after `peer` rejected a transfer from this halted leader. The
@@ -138,7 +139,8 @@ impl NodeState {
 
     /// Returns whether the leader must step down because its disk is stalled.
     ///
-    /// The disk must have completed no write for an election timeout, and one of these must hold:
+    /// The disk must have completed no write for an election timeout while a follower was ahead of
+    /// it, and one of these must hold:
     ///
     /// - The group kept committing entries for an election timeout, so the other disks work.
     /// - All entries are committed, but the leader rejects proposals because its in-memory log or
@@ -148,7 +150,7 @@ impl NodeState {
     ///   disk, and can get them from that follower once it is the leader.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
-        let stalled_for = self.health.disk.lag_duration(now);
+        let stalled_for = self.health.disk.stall_duration(now);
         if stalled_for < timeout {
             return false;
         }
@@ -164,7 +166,7 @@ impl NodeState {
 
     /// Steps down, and blocks campaigns until the disk completes a write.
     fn step_down_for_disk(&mut self, step: &mut Step) {
-        let stalled_for = self.health.disk.lag_duration(step.now);
+        let stalled_for = self.health.disk.stall_duration(step.now);
         let full = self.disk_full_status().cloned();
         self.health.disk.mark_stalled();
         self.step_down(self.term, Reason::DiskStalled { stalled_for, full }, step);

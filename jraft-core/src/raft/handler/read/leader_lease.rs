@@ -23,8 +23,9 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
-/// The leader logs a warning once [`NodeState::renew_lease_request_or_warn`] has run this many
-/// times without finding a valid lease. That function runs every half election timeout.
+/// The leader logs a warning once [`NodeState::resume_lease_requests_and_warn_if_no_lease`] has
+/// run this many times without finding a valid lease. That function runs every half election
+/// timeout.
 const NO_LEASE_WARNING_CHECKS: u32 = 3;
 
 impl Leadership {
@@ -103,7 +104,7 @@ impl NodeState {
 
     /// Requests the lease again after a failed transfer. Warns once per term if the quorum follows
     /// this leader but grants no lease.
-    pub(in crate::raft::handler) fn renew_lease_request_or_warn(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn resume_lease_requests_and_warn_if_no_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         let is_wanted = leadership.is_lease_enabled();
         if !is_wanted

@@ -95,11 +95,11 @@ impl DiskWatchdog {
     }
 
     /// Returns how long a follower has been ahead while no local write completed.
-    pub(crate) fn lag_duration(&self, now: MonoTime) -> Duration {
+    pub(crate) fn stall_duration(&self, now: MonoTime) -> Duration {
         self.lag.map_or(Duration::ZERO, |lag| now.since(lag.started_at))
     }
 
-    /// Returns the part of [`Self::lag_duration`] during which the group kept committing entries.
+    /// Returns the part of [`Self::stall_duration`] during which the group kept committing entries.
     /// The result distinguishes two cases: if only the local disk stalls, commits continue, but if
     /// all disks stall, they stop.
     pub(crate) fn time_group_kept_committing(&self) -> Duration {
