@@ -8,7 +8,7 @@
 # are medians, in microseconds and operations per second. Keep the machine idle.
 #
 # Environment variables, with their defaults:
-#   ROUNDS (3)                runs per read mode and number of requests in flight
+#   ROUNDS (3)                runs for each combination of read mode and IN_FLIGHT value
 #   LOAD_SECONDS (3)          duration of each run
 #   IN_FLIGHT ("1 64 1024")   the numbers of requests in flight to measure
 set -u

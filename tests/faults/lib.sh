@@ -118,7 +118,7 @@ start_server() { # MEMBER: starts or restarts one counter-server
   pid[$1]=$!
 }
 
-leader() { # prints the leader of the latest term, according to the members' logs
+leader() { # prints the member number of the leader of the latest term, according to the members' logs
   local line term
   line=$(grep -Eo '[a-z]+ of term [0-9]+ becomes leader of term [0-9]+' "$work_dir"/?.err | sort -n -k 9 | tail -1)
   term=${line##* }
@@ -138,7 +138,7 @@ longest_stall() { # HH:MM:SS: prints the longest interval after that time in whi
     count > max { max = count; last_apply = now }
     END { printf "%.1f", longest }'
 }
-has_committed() { # MEMBER: succeeds if the member has applied new entries as leader
+has_applied_as_leader() { # MEMBER: succeeds if the member has applied new entries as leader
   grep ' progress, .*is_leader: true' "$work_dir/$1.err" | grep -o ' applied: [0-9]*' | sort -u | sed -n 2p | grep -q .
 }
 has_converged() { # succeeds if all members have the same applied count, and it is stable

@@ -259,9 +259,10 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
         await_requests();
         members.replace(index, new);
         if index < 2 {
-            let me = members.peers[index].clone();
+            let upgraded_peer = members.peers[index].clone();
             until("the upgraded member is the leader", TIMEOUT, || {
-                members.admin(&["transfer", &me]).0
+                let (succeeded, _) = members.admin(&["transfer", &upgraded_peer]);
+                succeeded
             });
             let (code, body) = seize(members, index);
             // The full message ends with "upgrade <peer> first, or remove it".

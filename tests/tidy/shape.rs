@@ -1,4 +1,7 @@
 //! Checks file and function lengths, module docs and public signatures.
+//!
+//! Each test runs a check on the repository, and then tests the check itself:
+//! `assert_finds(n, path, text, check)` asserts that it reports `n` findings for a sample file.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
@@ -146,6 +149,7 @@ fn public_api_exposes_no_hidden_crates() {
         exposed_crates,
     );
     assert_finds(1, path, "pub trait T {\n fn f() -> prost::X;\n}", exposed_crates);
+    // Both the crate name and the imported name `Value` are reported.
     assert_finds(2, path, "pub use toml::Value;", exposed_crates);
     assert_finds(
         0,

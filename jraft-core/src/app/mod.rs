@@ -77,14 +77,15 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// `Some(())` and `Some(None)` therefore become `None`, and fields marked `#[serde(skip)]` get
     /// their defaults. If the round trip fails, the command is still applied and the proposer gets
     /// [`InvalidReply`](crate::ProposeError::InvalidReply). A member encodes a reply only if it has
-    /// to return or store it.
+    /// to return it to the proposer, or store it for a retry of the request.
     type Out: Serialize + DeserializeOwned + Send + 'static;
 
     /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Receives the group time (a replicated clock) and the log position. Called before each
-    /// command, and when the time returned by [`Self::wake_at`] is reached.
+    /// Receives the group time and the log position. The group time is a wall-clock time that is
+    /// recorded in the log, so it is the same on every member. Called before each command, and when
+    /// the time returned by [`Self::wake_at`] is reached.
     ///
     /// Use this method to store the parts of the context that `apply` needs. The calls are
     /// identical on every member, so this method may modify the state.

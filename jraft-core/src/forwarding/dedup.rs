@@ -30,6 +30,7 @@ fn max_reply_bytes() -> usize {
 /// Returns whether this thread runs a simulation. Other threads of the process may run real groups.
 #[cfg(feature = "sim")]
 fn is_simulated() -> bool {
+    // The simulator enables strict mode on the thread that runs the simulation.
     jraft_spi::sim::is_strict()
 }
 
@@ -186,7 +187,7 @@ mod tests {
     use crate::fsm::GroupTime;
 
     fn id(number: u64) -> RequestId {
-        RequestId::new(GroupTime(number), 1, 0)
+        RequestId::new(GroupTime(number), /* origin */ 1, /* counter */ 0)
     }
 
     fn table_with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
@@ -217,7 +218,7 @@ mod tests {
         assert_eq!(dedup.lookup(id(2), 0), Some(second));
         // The horizon survives a snapshot.
         let mut bytes = Vec::new();
-        dedup.encode(&mut bytes, true);
+        dedup.encode(&mut bytes, /* with_replies */ true);
         assert!(is_evicted(&DedupTable::decode(&bytes).unwrap(), 1));
     }
 
@@ -247,7 +248,7 @@ mod tests {
         dedup.horizon = Some(id(2));
         dedup.requests.values_mut().for_each(|entry| entry.command_hash = None);
         let mut bytes = Vec::new();
-        dedup.encode(&mut bytes, true);
+        dedup.encode(&mut bytes, /* with_replies */ true);
         assert_eq!(DedupTable::decode(&bytes), Some(dedup));
         assert_eq!(DedupTable::decode(&bytes[..bytes.len() - 1]), None);
     }
@@ -259,8 +260,8 @@ mod tests {
         dedup.insert(id(1), LogIndex(1), Some(command_hash));
         let result = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
         assert_eq!(result, Some(CommandResult::IdReused(LogIndex(1))));
-        // Both commands match the fingerprint. The result is `ReplyEvicted` because this test
-        // stored no reply.
+        // The original command and a reordering of its bytes both match the stored fingerprint. The
+        // result is `ReplyEvicted` because this test stored no reply.
         for command in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
             let result = dedup.lookup(id(1), fingerprint(command.as_bytes()));
             assert_eq!(result, Some(CommandResult::ReplyEvicted(LogIndex(1))));

@@ -141,7 +141,7 @@ impl ForwardingState {
     pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
-            node.inner().record_hash_check(None);
+            node.inner().record_state_divergence(None);
         }
     }
 

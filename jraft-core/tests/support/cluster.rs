@@ -200,6 +200,7 @@ impl Cluster {
     pub(crate) async fn start_node(&mut self, i: usize) {
         self.machines[i] = Recorder::default();
         let builder = RaftGroupService::builder("g", PEERS[i]);
+        // The numbers after `::` are election priorities, so node 0 is preferred as leader.
         let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").runtime(&self.runtime);
         let builder = builder.options(self.options.clone()).in_memory(&self.network);
         let started = self.disks[i].attach(builder).start(self.machines[i].clone()).await;

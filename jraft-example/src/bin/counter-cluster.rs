@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Parser;
 use jraft_example::client::CounterClient;
 use jraft_example::cluster::{
-    self, ClusterArgs, Harness, INITIAL_SIZE, Verdict, format_count, format_duration,
+    self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_count, format_duration,
 };
 use jraft_example::load::WorkloadOptions;
 use jraft_example::logging::print_error;
@@ -146,7 +146,7 @@ async fn kill_leader(harness: &mut Harness, victim: usize) -> io::Result<Duratio
 /// Kills a follower and replaces it with an empty server, as after a disk failure. Returns the new
 /// server's catch-up time.
 async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
-    let victim = (harness.wait_for_leader().await? + 1) % INITIAL_SIZE;
+    let victim = (harness.wait_for_leader().await? + 1) % INITIAL_CLUSTER_SIZE;
     let old_name = harness.address(victim);
     harness.report(&format!("killing the follower {old_name} (SIGKILL) and discarding its data"));
     harness.cluster.kill(victim).await?;

@@ -7,7 +7,7 @@ use fs_err as fs;
 use jraft_core::PeerId;
 use tokio::task::JoinHandle;
 
-use super::{Cluster, INITIAL_SIZE, members};
+use super::{Cluster, INITIAL_CLUSTER_SIZE, members};
 use crate::real_time;
 
 impl Cluster {
@@ -43,11 +43,11 @@ impl Cluster {
     /// Kills and deletes all servers except the first three. The deleted servers must already have
     /// been removed from the group.
     pub(super) async fn remove_extra_servers(&mut self) -> io::Result<()> {
-        for server in &mut self.servers[INITIAL_SIZE..] {
+        for server in &mut self.servers[INITIAL_CLUSTER_SIZE..] {
             server.kill().await?;
         }
-        let removed = self.servers.split_off(INITIAL_SIZE);
-        self.last_stats.truncate(INITIAL_SIZE);
+        let removed = self.servers.split_off(INITIAL_CLUSTER_SIZE);
+        self.last_stats.truncate(INITIAL_CLUSTER_SIZE);
         self.save_members()?;
         removed.iter().try_for_each(|server| self.remove_data(server.peer()))
     }

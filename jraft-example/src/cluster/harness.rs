@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use super::screen::{Screen, View};
 use super::text::{format_count, format_duration};
 use super::verify::{Verdict, verify};
-use super::{Cluster, INITIAL_SIZE, find_leader};
+use super::{Cluster, INITIAL_CLUSTER_SIZE, find_leader};
 use crate::client::CounterClient;
 use crate::counter::Stats;
 use crate::load::{UnresolvedWrite, Workload, WorkloadOptions, WorkloadStats};
@@ -96,7 +96,7 @@ impl Harness {
             "{name} elected leader {} after startup",
             format_duration(started.elapsed())
         ));
-        let change = self.cluster.change_members(0..INITIAL_SIZE);
+        let change = self.cluster.change_members(0..INITIAL_CLUSTER_SIZE);
         self.wait_for_change(change).await?;
         self.cluster.remove_extra_servers().await?;
         self.wait_for_leader().await
@@ -231,7 +231,7 @@ impl Harness {
         let old_peer = self.cluster.server(index).peer().clone();
         let started = real_time::now();
         self.cluster.replace_server(index).await?;
-        let change = self.cluster.change_members(0..INITIAL_SIZE);
+        let change = self.cluster.change_members(0..INITIAL_CLUSTER_SIZE);
         let result = self.wait_for_catch_up(index, started).await?;
         self.wait_for_change(change).await?;
         self.cluster.remove_data(&old_peer)?;

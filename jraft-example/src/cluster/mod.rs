@@ -55,7 +55,7 @@ pub struct Cluster {
 }
 
 /// Number of members in a new cluster.
-pub const INITIAL_SIZE: usize = 3;
+pub const INITIAL_CLUSTER_SIZE: usize = 3;
 
 impl Cluster {
     /// Creates a cluster without starting its servers.
@@ -81,7 +81,7 @@ impl Cluster {
         };
         fs_err::create_dir_all(&dir)?;
         let group: GroupId = "counter".parse().map_err(io::Error::other)?;
-        let peers = members::load_or_create(&dir, INITIAL_SIZE)?;
+        let peers = members::load_or_create(&dir, INITIAL_CLUSTER_SIZE)?;
         let mut cluster = Self {
             group,
             servers: Vec::new(),

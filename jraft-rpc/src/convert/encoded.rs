@@ -10,8 +10,11 @@ use crate::out_queue::OutQueue;
 
 /// A serialized request, without the request ID that is assigned when it is sent.
 ///
-/// The content of the frame is kept in parts so that large payloads are not copied. It consists of
-/// `fields`, with `metas` inserted at `metas_offset`, followed by `data`.
+/// A frame of bolt, SOFAJRaft's RPC protocol, consists of a fixed header, the Java class name of
+/// the request, a variable-length *bolt header*, and the content.
+///
+/// The content is kept in parts so that large payloads are not copied. It consists of `fields`,
+/// with `metas` inserted at `metas_offset`, followed by `data`.
 #[derive(Clone, Debug)]
 pub struct EncodedRequest {
     pub(super) class: Cow<'static, str>,
@@ -44,6 +47,7 @@ impl EncodedRequest {
         let lens = [self.class.len(), self.header_len, self.content_len()];
         let (fields_before_metas, fields_after_metas) = self.fields.split_at(self.metas_offset);
         let tail = out.tail();
+        // SOFAJRaft declares the Hessian codec even when the content is protobuf.
         FixedHeader { kind, id, codec: CODEC_HESSIAN, lens }.put(tail);
         tail.extend_from_slice(self.class.as_bytes());
         tail.extend_from_slice(&self.fields[..self.header_len]);

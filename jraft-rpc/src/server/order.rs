@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// The response queues of one connection, keyed by the bolt header, which identifies the pair of
-/// peers.
+/// The response queues of one connection. The key is the header of the request's frame in bolt,
+/// SOFAJRaft's RPC protocol. That header identifies the pair of peers.
 #[derive(Debug)]
 pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::changes::{DirChange, NameChange};
 use super::file::File;
 use super::pages::Pages;
-use super::pending::Pending;
+use super::pending::UnsyncedOps;
 use crate::disk::parent_dir;
 
 /// The files and directories of a simulated disk.
@@ -28,7 +28,7 @@ pub(super) struct Image {
     /// Unsynced changes to `dirs`, oldest first.
     pub(super) dir_changes: Vec<DirChange>,
     /// The sequence numbers of the unsynced operations on files, by directory.
-    pub(super) unsynced_ops: Pending,
+    pub(super) unsynced_ops: UnsyncedOps,
     /// The sequence number of the last mutating operation.
     pub(super) last_op: u64,
     /// Maximum total size of all files in bytes.
@@ -205,10 +205,10 @@ impl Image {
         let names = self.file_ids.values().chain(self.durable_file_ids.values()).copied();
         let linked_files: BTreeSet<u64> =
             names.chain(self.name_changes.iter().map(|(_, change)| change.file())).collect();
-        let pending = &mut self.unsynced_ops;
+        let unsynced_ops = &mut self.unsynced_ops;
         self.files.retain(|id, file| {
             if !linked_files.contains(id) {
-                pending.replace(file.dir(), file.oldest_unsynced_op(), None);
+                unsynced_ops.replace(file.dir(), file.oldest_unsynced_op(), None);
                 file.mark_durably_unlinked();
             }
             linked_files.contains(id) || file.handles > 0

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 /// Holds the sequence numbers of unsynced operations: for each file, the oldest unsynced change to
 /// its content, and in addition every unsynced operation that creates, renames or removes a file.
 #[derive(Clone, Default)]
-pub(super) struct Pending {
+pub(super) struct UnsyncedOps {
     /// The operation numbers in each directory. Empty sets are removed. Paths sort by component, so
     /// a directory's descendants immediately follow it.
     by_dir: BTreeMap<PathBuf, BTreeSet<u64>>,
 }
 
-impl Pending {
+impl UnsyncedOps {
     pub(super) fn insert(&mut self, dir: &Path, number: u64) {
         match self.by_dir.get_mut(dir) {
             Some(numbers) => drop(numbers.insert(number)),

@@ -78,9 +78,9 @@ impl Window {
         offset: u64,
         chain: u32,
     ) -> Result<Result<Batch, &'static str>, StorageError> {
-        let seed = self.segment.seed;
+        let checksum_seed = self.segment.seed;
         let head = self.slice(offset, BATCH_HEADER_BYTES as u64)?;
-        let Some(header) = BatchHeader::decode(head, offset, seed) else {
+        let Some(header) = BatchHeader::decode(head, offset, checksum_seed) else {
             return Ok(Err("no valid batch header"));
         };
         if header.end() > self.segment.header.file_size {
@@ -118,7 +118,7 @@ impl Window {
     /// Searches every aligned offset at or after `start` for valid batch headers.
     pub(super) fn scan_tail(&mut self, start: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.file_size;
-        let seed = self.segment.seed;
+        let checksum_seed = self.segment.seed;
         let mut tail =
             TailScan { durable_watermark: None, batches_end: start, nonzero_bytes_end: start };
         let mut offset = start.next_multiple_of(ALIGN);
@@ -129,7 +129,7 @@ impl Window {
                 break;
             }
             if bytes != &ZEROS[..bytes.len()] {
-                tail.scan_chunk(bytes, offset, seed);
+                tail.scan_chunk(bytes, offset, checksum_seed);
             }
             // Chunks overlap, so that a header that spans a boundary is still found.
             offset += (step as u64).next_multiple_of(ALIGN);
@@ -140,7 +140,7 @@ impl Window {
 }
 
 impl TailScan {
-    fn scan_chunk(&mut self, bytes: &[u8], offset: u64, seed: u32) {
+    fn scan_chunk(&mut self, bytes: &[u8], offset: u64, checksum_seed: u32) {
         let last = bytes.iter().rposition(|&byte| byte != 0);
         self.nonzero_bytes_end =
             self.nonzero_bytes_end.max(last.map_or(0, |last| offset + last as u64 + 1));
@@ -148,7 +148,7 @@ impl TailScan {
             if !bytes[i..].starts_with(&BATCH_MAGIC) {
                 continue;
             }
-            if let Some(header) = BatchHeader::decode(&bytes[i..], offset + i as u64, seed) {
+            if let Some(header) = BatchHeader::decode(&bytes[i..], offset + i as u64, checksum_seed) {
                 self.durable_watermark = self.durable_watermark.max(Some(header.durable));
                 self.batches_end = self.batches_end.max(header.end());
             }

@@ -15,7 +15,7 @@ hung_disk() { # leader | follower | all
   set_up_one_host
   for i in 1 2 3; do mount_disk "$i" 12G; done
   start_bench --warmup 1 --seconds 20 --inflight 256 --payload 4096
-  retry_for 10 has_committed "$(leader)" || abort "nothing was committed before the fault"
+  retry_for 10 has_applied_as_leader "$(leader)" || abort "nothing was committed before the fault"
   start_time=$(date +%T.%3N)
   sleep 3
   old_leader=$(leader) baseline=$(longest_stall "$start_time")
@@ -41,7 +41,7 @@ hung_disk() { # leader | follower | all
   case $1 in leader) check_cause bench disk_hung ;; *) check_cause bench none ;; esac
   check_same_entries
 }
-new_leader_has_committed() { local new_leader; new_leader=$(leader) && [ "$new_leader" != "$1" ] && has_committed "$new_leader"; }
+new_leader_has_committed() { local new_leader; new_leader=$(leader) && [ "$new_leader" != "$1" ] && has_applied_as_leader "$new_leader"; }
 
 [ $# -gt 0 ] || set -- leader follower all
 for case in "$@"; do hung_disk "$case"; done

@@ -71,15 +71,15 @@ mod tests {
         let old = old_voters.iter().copied().map(peer).collect();
         let old = Configuration::new(old, Vec::new());
         let conf = ConfigurationEntry::new(LogId::NONE, conf, old);
-        FakeNode { conf, ..FakeNode::new(role, 3, &[]) }
+        FakeNode { conf, ..FakeNode::new(role, /* term */ 3, /* log */ &[]) }
     }
 
     fn vote_request(candidate: usize) -> RaftRequest {
-        vote(candidate, 4, (0, 0), false)
+        vote(candidate, /* term */ 4, /* last entry */ (0, 0), /* pre_vote */ false)
     }
 
     fn pre_vote_request(candidate: usize) -> RaftRequest {
-        vote(candidate, 4, (0, 0), true)
+        vote(candidate, /* term */ 4, /* last entry */ (0, 0), /* pre_vote */ true)
     }
 
     #[test]

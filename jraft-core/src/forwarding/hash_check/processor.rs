@@ -21,9 +21,10 @@ const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
 /// The maximum delay before a new leader's first check, and before a check that did not pass is
 /// repeated.
 ///
-/// A new leader restarts the interval, so without this limit a group that changes leader every day
-/// would never run a daily check. A failed check is repeated early because the difference may be
-/// temporary, as during a rolling upgrade that adds fields to the state.
+/// The timer for the periodic check restarts with each new leader, so without this limit a group
+/// that changes leader every day would never run a daily check. A failed check is repeated early
+/// because the difference may be temporary, as during a rolling upgrade that adds fields to the
+/// state.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 /// Serves the hash check RPC for one member.
@@ -40,7 +41,8 @@ impl HashCheckProcessor {
 
 /// Appends a hash check entry on the leader and returns its index.
 fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    // The library proposes this entry itself, and every member must run a version that supports it.
+    // A control entry is one that the library proposes itself. This call fails unless every member
+    // runs a version that supports such entries.
     let submission = Requirements::for_control_entry().check(leader).map(|()| {
         let group_time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
         leader.node.submit(envelope::hash_check(group_time).into())
@@ -97,11 +99,11 @@ async fn collect_and_report(leader: &Member, index: LogIndex) -> bool {
     let check = checker.collect(&members, index).await;
     if check.has_diverged() {
         slog::error!(shared.env.log, "{}", check);
-        shared.record_hash_check(Some((index, check.to_string())));
+        shared.record_state_divergence(Some((index, check.to_string())));
         checker.broadcast_divergence(&members, &check).await;
     } else if check.is_consistent() {
         // Clear any divergence that an earlier check recorded.
-        shared.record_hash_check(None);
+        shared.record_state_divergence(None);
     } else {
         // The check is inconclusive, for example because a member returned no hash.
         slog::warn!(shared.env.log, "{}", check);
@@ -139,7 +141,7 @@ impl UserProcessor for HashCheckProcessor {
                 });
             }
             Ok(HashCheckRequest::Diverged { index, message }) => {
-                node.inner().record_hash_check(Some((index, message)));
+                node.inner().record_state_divergence(Some((index, message)));
                 reply.send(encode(&self.name, &()));
             }
             Err(error) => reply.send(Err(error)),

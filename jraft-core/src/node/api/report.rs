@@ -11,7 +11,7 @@ impl NodeImpl {
     /// Records the result of comparing the members' state machine hashes. If they differ,
     /// `difference` holds the log index at which they were compared and a description. `None`
     /// clears an earlier mismatch from the report.
-    pub(crate) fn record_hash_check(&self, difference: Option<(LogIndex, String)>) {
+    pub(crate) fn record_state_divergence(&self, difference: Option<(LogIndex, String)>) {
         if let Some((index, _)) = difference {
             self.inbox.send(Event::StateDiverged(index));
         }

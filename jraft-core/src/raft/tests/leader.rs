@@ -1,4 +1,12 @@
 //! The leader: replication, commit, quorum checks and late responses.
+//!
+//! Nodes are numbered from 0. The most frequent helpers are:
+//! - `group.propose(node, count)` proposes `count` tasks, and returns the number of the first.
+//! - `group.act(node, handler)` runs `handler` on the node's state, as one event loop iteration.
+//! - `group.take(filter)` removes the matching packets from the network, and returns them.
+//! - `group.settle()` delivers packets until none is in flight.
+//! - `at(index, term)` is an entry ID, and `data(index, term)` is a data entry.
+//! - `append((from, to), term, prev, entries, committed)` is an AppendEntries request.
 
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
@@ -142,7 +150,7 @@ fn responses_from_earlier_term_are_ignored() {
     assert_eq!(
         group.state(0).committed(),
         LogIndex(1),
-        "the commit index must not have advanced since term 2"
+        "responses to requests of term 1 must not advance the commit index"
     );
 }
 
@@ -491,39 +499,40 @@ fn window_bounds_requests_in_flight() {
 
 /// Replicates eleven entries to the empty node 2. Returns the maximum number of entries in one
 /// request.
-fn max_entries(max_frame_bytes: u32) -> usize {
+fn max_entries_per_request(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
     let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), Image::default()];
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
+    // Drop the packets from node 2 to node 0, so that node 2 falls behind.
     group.cut_links = vec![(2, 0)];
     group.elect(0);
     group.propose(0, 4);
     group.heal();
     group.advance_ms(1000);
-    let mut max_entries = 0;
+    let mut max_entries_per_request = 0;
     // Run one event loop iteration without any input.
     group.act(0, |_, _step| ());
     for _ in 0..100 {
         for packet in group.net.iter().filter(|packet| packet.to == 2) {
             if let Payload::Request(RaftRequest::AppendEntries(request)) = &packet.payload {
-                max_entries = max_entries.max(request.entries.len());
+                max_entries_per_request = max_entries_per_request.max(request.entries.len());
             }
         }
         group.deliver_if(|_| true);
     }
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert_eq!(group.disk(2).durable.log.len(), 11);
-    max_entries
+    max_entries_per_request
 }
 
 #[test]
 fn append_request_fits_max_frame_size() {
-    assert_eq!(max_entries(64 << 20), 11);
+    assert_eq!(max_entries_per_request(64 << 20), 11);
     // A frame reserves 512 bytes for the header, and 8 for the group name and peer IDs. The data
     // entries in this test are estimated at 199 to 204 bytes each.
-    assert_eq!((max_entries(512 + 8 + 3 * 204), max_entries(512 + 8 + 3 * 199 - 1)), (3, 2));
-    assert_eq!(max_entries(600), 1);
+    assert_eq!((max_entries_per_request(512 + 8 + 3 * 204), max_entries_per_request(512 + 8 + 3 * 199 - 1)), (3, 2));
+    assert_eq!(max_entries_per_request(600), 1);
 }
 
 #[test]

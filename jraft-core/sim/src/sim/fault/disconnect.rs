@@ -28,6 +28,7 @@ impl World {
             let (executor, from) = (self.executor.clone(), self.peers()[node].endpoint().clone());
             let delay_nanos = key.with(peer as u64).within(0, MAX_DELAY_MICROS) * 1000;
             self.executor.schedule_after(delay_nanos, move || {
+                // Every peer is notified. A peer that follows another leader ignores the call.
                 if executor.is_alive(pid) {
                     server.on_leader_disconnected(&from);
                 }

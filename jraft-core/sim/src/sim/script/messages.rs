@@ -73,12 +73,12 @@ impl Scenario {
     /// if there is no number. With the word `reverse`, the newest is delivered first. With `copy`,
     /// the messages also stay held, so that they can be delivered again.
     pub(super) fn release(&mut self, words: &mut Words<'_>) -> CommandResult {
-        let expected = words.number();
+        let requested_count = words.number();
         let (reverse, copy) = (words.take_keyword("reverse"), words.take_keyword("copy"));
         let filter = self.parse_filter(words)?;
-        let count = expected.map_or(usize::MAX, |count| count as usize);
+        let count = requested_count.map_or(usize::MAX, |count| count as usize);
         let messages = self.take_held(&filter, count, reverse);
-        if messages.len() < expected.unwrap_or(1) as usize {
+        if messages.len() < requested_count.unwrap_or(1) as usize {
             return Err(format!("only {} matching messages are held", messages.len()));
         }
         messages.iter().for_each(HeldMessage::deliver);

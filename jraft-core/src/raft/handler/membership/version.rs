@@ -89,7 +89,7 @@ impl NodeState {
 
     /// Records the report in a heartbeat response, and compares the member's hash of its applied
     /// entries with the leader's (the log hash check).
-    pub(in crate::raft::handler) fn on_peer_report(
+    pub(in crate::raft::handler) fn record_heartbeat_report(
         &mut self,
         sent: &SentRequest,
         response: &AppendEntriesResponse,

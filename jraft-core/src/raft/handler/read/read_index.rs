@@ -23,6 +23,7 @@ impl NodeState {
         mut responders: Vec<ReadResponder>,
         step: &mut Step,
     ) {
+        // Fail the reads if the state machine has halted.
         if let Some(reason) = self.halt_reason() {
             return step.push(Effect::RespondReads { responders, result: Err(reason) });
         }
@@ -58,8 +59,9 @@ impl NodeState {
         }
         pending.last_request_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
-        // Allow a lease read only if the leader explicitly requests leases from its followers. A
-        // SOFAJRaft leader does not: it assumes that it has a lease, which is not safe to rely on.
+        // Allow a lease read only if the leader explicitly asks its followers to grant it a lease,
+        // that is, to promise not to vote for a while. A SOFAJRaft leader does not ask: it assumes
+        // that it has a lease, which is not safe to rely on.
         let allows_lease = self.read.lease.is_requested_in_term(self.term)
             && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_request_number, batch);

@@ -29,6 +29,8 @@ pub(in crate::raft::handler) type AppendResult = Result<AppendEntriesResponse, O
 
 impl Leadership {
     /// Updates the peer's progress. Returns its new match index, if that has increased.
+    ///
+    /// A follower grants a lease by echoing the number of the lease request in `response.lease`.
     fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -70,11 +72,11 @@ impl Leadership {
                     }
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
-                        if replicator.detect_unnotified_loss(seq, peer_last, step.now) {
-                            // The peer has lost acknowledged entries. It can detect the loss only
-                            // from a heartbeat that arrives before replication restores the
-                            // entries. So pause replication and send a new heartbeat, since one
-                            // that is already in flight may predate the peer's restart.
+                        if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
+                            // The peer has lost acknowledged entries. It finds that out only from
+                            // a heartbeat that arrives before replication restores the entries. So
+                            // pause replication and send a new heartbeat, since one that is
+                            // already in flight may predate the peer's restart.
                             replicator.pause(
                                 new_version,
                                 step.now + self.sender.setup.timing.heartbeat_interval,
@@ -139,6 +141,8 @@ impl Leadership {
 
 /// Returns whether the peer is a voter that lost its data and does not count toward the quorum yet.
 const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
+    // A node gets a new incarnation number when it loses its data. That number is pending until the
+    // configuration records it, and 0 means that none is pending.
     replicator.pending_incarnation() != 0
 }
 
@@ -178,7 +182,7 @@ pub(in crate::raft::handler) fn back_off(
     );
     let failures = replicator
         .contact
-        .count_failure(&error.as_ref().map_or_else(String::new, ToString::to_string));
+        .count_failure_of_same_kind(&error.as_ref().map_or_else(String::new, ToString::to_string));
     if failures.is_power_of_two() {
         step.record(LogEvent::ReplicationFailed { peer: replicator.peer.clone(), failures, error });
     }
@@ -241,12 +245,13 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        // `None` means that the request was sent before the peer lost its data.
+        // `check_incarnation` returns `None` if the request was sent before the peer lost its data.
+        // The response is then ignored.
         let Some(counts_toward_quorum) = self.check_incarnation(sent, &result, step) else {
             return;
         };
         if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
-            self.on_peer_report(sent, response, step);
+            self.record_heartbeat_report(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };
         let match_index = leadership.on_response(sent, result, &self.log, step);

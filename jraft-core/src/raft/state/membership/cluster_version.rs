@@ -39,11 +39,12 @@ impl ClusterVersion {
     }
 }
 
-/// The cluster version and the group clock, published to other threads.
+/// The cluster version and the source of the group time, published to other threads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GroupInfo {
     pub(crate) cluster_version: ClusterVersion,
-    /// The replicated clock. Set only on a leader that has received clock readings from a majority.
+    /// Computes the group time, which is the median of the voters' wall clocks. Set only on a
+    /// leader that has received clock readings from a majority.
     pub(crate) clock: Option<GroupClock>,
 }
 

@@ -149,7 +149,7 @@ impl Contact {
     /// Counts a failure, and returns how many of its kind occurred since the peer last accepted
     /// entries. Error messages that differ only in their digits are of the same kind. The count is
     /// only used to rate-limit log messages.
-    pub(crate) fn count_failure(&mut self, message: &str) -> u32 {
+    pub(crate) fn count_failure_of_same_kind(&mut self, message: &str) -> u32 {
         let mut kind = message.replace(|c: char| c.is_ascii_digit(), "");
         if self.failure_counts.len() >= MAX_FAILURE_KINDS
             && !self.failure_counts.contains_key(&kind)

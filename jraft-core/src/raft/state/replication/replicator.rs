@@ -443,7 +443,7 @@ impl Replicator {
     /// Checks whether the rejection of request `seq` shows that the peer has lost acknowledged
     /// entries, and records the loss. Returns `true` if the peer must still be notified of the loss
     /// by a heartbeat.
-    pub(crate) fn detect_unnotified_loss(
+    pub(crate) fn detect_loss_unknown_to_peer(
         &mut self,
         seq: u64,
         peer_last: LogIndex,

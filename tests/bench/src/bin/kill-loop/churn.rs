@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use jraft_example::cluster::{Harness, INITIAL_SIZE, format_duration};
+use jraft_example::cluster::{Harness, INITIAL_CLUSTER_SIZE, format_duration};
 use jraft_example::real_time;
 use serde::Serialize;
 
 /// Number of servers. At least three are members at any time.
-const MAX_SERVERS: usize = INITIAL_SIZE + 2;
+const MAX_SERVERS: usize = INITIAL_CLUSTER_SIZE + 2;
 
 /// Counts of membership changes and injected crashes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -57,7 +57,7 @@ impl Churn {
             harness.cluster.add_server().await?;
         }
         harness.workload_stats.take_longest_gap();
-        let members = (0..INITIAL_SIZE).collect();
+        let members = (0..INITIAL_CLUSTER_SIZE).collect();
         Ok(Self { members, changes: Changes::default(), rng })
     }
 
@@ -120,7 +120,7 @@ impl Churn {
         let non_members: Vec<usize> =
             (0..MAX_SERVERS).filter(|index| !self.members.contains(index)).collect();
         let members: Vec<usize> = self.members.iter().copied().collect();
-        let (can_grow, can_shrink) = (!non_members.is_empty(), members.len() > INITIAL_SIZE);
+        let (can_grow, can_shrink) = (!non_members.is_empty(), members.len() > INITIAL_CLUSTER_SIZE);
         let (grows, shrinks) = match (can_grow, can_shrink) {
             (true, false) => (true, self.one_in(2)),
             (false, _) => (false, true),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use jraft_core::env::{Rng, SeededRng};
-use jraft_example::cluster::{self, ClusterArgs, Harness, INITIAL_SIZE, Verdict, format_duration};
+use jraft_example::cluster::{self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_duration};
 use jraft_example::load::WorkloadOptions;
 use jraft_example::real_time;
 use serde::Serialize;
@@ -92,7 +92,7 @@ All server processes are stopped on exit.";
 
 /// The final JSON result.
 #[derive(Serialize)]
-struct Report {
+struct Summary {
     rounds: u32,
     mode: Mode,
     victim: &'static str,
@@ -101,9 +101,13 @@ struct Report {
     p50_ms: u64,
     p99_ms: u64,
     max_ms: u64,
+    /// Acknowledged writes.
     acked: u64,
+    /// Writes with an unknown outcome.
     unknown: u64,
+    /// Rejected writes.
     failed: u64,
+    /// How often a client received a counter value that was too low, given its previous response.
     non_monotonic_responses: u64,
     verdict: Verdict,
     consistent: bool,
@@ -129,8 +133,8 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
         WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
     );
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
-    let unresolved = workload.stop().await;
-    let verdict = harness.verify(initial_value, &unresolved).await?;
+    let unresolved_writes = workload.stop().await;
+    let verdict = harness.verify(initial_value, &unresolved_writes).await?;
     harness.close_display();
 
     let workload_stats = &harness.workload_stats;
@@ -140,7 +144,7 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let non_monotonic_responses = workload_stats.non_monotonic_responses();
     let [p50_ms, p99_ms, max_ms] =
         [0.5, 0.99, 1.0].map(|quantile| times.quantile(quantile).as_millis() as u64);
-    let report = Report {
+    let summary = Summary {
         rounds,
         mode: args.mode,
         victim: if args.random || args.mode == Mode::Members { "random" } else { "leader" },
@@ -160,8 +164,8 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     };
     let mut out = io::stdout();
     times.write(&mut out)?;
-    writeln!(out, "{}", serde_json::to_string(&report)?)?;
-    Ok(report.consistent && report.within_limits)
+    writeln!(out, "{}", serde_json::to_string(&summary)?)?;
+    Ok(summary.consistent && summary.within_limits)
 }
 
 /// Returns the number of rounds, the failover times, and the membership changes, if any.
@@ -171,6 +175,7 @@ async fn run_rounds(
     harness: &mut Harness,
 ) -> io::Result<(u32, Distribution, Option<Changes>)> {
     let random = SeededRng::new(seed);
+    // In `Members` mode, `Churn` runs the rounds: it changes the membership and kills nodes.
     let mut churn = match args.mode {
         Mode::Members => Some(Churn::start(harness, random.stream("members")).await?),
         _ => None,
@@ -224,7 +229,7 @@ async fn run_round(
         ));
         return Ok(Some(gap));
     }
-    let index = if args.random { (victim_draw % INITIAL_SIZE as u64) as usize } else { leader };
+    let index = if args.random { (victim_draw % INITIAL_CLUSTER_SIZE as u64) as usize } else { leader };
     let name = harness.address(index);
     let (action, failover) = if args.mode == Mode::Stop {
         ("stop", harness.stop(index).await?)
@@ -236,7 +241,7 @@ async fn run_round(
     }
     let new_leader = harness.wait_for_leader().await?;
     let new_leader = harness.address(new_leader);
-    let restart = harness.restart(index).await?;
+    let restart_stats = harness.restart(index).await?;
     let (description, failover) = match index == leader {
         true => (
             format!("the leader; {new_leader} took over after {}", format_duration(failover)),
@@ -244,7 +249,7 @@ async fn run_round(
         ),
         false => ("a follower".to_owned(), None),
     };
-    harness.report(&format!("round {round}: {action} {name}, {description}; {restart}"));
+    harness.report(&format!("round {round}: {action} {name}, {description}; {restart_stats}"));
     Ok(failover)
 }
 

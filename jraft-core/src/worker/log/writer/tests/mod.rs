@@ -151,8 +151,9 @@ pub(super) fn reported_events(inbox: &Inbox) -> ReportedEvents {
     reported
 }
 
-/// Returns a worker with two groups, and the groups' inboxes. `sync_settings` says for each group
-/// whether its writes must be fsynced.
+/// Returns a worker with two groups, and the groups' inboxes. The worker identifies a group by its
+/// `slot` number, here 0 or 1. `sync_settings` says for each group whether its writes must be
+/// fsynced.
 fn worker_with_sync(engine: &SlowEngine, sync_settings: [bool; 2]) -> (LogWorker, [Arc<Inbox>; 2]) {
     let mut worker =
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
