@@ -11,7 +11,7 @@ use super::output::Output;
 impl Admin {
     /// Queries all members and prints one line for each. Does not need a leader.
     pub(crate) async fn status(&self) -> Output {
-        let overview = self.overview(None).await;
+        let overview = self.overview(/* previous */ None).await;
         let rows = &overview.members;
         let mut text = format!("{}: {}", overview.group, overview.summary);
         let unhealthy_peers: Vec<&str> =
@@ -44,6 +44,7 @@ fn describe_member(row: &MemberRow, show_version: bool) -> String {
         }
         (role, _) => role.to_string(),
     };
+    // `kind` is the member's place in the configuration, such as voter or learner.
     let mut parts = vec![match row.kind {
         Membership::Unknown => role,
         kind => format!("{kind}, {role}"),

@@ -12,6 +12,8 @@ use jraft_spi::message::*;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, pb};
 use prost::Message;
 
+const MAX_CONTENT_BYTES: usize = 1 << 20;
+
 fn install_request() -> InstallSnapshotRequest {
     let conf = |text: &str| text.parse::<Configuration>().unwrap();
     InstallSnapshotRequest {
@@ -47,7 +49,7 @@ fn encode_modified<M: Message + Default>(
     modify: impl FnOnce(&mut M),
 ) -> Bytes {
     let frame = request_frame_bytes(request);
-    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
+    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame) else {
         panic!("expected a request")
     };
     let mut message = M::decode(frame.content).unwrap();
@@ -74,14 +76,14 @@ fn get_file_error(modify: impl FnOnce(&mut pb::GetFileRequest)) -> String {
 }
 
 fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
-    match decode(Accepts::Responses, 1 << 20, bytes) {
+    match decode(Accepts::Responses, MAX_CONTENT_BYTES, bytes) {
         Ok(Some(Frame::Response(frame))) => frame,
         other => panic!("expected a response, got {other:?}"),
     }
 }
 
 fn response_frame(class: Class, message: &impl Message) -> ResponseFrame {
-    decode_response_frame(&encode(success_frame(1, class.name(), &message.encode_to_vec())))
+    decode_response_frame(&encode(success_frame(/* id */ 1, class.name(), &message.encode_to_vec())))
 }
 
 #[test]
@@ -95,7 +97,7 @@ fn requests_round_trip() {
         (Class::GetFileRequest, RaftRequest::GetFile(boundary_request)),
     ] {
         let frame = request_frame_bytes(&request);
-        let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1 << 20, &frame) else {
+        let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame) else {
             panic!("expected a request")
         };
         assert_eq!(Class::find(&frame.class), Some(class));

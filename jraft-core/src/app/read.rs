@@ -37,6 +37,7 @@ impl<A: App> AppHandle<A> {
         f: impl FnOnce(&A) -> T + Send + 'static,
     ) -> Result<T, Rejection> {
         self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
+        // The simulator records when the read starts and when it observes the state.
         #[cfg(feature = "sim")]
         let f = {
             let on_read = self.raw.begin_read();
@@ -151,9 +152,10 @@ impl<A: App> AppHandle<A> {
     ) -> Result<T, Status> {
         let (sender, result) = oneshot::channel();
         let state = self.state.clone();
-        self.node().when_applied(index, move |applied| {
-            // The caller may have dropped its future.
-            drop(sender.send(applied.and_then(|()| state.lock().read(f))));
+        self.node().when_applied(index, move |wait_result| {
+            // `wait_result` is an error if the entry will never be applied. Sending fails if the
+            // caller has dropped its future, which is harmless.
+            drop(sender.send(wait_result.and_then(|()| state.lock().read(f))));
         });
         let on_dropped = |_| {
             Err(Status::new(

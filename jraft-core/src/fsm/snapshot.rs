@@ -53,7 +53,8 @@ pub struct SnapshotWriter<'a> {
     /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the
     /// state machine, so `finish` reports it.
     flush_error: Option<io::Error>,
-    /// Whether the files are only hashed for a state hash check, and not stored.
+    /// Whether the files are not stored, but only hashed, to compare the state with that of other
+    /// members (a *hash check*).
     is_hash_check: bool,
 }
 

@@ -21,6 +21,7 @@ pub(crate) struct ProposalQueue {
     not_full: Condvar,
     next_waiter_id: AtomicU64,
     capacity: usize,
+    /// Runs the completion callback of a task that is dropped before it has an outcome.
     done_queue: Arc<dyn DoneQueue>,
     clock: Arc<dyn Clock>,
 }

@@ -13,6 +13,7 @@ use crate::sync::atomic::AtomicUsize;
 /// The reads that are pending at a node.
 pub(super) struct Readers {
     pub(super) max_pending: usize,
+    /// The number of reads that have not completed yet. New reads are rejected at `max_pending`.
     pub(super) pending: Arc<AtomicUsize>,
     /// Batches of reads that wait for their read index to be applied, as
     /// `(deadline, read index, batch)`, ordered by deadline. The references are weak because the

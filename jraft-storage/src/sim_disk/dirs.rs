@@ -1,4 +1,5 @@
-//! Directory operations, and their rollback in a power loss.
+//! Directory operations on the contents of a simulated disk (`Image`), and their rollback in a
+//! power loss. Mutating operations have sequence numbers, of which `last_op` is the latest.
 
 use std::io;
 use std::path::Path;
@@ -53,9 +54,9 @@ impl Image {
         // The directory's files may reappear after a power loss. Moving them to an unreachable
         // tombstone path keeps them out of a new directory with the same name.
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
-        // Record the removal under the number of the oldest unsynced operation in the directory,
-        // such as a file removal. Until the directory's removal is durable, a power loss could also
-        // undo that operation.
+        // A power loss that undoes the directory's removal can also undo the unsynced operations
+        // inside the directory, such as file removals. The removal therefore takes over the
+        // sequence number of the oldest of those operations.
         let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);

@@ -53,8 +53,8 @@ impl Replay {
     }
 
     fn apply_state(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
-        // A state record stores the group's first and next log index in the fields `index` and
-        // `term`.
+        // A state record is a checkpoint of one group's name and log range. It reuses the record's
+        // fields: `index` holds the first log index, and `term` holds the next log index.
         let Record { group, index: first, term: next, .. } = *scanned.record;
         let name = str::from_utf8(scanned.record.payload(scanned.bytes))
             .map_err(|_| "group name is not UTF-8".to_owned())?;
@@ -122,7 +122,7 @@ impl ReplayedGroup {
             self.summary.terms.push((LogIndex(index), Term(term)));
         }
         if kind == EntryType::Configuration {
-            let entry = scanned.record.entry(&Bytes::copy_from_slice(scanned.bytes), 0)?;
+            let entry = scanned.record.entry(&Bytes::copy_from_slice(scanned.bytes), /* offset */ 0)?;
             self.summary.configurations.extend(ConfigurationEntry::from_entry(&entry));
         }
         Ok(())
@@ -144,6 +144,8 @@ fn truncate_suffix(summary: &mut Recovered, next: LogIndex) {
 }
 
 fn truncate_prefix(summary: &mut Recovered, first: LogIndex) {
+    // Of the terms that start at or before `first`, keep only the last, which now starts at
+    // `first`.
     let term_count = summary.terms.partition_point(|&(index, _)| index <= first);
     summary.terms.drain(..term_count.saturating_sub(1));
     if let Some((index, _)) = summary.terms.first_mut() {

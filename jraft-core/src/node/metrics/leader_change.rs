@@ -25,11 +25,12 @@ impl LeaderChangeLogger {
             return;
         }
         let term = node.view.status().term;
-        let max_load_samples = 0;
+        // The diagnosis needs only events, and none of the periodic samples of the node's load.
+        let load_sample_limit = 0;
         if self.term != term {
             (self.term, self.is_logged) = (term, false);
         } else if !std::mem::replace(&mut self.is_logged, true)
-            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, max_load_samples)).last()
+            && let Some(diagnosis) = explain(&node.records(RECENT_EVENTS, load_sample_limit)).last()
         {
             slog::info!(node.env.log, "{}", diagnosis.text; "cause" => %diagnosis.code);
         }

@@ -4,7 +4,8 @@
 //! changed. The member counts toward the quorum again once the leader has *readmitted* it.
 //!
 //! Nodes 0, 1 and 2 have the peer IDs `a:1`, `b:1` and `c:1`, and the incarnations 1, 2 and 3.
-//! `Group::wipe` multiplies an incarnation by 10.
+//! `Group::wipe` multiplies an incarnation by 10. `group.propose(i, count)` proposes `count` tasks
+//! on node `i`.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -113,7 +114,7 @@ fn vote_of_wiped_member_does_not_count() {
 /// then wiped. Its vote must not elect node 2, which lacks committed entries.
 #[test]
 fn wiped_node_does_not_elect_stale_candidate() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]).with_data_directories_and_leader();
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]).with_data_directories_and_leader();
     group.crash(2);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
@@ -254,7 +255,7 @@ fn swapped_directories_are_reported_with_owner() {
     let (left, right) = group.members.split_at_mut(2);
     std::mem::swap(&mut left[1].disk, &mut right[0].disk);
     std::mem::swap(&mut left[1].directory_id, &mut right[0].directory_id);
-    (0..3).for_each(|i| group.members[i].is_wiped = true);
+    (0..3).for_each(|i| group.members[i].has_lost_data = true);
     (0..3).for_each(|i| group.start(i));
     for _ in 0..3 {
         group.advance_ms(3000);
@@ -281,7 +282,7 @@ fn swapped_directories_are_reported_with_owner() {
 #[test]
 fn initial_configuration_with_foreign_node_is_reported() {
     let mut group = Group::new(3);
-    let mut rejection = vote_response(0, false);
+    let mut rejection = vote_response(/* term */ 0, /* granted */ false);
     if let RaftResponse::RequestVote(response) = &mut rejection {
         response.rejection = Some(VoteRejection::NotMember);
     }
@@ -340,7 +341,7 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
         group.advance_ms(2000);
         // From node 0's pre-vote request, node 2 learns that another node has data. Node 2 reports
         // this in its response to node 1's pre-vote request.
-        group.pre_vote(0, 2, 1, at(1, 1));
+        group.pre_vote(/* from */ 0, /* to */ 2, /* term */ 1, /* last_log */ at(1, 1));
         group.fire(1, TimerKind::Election);
         group.settle();
     }
@@ -466,7 +467,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     assert_eq!(group.outcome(task), "committed");
     group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
-    group.members[2].is_wiped = true;
+    group.members[2].has_lost_data = true;
     group.start(2);
     group.pause_disk(2);
     // Node 2 detects that its directory is a stale copy, and generates a new incarnation. The
@@ -475,7 +476,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    let mut response = group.pre_vote(1, 2, 9, at(99, 9));
+    let mut response = group.pre_vote(/* from */ 1, /* to */ 2, /* term */ 9, /* last_log */ at(99, 9));
     assert!(
         response
             .get()
@@ -514,7 +515,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
     }
     group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
-    group.members[2].is_wiped = true;
+    group.members[2].has_lost_data = true;
     group.start(2);
     group.propose(0, 9);
     group.settle();
@@ -538,7 +539,7 @@ fn stale_copy_is_detected_despite_equal_log_length() {
     copy.log.extend(overwritten_indexes.map(|index| data(index, last.term.0)));
     group.crash(2);
     group.members[2].disk = Disk::from_image(copy);
-    group.members[2].is_wiped = true;
+    group.members[2].has_lost_data = true;
     group.start(2);
     group.propose(1, 9);
     group.settle();

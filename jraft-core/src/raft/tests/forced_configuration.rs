@@ -280,11 +280,11 @@ fn forced_members_follow_most_complete_log() {
 impl Group {
     /// Gives each wiped member a prefix of the log, as if a leader had been restoring it.
     fn restore_log_prefixes(&mut self, rng: &mut TestRng) {
-        let intact_members = self.members.iter().filter(|member| !member.is_wiped);
+        let intact_members = self.members.iter().filter(|member| !member.has_lost_data);
         let logs = intact_members.map(|member| member.disk.durable.log.clone());
         let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
         let longest_log = logs.max_by_key(last_id).expect("one member must be intact");
-        for i in (0..self.members.len()).filter(|&i| self.members[i].is_wiped).collect::<Vec<_>>() {
+        for i in (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>() {
             self.crash(i);
             let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);

@@ -145,7 +145,7 @@ impl InvariantChecker {
             else {
                 continue;
             };
-            if !peer_member.is_wiped && peer_member.disk.durable.meta.term <= state.term() {
+            if !peer_member.has_lost_data && peer_member.disk.durable.meta.term <= state.term() {
                 let durable_term = peer_member.disk.durable.term_at(matched);
                 assert_eq!(
                     durable_term,
@@ -215,7 +215,7 @@ impl InvariantChecker {
             let has_entry = |peer: &&PeerId| {
                 let member = members.iter().find(|member| member.id == **peer);
                 member.is_some_and(|member| {
-                    member.disk.durable.term_at(index) == Some(state.term()) || member.is_wiped
+                    member.disk.durable.term_at(index) == Some(state.term()) || member.has_lost_data
                 })
             };
             let count = voters.peers().iter().filter(has_entry).count();
@@ -290,7 +290,7 @@ impl InvariantChecker {
         assert_eq!(state.committed(), last.index, "I-37: the leader has uncommitted entries");
         let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
         let has_entry =
-            successor.is_wiped || successor.disk.durable.term_at(last.index) == Some(last.term);
+            successor.has_lost_data || successor.disk.durable.term_at(last.index) == Some(last.term);
         assert!(has_entry, "I-37: {target} lacks {last}");
     }
 
@@ -329,7 +329,7 @@ impl InvariantChecker {
             "I-13: {kind} was sent by {} in term {}, but its disk has {meta:?}",
             i, request.term
         );
-        if member.is_wiped {
+        if member.has_lost_data {
             return;
         }
         let first_vote =

@@ -17,7 +17,7 @@ type Change = ConfigurationChange;
 
 impl Group {
     /// Creates `size` nodes, of which only `members` are in the initial configuration.
-    pub(super) fn with_non_members(size: usize, members: &[usize]) -> Self {
+    pub(super) fn with_initial_members(size: usize, members: &[usize]) -> Self {
         let conf = conf(members).to_string();
         Self::from_images(NodeOptions::default(), vec![Image::default(); size], &conf)
     }
@@ -56,7 +56,7 @@ pub(super) fn error_code(response: ResponseReceiver) -> RaftError {
 
 #[test]
 fn added_peer_counts_toward_quorum() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     group.propose(0, 5);
     group.settle();
@@ -124,7 +124,7 @@ fn removed_leader_sends_one_timeout_now() {
 
 #[test]
 fn voters_can_change_to_disjoint_set() {
-    let mut group = Group::with_non_members(5, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(5, &[0, 1, 2]);
     group.elect(0);
     let task = group.propose(0, 3);
     assert_eq!(group.complete_change(0, &Change::set_peers([peer(3), peer(4)])), conf(&[3, 4]));
@@ -138,7 +138,7 @@ fn voters_can_change_to_disjoint_set() {
 
 #[test]
 fn joint_commit_needs_both_majorities() {
-    let mut group = Group::with_non_members(5, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(5, &[0, 1, 2]);
     group.elect(0);
     let mut response = group.change(0, &Change::set_peers([peer(0), peer(3), peer(4)]));
     group.settle_except(|packet| packet.to == 0 || packet.from == 0);
@@ -155,7 +155,7 @@ fn joint_commit_needs_both_majorities() {
 
 #[test]
 fn next_leader_finishes_membership_change() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     let mut response = group.change(0, &Change::add_peers([peer(3)]));
     // Stop when the followers have the joint entry, before it commits.
@@ -172,7 +172,7 @@ fn next_leader_finishes_membership_change() {
 
 #[test]
 fn next_leader_finishes_change_before_accepting_another() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     drop(group.change(0, &Change::add_peers([peer(3)])));
     while group.state(1).conf().is_stable() {
@@ -236,7 +236,7 @@ fn removed_leader_campaigns_again_if_its_term_replicated_nothing() {
 
 #[test]
 fn step_down_reports_whether_change_may_commit() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3);
     let pending_change = group.change(0, &Change::add_peers([peer(3)]));
@@ -267,7 +267,7 @@ fn change_requires_commit_in_current_term() {
 
 #[test]
 fn unreachable_peer_is_not_added() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3);
     let response = group.change(0, &Change::add_peers([peer(3)]));
@@ -289,7 +289,7 @@ fn unreachable_peer_is_not_added() {
 
 #[test]
 fn change_can_be_cancelled_during_catch_up() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     group.crash(3);
     let response = group.change(0, &Change::add_peers([peer(3)]));
@@ -325,7 +325,7 @@ fn change_is_rejected_if_new_quorum_is_unreachable_unless_forced() {
 
 #[test]
 fn learner_can_be_added_and_promoted_but_is_not_in_quorum() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     let last_index = group.state(0).last_log().index.0;
     group.complete_change(0, &Change::add_learners([peer(3)]));

@@ -101,6 +101,7 @@ impl Group {
             validate_append_entries(append, /* verify_checksums */ true)
                 .expect("nodes must send valid requests");
         }
+        // The receiver keeps the request in `calls` until it has produced the response.
         self.members[to].calls.push(Call { request: request.clone(), packet, response });
         self.act(to, |state, step| dispatch_request(state, &request, reply, step));
     }

@@ -57,7 +57,7 @@ fn membership_change_without_leader_fails_with_eperm() {
 
 #[test]
 fn peers_join_one_at_a_time_and_only_when_up() {
-    let mut group = Group::with_non_members(4, &[0]);
+    let mut group = Group::with_initial_members(4, &[0]);
     commit(&mut group, 0, 10);
     let add = |i| Change::add_peers([peer(i)]);
     group.complete_change(0, &add(1));
@@ -122,7 +122,7 @@ fn survivor_resets_group_and_adds_wiped_members() {
 
 #[test]
 fn several_voters_are_added_only_when_all_are_up() {
-    let mut group = Group::with_non_members(3, &[0]);
+    let mut group = Group::with_initial_members(3, &[0]);
     commit(&mut group, 0, 10);
     let set = |voters: &[usize]| Change::set_all(conf(voters));
     group.crash(1);
@@ -161,7 +161,7 @@ fn joint_configuration_waits_for_new_quorum() {
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
     let start_change = || {
-        let mut group = Group::with_non_members(4, &[0, 1, 2]);
+        let mut group = Group::with_initial_members(4, &[0, 1, 2]);
         group.elect(0);
         group.crash(3);
         let response = group.change(0, &Change::add_peers([peer(3)]));
@@ -187,7 +187,7 @@ fn every_catch_up_outcome_reaches_caller() {
 
 #[test]
 fn new_learner_reads_at_index_of_its_addition() {
-    let mut group = Group::with_non_members(4, &[0, 1, 2]);
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
     commit(&mut group, 0, 10);
     let members: Configuration = "a:1,b:1,c:1,d:1/learner".parse().unwrap();

@@ -66,7 +66,7 @@ pub(super) struct Member {
     pub(super) clock_offset_ms: i64,
     pub(super) app_version: u32,
     /// Whether the node has lost its disk, which exempts it from the durability checks.
-    pub(super) is_wiped: bool,
+    pub(super) has_lost_data: bool,
     pub(super) is_disk_paused: bool,
     /// Number of times that the node has started.
     pub(super) generation: u64,
@@ -207,13 +207,13 @@ impl Group {
         let image = member.disk.crash(surviving_writes, keeps_meta);
         let (id, generation, directory_id) =
             (member.id.clone(), member.generation, member.directory_id);
-        let (is_wiped, is_disk_paused) = (member.is_wiped, member.is_disk_paused);
+        let (has_lost_data, is_disk_paused) = (member.has_lost_data, member.is_disk_paused);
         let (clock_offset_ms, app_version) = (member.clock_offset_ms, member.app_version);
         // Requests in progress fail with a lost connection.
         let calls = std::mem::take(&mut member.calls);
         *member = Member {
             generation,
-            is_wiped,
+            has_lost_data,
             is_disk_paused,
             directory_id: directory_id,
             clock_offset_ms,
@@ -234,7 +234,7 @@ impl Group {
     pub(super) fn wipe(&mut self, i: usize) {
         self.crash(i);
         self.members[i].disk = Disk::default();
-        self.members[i].is_wiped = true;
+        self.members[i].has_lost_data = true;
         // A node that has a directory ID gets a new one; 0 stays 0. Multiplying keeps the IDs of
         // different nodes distinct. A large ID is increased by addition instead, to avoid overflow.
         let directory_id = self.members[i].directory_id;
@@ -569,7 +569,7 @@ impl Member {
             notices: Vec::new(),
             clock_offset_ms: 0,
             app_version: 1,
-            is_wiped: false,
+            has_lost_data: false,
             is_disk_paused: false,
             generation: 0,
             directory_id: 0,

@@ -27,7 +27,8 @@ pub trait AppUnderTest: Send {
     /// Returns the state machine.
     fn machine(&mut self) -> &mut dyn ForwardingStateMachine;
 
-    /// Returns the group time at which the state machine next asks to be woken.
+    /// Returns the group time at which the state machine next asks to be woken. The group time is a
+    /// clock that is replicated through the log.
     fn wake_at(&self) -> Option<GroupTime>;
 
     /// Returns the client code that the test supplies, or `None` if the test uses generated
@@ -196,7 +197,8 @@ impl AppChecker {
         let add_context = |error: String| format!("{error}, {}", self.describe(step));
         let outcome = execute(app, step).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
-        // Compare the displayed replies too, because equal maps may be encoded in different orders.
+        // Replies that differ in their bytes still count as equal if they are displayed the same,
+        // because the entries of equal maps may be encoded in different orders.
         let [actual_reply, expected_reply] = [&outcome, &expected].map(|result| &result.reply);
         let display = self.spec.display;
         if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
@@ -315,6 +317,7 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
 /// Executes `step` on `app`, and checks the invariants.
 fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
+    // `apply_standalone` passes one command directly to the state machine, without a node.
     let result = catch_unwind(AssertUnwindSafe(|| match step {
         Step::Command(context, command) => {
             apply_standalone(app.machine(), *context, command.clone())

@@ -25,10 +25,10 @@ impl World {
             Action::Crash(node, mode) => self.crash(*node, *mode),
             Action::CrashAt(node, mode, nth, point) => {
                 let crash_point = (point.clone(), (*nth).max(1), *mode);
-                self.nodes[*node].armed.lock().crash_points.push(crash_point);
+                self.nodes[*node].armed_faults.lock().crash_points.push(crash_point);
             }
             Action::CrashAtOp(node, mode, nth) => {
-                self.nodes[*node].armed.lock().crash_at_op = Some(((*nth).max(1), *mode));
+                self.nodes[*node].armed_faults.lock().crash_at_op = Some(((*nth).max(1), *mode));
             }
             Action::Boot(node) => self.boot(*node),
             Action::Stop(node) => self.stop(*node),
@@ -65,7 +65,7 @@ impl World {
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailStateMachine(node, is_panic) => {
-                self.nodes[*node].armed.lock().fail_state_machine = Some(*is_panic);
+                self.nodes[*node].armed_faults.lock().fail_state_machine = Some(*is_panic);
             }
             Action::FailSync(..)
             | Action::FailWrite(_)
@@ -161,22 +161,22 @@ impl World {
     fn inject_disk_fault(&self, action: &Action) {
         let kind = match *action {
             Action::FailSync(node, loses_data) => {
-                self.nodes[node].armed.lock().fail_sync = Some(loses_data);
+                self.nodes[node].armed_faults.lock().fail_sync = Some(loses_data);
                 return;
             }
             Action::FailWrite(node) => {
-                self.nodes[node].armed.lock().fail_write = true;
+                self.nodes[node].armed_faults.lock().fail_write = true;
                 return;
             }
             Action::FailRead(node, nth) => {
-                self.nodes[node].armed.lock().reads_until_failure = nth;
+                self.nodes[node].armed_faults.lock().reads_until_failure = nth;
                 return;
             }
             Action::LimitFreeSpace(node, bytes) => {
                 let disk = &self.nodes[node].disk;
                 let used: u64 = disk.files().iter().map(|(_, length)| length).sum();
                 disk.set_capacity(Some(used + bytes));
-                self.nodes[node].armed.lock().mark_disk_full();
+                self.nodes[node].armed_faults.lock().mark_disk_full();
                 "disk full"
             }
             Action::SlowDisk(node, micros) => {
@@ -218,7 +218,7 @@ impl World {
     /// disk is corrupt.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];
-        sim_node.armed.lock().disarm();
+        sim_node.armed_faults.lock().disarm();
         *sim_node.latency.lock() = DiskLatency { log: (100, 400), meta: (100, 400) };
         sim_node.disk.set_capacity(None);
         let wall_time = self.executor.max_correct_wall_time().filter(|_| self.plan().forwarding);

@@ -1,4 +1,6 @@
-//! The payloads of the message-level transport: Raft RPCs and forwarded commands.
+//! The payloads of the simulated transport that passes whole messages, without encoding them as
+//! bytes. A payload is either a Raft RPC or a user-defined RPC (`User`), which carries a forwarded
+//! command.
 
 use std::sync::Arc;
 

@@ -83,8 +83,8 @@ fn enable_snapshots(plan: &mut Plan) {
     if rng.chance(300) {
         set("raft.max_snapshots", 2);
     }
-    // Without fsync, a power failure could leave a log that ends before the snapshot, so such plans
-    // only kill processes. A plan sets `raft.sync` only to disable it.
+    // Without fsync, a power failure could leave a log that ends before the snapshot, so plans
+    // without fsync only kill processes. If a plan sets `raft.sync` at all, the value is `false`.
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let is_kill_only = is_fsync_off || plan.crashes_keep_unsynced_data();
     for _ in 0..rng.choose(&[0, 2, 6]) {
@@ -131,7 +131,7 @@ fn add_corruption(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Adds 1 to 30 leadership transfers.
+/// Adds between 1 and 30 leadership transfers.
 fn add_transfers(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "transfers");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -144,7 +144,7 @@ fn add_transfers(plan: &mut Plan) {
     plan.events.sort_by_key(|event| event.at);
 }
 
-/// Closes the connections of running nodes 1 to 100 times.
+/// Adds between 1 and 100 events that each close the outgoing connections of one running node.
 fn add_disconnects(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "hang-ups");
     if plan.nodes < 2 || !rng.chance(300) {
@@ -337,8 +337,8 @@ fn add_node_failures(plan: &mut Plan) {
     }
     for _ in 0..rng.choose(&[1, 3, 8]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
-        // The state machine panics (`true`) or returns an error (`false`), or the n-th next disk
-        // read fails.
+        // Either the state machine fails, with a panic (`true`) or an error (`false`), or the n-th
+        // disk read after the event fails.
         let action = match rng.below(4) {
             0 => Action::FailStateMachine(node, true),
             1 => Action::FailStateMachine(node, false),

@@ -133,7 +133,7 @@ fn report(world: &World) -> Report {
     for (kind, count) in counts {
         *faults.0.entry(kind).or_default() += count;
     }
-    world.nodes.iter().for_each(|node| faults.add(&node.armed.lock().injected));
+    world.nodes.iter().for_each(|node| faults.add(&node.armed_faults.lock().injected));
     let operations = world.history.counts();
     let mut coverage = world.observer.checker.lock().tracker.coverage.clone();
     let callback_outcomes = world.history.callback_outcomes();

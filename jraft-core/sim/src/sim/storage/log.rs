@@ -66,7 +66,7 @@ pub struct StorageContext {
     pub segment_bytes: u64,
     /// The faults that are scheduled on this node. They distinguish injected read errors from
     /// unexpected ones.
-    pub armed: Arc<Mutex<ArmedFaults>>,
+    pub armed_faults: Arc<Mutex<ArmedFaults>>,
 }
 
 impl StorageContext {

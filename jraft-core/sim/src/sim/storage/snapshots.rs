@@ -55,7 +55,7 @@ impl SimSnapshots {
                 });
             }
             // The snapshot may be intact: an injected disk fault can make the read itself fail.
-            Err(_) if self.context.armed.lock().has_disk_fault() => {}
+            Err(_) if self.context.armed_faults.lock().has_disk_fault() => {}
             Err(error) => {
                 let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
                 self.context.executor.fail(message);

@@ -46,6 +46,7 @@ at 6100000 boot 1
 at 6100000 boot 2
 ";
 
+/// These tests do not need the timeline, the human-readable list of a run's events.
 const WITH_TIMELINE: bool = false;
 
 fn plan() -> Plan {

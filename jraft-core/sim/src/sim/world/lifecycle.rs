@@ -50,7 +50,7 @@ impl World {
             return;
         }
         let pid = self.executor.start(node);
-        self.nodes[node].armed.lock().reset_for_restart();
+        self.nodes[node].armed_faults.lock().reset_for_restart();
         self.record_event(Some(node), LineKind::Started { epoch: pid.epoch }, || {
             format!("starts, process {}", pid.epoch)
         });
@@ -61,6 +61,8 @@ impl World {
     }
 
     async fn start(self: Arc<Self>, pid: ProcessId) {
+        // `pid` identifies one run of a node's process: `pid.node` is the node's index, and
+        // `pid.epoch` changes with each restart.
         let sim_node = &self.nodes[pid.node];
         let log = self.observer.timeline.logger(&self.executor, pid.node);
         let env = process_env(&self.executor, pid, log);
@@ -78,7 +80,7 @@ impl World {
             record: Arc::clone(&sim_node.record),
             latency: Arc::clone(&sim_node.latency),
             segment_bytes: self.plan.segment_bytes,
-            armed: Arc::clone(&sim_node.armed),
+            armed_faults: Arc::clone(&sim_node.armed_faults),
         };
         let Ok(group) = GROUP.parse::<GroupId>() else { return };
         let meta = SimMeta::new(context.clone(), &group);
@@ -93,14 +95,14 @@ impl World {
         if self.plan.snapshots {
             // The snapshot storage does not simulate latency, so delay the snapshot worker by the
             // maximum latency of a log fsync instead.
-            let (_, max_micros) = context.latency.lock().log;
-            self.executor.slow_down(pid.node, "snapshots", max_micros);
+            let (_, max_fsync_micros) = context.latency.lock().log;
+            self.executor.slow_down(pid.node, "snapshots", max_fsync_micros);
             let max_snapshots = self.options.raft.max_snapshots as usize;
             snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
         }
-        let (published_state, armed) =
-            (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed));
-        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed);
+        let (published_state, armed_faults) =
+            (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed_faults));
+        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed_faults);
         // The peer ID omits the election priority, because a node reads its priority from the
         // configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
@@ -154,7 +156,7 @@ impl World {
             sim_node.record.lock().take_violation();
             self.faults.lock().increment("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
-        } else if !sim_node.armed.lock().may_fail_to_start() {
+        } else if !sim_node.armed_faults.lock().may_fail_to_start() {
             self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
         }
         self.crash(pid.node, CrashMode::Kill);

@@ -52,7 +52,7 @@ pub struct SimNode {
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
     /// The faults that are scheduled to occur at a later disk operation, crash point or `on_apply`.
-    pub armed: Arc<Mutex<ArmedFaults>>,
+    pub armed_faults: Arc<Mutex<ArmedFaults>>,
     /// A copy of the state machine's state, for clients and checks to read.
     pub machine_state: Arc<Mutex<MachineState>>,
     service: Mutex<Option<Service>>,
@@ -157,7 +157,7 @@ impl World {
                 record: Arc::new(Mutex::new(Record::new(disk.clone()))),
                 disk,
                 latency: Arc::new(Mutex::new(plan.disk)),
-                armed: Arc::default(),
+                armed_faults: Arc::default(),
                 machine_state: Arc::default(),
                 service: Mutex::new(None),
                 start_error: Mutex::new(None),
@@ -215,10 +215,10 @@ impl World {
     fn install_disk_hooks(self: &Arc<Self>) {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
-            sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed), listener)));
-            let (armed, record) = (Arc::clone(&sim_node.armed), Arc::clone(&sim_node.record));
+            sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed_faults), listener)));
+            let (armed_faults, record) = (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.record));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
-                let must_fail = armed.lock().on_read();
+                let must_fail = armed_faults.lock().on_read();
                 // The recovery check treats an unreadable sector like disk corruption.
                 must_fail.then(|| record.lock().mark_corrupt());
                 must_fail.then_some(ErrorKind::Other)
@@ -242,7 +242,7 @@ impl World {
             return;
         }
         *self.point_hits.lock().entry(name).or_default() += 1;
-        let mode = self.nodes[pid.node].armed.lock().on_crash_point(name);
+        let mode = self.nodes[pid.node].armed_faults.lock().on_crash_point(name);
         if let Some(mode) = mode {
             self.record_event(Some(pid.node), LineKind::Other, || {
                 format!("reaches crash point {name:?}")
@@ -317,7 +317,7 @@ impl World {
         let sim_node = &self.nodes[node];
         // Check whether a fault was injected, not whether the storage reported an error: a storage
         // error without an injected fault is a bug.
-        let has_fault = sim_node.armed.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
+        let has_fault = sim_node.armed_faults.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor
@@ -328,7 +328,7 @@ impl World {
     /// Checks that a state machine halts only after an injected failure or read error.
     fn check_halt_is_expected(&self, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
-            && !self.nodes[node].armed.lock().may_have_halted()
+            && !self.nodes[node].armed_faults.lock().may_have_halted()
         {
             let reason = &halted.reason;
             self.executor.fail(format!("I-27: the state machine of node {node} halted: {reason}"));

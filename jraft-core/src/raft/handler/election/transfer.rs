@@ -90,7 +90,7 @@ impl NodeState {
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
     pub(super) fn advance_transfer(&mut self, step: &mut Step) {
-        let Some((transfer, is_lagging, is_draining)) = self.transfer_progress(step.now) else {
+        let Some((transfer, is_lagging, is_drain_incomplete)) = self.transfer_progress(step.now) else {
             return;
         };
         let target = transfer.target.clone();
@@ -121,7 +121,7 @@ impl NodeState {
                 }
                 self.advance_transfer(step);
             }
-            TransferStage::Draining if !is_draining => {
+            TransferStage::Draining if !is_drain_incomplete => {
                 self.transfer_mut().stage = TransferStage::TimeoutNowSent;
                 self.send_timeout_now(target, cause, step);
             }
@@ -129,12 +129,13 @@ impl NodeState {
         }
     }
 
-    /// Returns `(transfer, is_lagging, is_draining)`, or `None` if no transfer is in progress.
+    /// Returns `(transfer, is_lagging, is_drain_incomplete)`, or `None` if no transfer is in
+    /// progress.
     ///
     /// - `is_lagging`: the leader must keep serving, because the successor is too far behind or the
     ///   leader's first entry is not committed yet.
-    /// - `is_draining`: TimeoutNow must wait, because some entries are uncommitted or missing on
-    ///   the successor, or voters have not confirmed the release of the lease.
+    /// - `is_drain_incomplete`: TimeoutNow must wait, because some entries are uncommitted or
+    ///   missing on the successor, or voters have not confirmed the release of the lease.
     fn transfer_progress(&self, now: MonoTime) -> Option<(&Transfer, bool, bool)> {
         let leadership = self.leadership.as_ref()?;
         let transfer = leadership.transfer.as_ref()?;
@@ -145,10 +146,10 @@ impl NodeState {
         };
         let is_lagging =
             !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
-        let is_draining = successor.is_none_or(|replicator| replicator.matched() < last)
+        let is_drain_incomplete = successor.is_none_or(|replicator| replicator.matched() < last)
             || self.committed() < last
             || !leadership.is_lease_released(&transfer.target, &self.conf, now);
-        Some((transfer, is_lagging, is_draining))
+        Some((transfer, is_lagging, is_drain_incomplete))
     }
 
     fn transfer_mut(&mut self) -> &mut Transfer {
@@ -231,6 +232,8 @@ impl NodeState {
             ) => {}
             other => {
                 self.abort_transfer(Reason::TimeoutNowRejected(target.clone(), other.err()), step);
+                // If this leader started the transfer because its own state machine halted, it now
+                // tries another successor.
                 self.try_next_successor_if_halted(target, step);
             }
         }

@@ -22,8 +22,9 @@ impl NodeState {
         self.voted_for = voted_for;
     }
 
-    /// Persists `duration_ms` as the maximum lease duration if it exceeds the persisted value. The
-    /// next response waits for that write.
+    /// Persists `duration_ms` as the duration of the longest lease that this node has granted, if
+    /// it exceeds the persisted value. The node sends its next response only after that write is
+    /// durable.
     pub(in crate::raft::handler) fn persist_lease_duration(&mut self, duration_ms: u64) {
         if duration_ms > self.read.persisted_lease_ms {
             self.mark_meta_changed();

@@ -53,9 +53,9 @@ impl NodeState {
             .replicators
             .values()
             .filter(|replicator| replicator.wants_snapshot(step.now));
-        let mut withheld_indexes =
+        let mut required_snapshot_indexes =
             waiting_peers.map(|replicator| leadership.sender.min_snapshot_index_for(replicator));
-        withheld_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
+        required_snapshot_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 
     /// Returns the index at which the members' states diverged, if this node can repair that by
@@ -97,7 +97,8 @@ impl NodeState {
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
         let configured_bytes = options.raft.snapshot_log_bytes;
-        // The size threshold is at least the size of the latest snapshot.
+        // `snapshots.bytes` is the size of the latest snapshot. The log must grow by at least that
+        // much, even if the configured threshold is lower.
         let limit = configured_bytes.max(snapshots.bytes) / 100 * u64::from(percent);
         let log_growth = self.snapshots.retention.bytes_after(snapshots.last.index);
         is_due_by_time || (configured_bytes > 0 && log_growth >= limit)

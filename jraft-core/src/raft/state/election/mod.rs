@@ -30,6 +30,7 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
     pub(in crate::raft) pre_vote_round: u64,
+    /// The latest pre-vote that this node granted, to itself or to another candidate.
     pub(in crate::raft) pre_vote_grant: PreVoteGrant,
     pub(in crate::raft) candidacy: Option<Candidacy>,
     /// Tracks why this node has no leader, for diagnostics.
@@ -37,7 +38,9 @@ pub(in crate::raft) struct ElectionState {
     /// When a candidate with a non-empty log last requested a vote. Such a request proves that the
     /// group already exists, so a node without data must not help to bootstrap a second group.
     pub(in crate::raft) nonempty_log_seen_at: Option<MonoTime>,
+    /// Decides in which rounds this node's election priority allows it to campaign.
     pub(in crate::raft) priority: Priority,
+    /// The backoff between attempts to transfer leadership to a member with a higher priority.
     pub(in crate::raft) priority_transfer: PriorityTransfer,
 }
 
@@ -74,6 +77,6 @@ pub(in crate::raft) struct Candidacy {
     pub(in crate::raft) own_vote_write_id: WriteId,
     /// The incarnations (data directory IDs) of the voters that granted their vote.
     pub(in crate::raft) incarnations: Incarnations,
-    /// The versions and clocks that those voters reported.
+    /// The supported versions and the wall-clock times that those voters reported with their votes.
     pub(in crate::raft) reports: PeerReports,
 }

@@ -9,7 +9,8 @@ use jraft_spi::env::MonoTime;
 /// nor campaigns.
 #[derive(Debug)]
 pub(crate) struct GrantedLease {
-    /// The term and lease number of the latest lease request. Older requests are ignored.
+    /// The leader's term and the sequence number of the latest lease request, or zeros if there was
+    /// none. Older requests are ignored.
     pub(crate) latest_request: (Term, u64),
     pub(crate) expires_at: MonoTime,
     /// The longest lease that this node has granted since its last restart, in milliseconds.
@@ -33,7 +34,7 @@ impl GrantedLease {
         }
     }
 
-    /// Returns whether the leader of `term` requests leases.
+    /// Returns whether this node has received a lease request from the leader of `term`.
     pub(crate) fn is_requested_in_term(&self, term: Term) -> bool {
         self.latest_request.0 == term && self.latest_request.1 > 0
     }

@@ -56,7 +56,9 @@ fn search_matches_brute_force_with_recurring_states() {
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
         let mut history = dial_history(Load { unknown_percent: 15, ..random_load(rng) }, rng);
-        // Mutate three times, because a random read result is still correct with probability 1/3.
+        // Corrupt the history in three passes. One pass would often leave it linearizable, because
+        // a read whose result is replaced with a random value is still correct with probability
+        // 1/3.
         for _ in 0..3 {
             mutate(&mut history, rng, |rng, call| match call {
                 DialCall::Read => Some(rng.below(3)),
