@@ -55,7 +55,8 @@ fn indexes_advance_by_one_per_task() {
         assert_eq!(indexes(leader), [1; 3]);
         cluster.commit(0..10).await;
         assert_eq!(indexes(leader), [11; 3]);
-        // Submit the command that `commit(10..11)` would, but as a task without a callback.
+        // `commit` proposes the command `hello{n}` for each `n` in the range. Submit the next one
+        // as a task without a callback.
         leader.apply(Task::new("hello10")).unwrap();
         cluster.commit(11..12).await;
         cluster.wait_for_commands(12).await;
@@ -140,6 +141,7 @@ fn wiped_follower_installs_snapshot_at_throttled_rate() {
     assert!((16..20).contains(&throttled.as_secs()), "{throttled:?}");
 }
 
+/// Returns a vote request from the candidate `b:1`.
 fn vote_request(to: &str, term: u64) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         group: group(),
@@ -349,8 +351,8 @@ mod snapshot_download {
         follower: &Follower,
         should_fail: fn(usize) -> bool,
     ) -> (Result<RaftResponse, Status>, Vec<LoggedRequest>) {
-        let snapshot = RemoteSnapshot::new(10, &"x".repeat(2500));
-        let request = snapshot.request(PEERS[0], 1);
+        let snapshot = RemoteSnapshot::new(/* last index */ 10, &"x".repeat(2500));
+        let request = snapshot.request(/* leader */ PEERS[0], /* term */ 1);
         let requests = Arc::<Mutex<Vec<LoggedRequest>>>::default();
         let (log, clock) = (Arc::clone(&requests), runtime().env().clock);
         let started = clock.now();
@@ -373,7 +375,7 @@ mod snapshot_download {
             let dir = tempfile::tempdir().unwrap();
             let follower = Follower::start(dir.path()).await;
             let (response, requests) = download(&follower, |position| position == 1).await;
-            assert_eq!((response, follower.text().len()), (install_success(1), 2500));
+            assert_eq!((response, follower.text().len()), (install_success(/* term */ 1), 2500));
             let chunk = |offset, millis| ("state".to_owned(), offset, 1024, millis);
             let table = (TABLE_NAME.to_owned(), 0, i32::MAX as u64, 0);
             let chunks = [chunk(0, 0), chunk(0, 1000), chunk(1024, 1000), chunk(2048, 1000)];

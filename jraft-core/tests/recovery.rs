@@ -1,4 +1,5 @@
-//! Disaster recovery: a group that lost all members bootstraps from a copy of a snapshot.
+//! Disaster recovery: after all members of a group are lost, a new group bootstraps from a copy of
+//! a snapshot.
 #![cfg(all(feature = "wal", feature = "bolt"))]
 
 use std::path::{Path, PathBuf};
@@ -121,6 +122,7 @@ fn stale_backup_does_not_override_surviving_member() {
             leader.is_err(),
             "the group must not elect a leader without the surviving member's data: {leader:?}"
         );
+        // Force the configuration on the member that kept its data, so that the group recovers.
         services[2].node().reset_peers(conf.parse().unwrap()).await.unwrap();
         assert_eq!(services[0].handle().read(|sum| sum.0).await.unwrap(), 43);
     });

@@ -52,7 +52,8 @@ impl Fixture {
         let root_dir = tempfile::tempdir().unwrap();
         std::fs::write(root_dir.path().join("outside_file"), "original").unwrap();
         let follower = Follower::start(&root_dir.path().join("data")).await;
-        assert_eq!(follower.install(&RemoteSnapshot::new(10, "ten"), 1).await, install_success(1));
+        let snapshot = RemoteSnapshot::new(/* last index */ 10, "ten");
+        assert_eq!(follower.install(&snapshot, /* term */ 1).await, install_success(/* term */ 1));
         let initial_files = read_files(root_dir.path());
         Self { root_dir, follower, initial_files }
     }

@@ -27,7 +27,7 @@ fn raft_requests_round_trip() {
                 rejection: None,
                 report: Default::default(),
             };
-            assert_eq!(call(vote("counter", 7)).await, Ok(RaftResponse::RequestVote(response)));
+            assert_eq!(call(vote("counter", /* term */ 7)).await, Ok(RaftResponse::RequestVote(response)));
             let rejection = Status::new(RaftError::ENOENT, "no such group");
             assert_eq!(call(vote("unknown", 7)).await, Err(RpcError::Remote(rejection)));
             // The arguments of `append` are the first index and the number of entries.
@@ -111,7 +111,8 @@ fn append_responses_are_ordered_except_heartbeats() {
                 client.call(&server.endpoint, append(9, 0), TIMEOUT).await,
                 Ok(append_response(9))
             );
-            // Responses 2 and 3 must wait for response 1.
+            // `release` lets the server's handler respond to a held request. Responses 2 and 3 must
+            // still wait for response 1.
             server.node.release(3);
             server.node.release(2);
             wait_ms(20).await;

@@ -52,6 +52,7 @@ pub(crate) struct NodeParts {
     pub(crate) meta: Box<dyn RaftMetaStorage>,
     /// `None` disables snapshots, and with them log compaction.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
+    /// Serves snapshot files to followers.
     pub(crate) files: Arc<FileService>,
     pub(crate) machine: Box<dyn StateMachine>,
 }
@@ -72,8 +73,8 @@ impl NodeImpl {
         };
         let checked = snapshot.and_then(|mut snapshot| {
             // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
-            // then leave a log that ends before the snapshot. Treat this case as an interrupted
-            // install, so that the snapshot replaces such a log.
+            // then leave a log that ends before the snapshot's last entry. Treat this case as an
+            // interrupted install: recovery then discards the log, unless it reaches that entry.
             let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
             snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
             let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
@@ -90,6 +91,7 @@ impl NodeImpl {
         let options = Arc::new(options);
         let mut env = env;
         env.log = env.log.new(slog::o!("node" => id.to_string()));
+        // The slot identifies this group in commands to the log worker, which groups can share.
         let slot = opened.slot;
         let reader = opened.reader;
         let storage = NodeStorage {
@@ -287,7 +289,7 @@ impl FsmHost for NodeImpl {
         self.metrics.fsm.record_unknown_outcome();
     }
 
-    fn set_current_call(&self, method: Option<&'static str>) {
+    fn set_running_fsm_call(&self, method: Option<&'static str>) {
         let now = self.env.clock.now();
         let call = method.map(|method| (method, now));
         let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);

@@ -58,14 +58,14 @@ pub(super) struct Connection {
     /// The time of the last read, in [`MonoTime`] nanoseconds.
     pub(super) last_read_at: AtomicU64,
     /// Whether a frame has been received in the current session.
-    pub(super) has_response: AtomicBool,
+    pub(super) has_received_frame: AtomicBool,
     written_bytes: AtomicU64,
     pub(super) received_bytes: Counter,
     pub(super) failures: FailureCounters,
     written_at_last_read: AtomicU64,
     pub(super) signals: Arc<LivenessSignals>,
     /// The signals of the sibling, which is the other connection to the same endpoint.
-    pub(super) sibling: Arc<LivenessSignals>,
+    pub(super) sibling_signals: Arc<LivenessSignals>,
 }
 
 /// Counts of calls that ended without a response.
@@ -117,7 +117,7 @@ impl Connection {
         shared: Arc<Shared>,
         to: Endpoint,
         traffic_class: &'static str,
-        [signals, sibling]: [&Arc<LivenessSignals>; 2],
+        [signals, sibling_signals]: [&Arc<LivenessSignals>; 2],
     ) -> Arc<Self> {
         Arc::new(Self {
             to,
@@ -134,13 +134,13 @@ impl Connection {
             close_signal: Notify::new(),
             node_not_found: Notify::new(),
             last_read_at: AtomicU64::new(0),
-            has_response: AtomicBool::new(false),
+            has_received_frame: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
             received_bytes: Counter::default(),
             failures: FailureCounters::default(),
             written_at_last_read: AtomicU64::new(0),
             signals: Arc::clone(signals),
-            sibling: Arc::clone(sibling),
+            sibling_signals: Arc::clone(sibling_signals),
         })
     }
 
@@ -257,6 +257,7 @@ impl Connection {
             return Err(format!("too many calls in flight (limit {MAX_CALLS})").into());
         }
         let max_content = self.shared.options.max_frame_bytes as usize;
+        // In the bolt protocol, a frame names the Java class of its request.
         if request.content_len() > max_content || request.class_len() > MAX_PART_LEN {
             return Err(format!(
                 "request of {} bytes exceeds `max_frame_bytes`",
@@ -285,7 +286,7 @@ impl Connection {
                 let had_calls = self.fail_all(Phase::Connecting, session.reason);
                 if had_calls { RETRY_WINDOW } else { RECONNECT_WINDOW }
             } else {
-                self.fail_all(Phase::Down(session.reason), "");
+                self.fail_all(Phase::Down(session.reason), /* unused */ "");
                 tokio::select! {
                     biased;
                     () = self.close_signal.notified() => return,
@@ -302,7 +303,7 @@ impl Connection {
 
     pub(super) fn mark_connected(&self) {
         self.record_read(self.now());
-        self.has_response.store(false, Ordering::Relaxed);
+        self.has_received_frame.store(false, Ordering::Relaxed);
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {
             return;
@@ -312,8 +313,8 @@ impl Connection {
         slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// Records that the server processed none of the pending calls, by leaving the phase `Up`. In
-    /// any other phase, `fail_all` reports the calls as not sent.
+    /// Records that the server processed none of the pending calls, by changing the phase from `Up`
+    /// to `Connecting`. In any phase but `Up`, `fail_all` reports the calls as not sent.
     pub(super) fn mark_calls_undelivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -353,10 +354,11 @@ impl Connection {
             _ => {}
         }
         let had_calls = !waiters.is_empty();
+        let maybe_sent = previous_phase == Phase::Up;
         for waiter in waiters {
             self.fail(
                 waiter,
-                reason.clone().into_rpc_error(to.clone(), previous_phase == Phase::Up),
+                reason.clone().into_rpc_error(to.clone(), maybe_sent),
             );
         }
         had_calls

@@ -68,11 +68,11 @@ impl Connection {
         let connected_at = self.now();
         let reason = self.serve(stream, &addresses).await;
         // Receiving bytes is not enough to make the session healthy, because an unrelated service
-        // on the port may send a banner or an error. `has_response` requires a valid frame.
-        let has_response = self.has_response.load(Ordering::Relaxed);
+        // on the port may send a banner or an error. `has_received_frame` requires a valid frame.
+        let has_received_frame = self.has_received_frame.load(Ordering::Relaxed);
         SessionOutcome {
             started_at,
-            was_healthy: has_response || self.now().since(connected_at) >= MIN_HEALTHY_DURATION,
+            was_healthy: has_received_frame || self.now().since(connected_at) >= MIN_HEALTHY_DURATION,
             reason,
         }
     }
@@ -158,12 +158,12 @@ impl Connection {
                         // The first response shows that the endpoint is reachable. Signal that to
                         // the sibling before delivering the response, because the caller may send a
                         // request on the sibling right afterwards.
-                        if !self.has_response.swap(true, Ordering::Relaxed) {
-                            self.sibling.reachable_again.store(true, Ordering::Relaxed);
-                            self.sibling.reachable.notify_one();
+                        if !self.has_received_frame.swap(true, Ordering::Relaxed) {
+                            self.sibling_signals.reachable_again.store(true, Ordering::Relaxed);
+                            self.sibling_signals.reachable.notify_one();
                             // The member may have moved to a new host while the sibling is still
                             // connected to the old one, so make the sibling check its connection.
-                            self.sibling.suspect.notify_one();
+                            self.sibling_signals.suspect.notify_one();
                         }
                         self.handle_frame(&frame);
                     }
@@ -239,7 +239,7 @@ impl Connection {
     /// without waiting for its own timeout.
     fn mark_suspect(&self) {
         self.signals.suspect.notify_one();
-        self.sibling.suspect.notify_one();
+        self.sibling_signals.suspect.notify_one();
     }
 
     /// Sends heartbeats while nothing is received. Returns the reason for closing the connection
@@ -279,7 +279,7 @@ impl Connection {
             // A peer that is merely slow to handle a request still acknowledges heartbeats, so its
             // connection stays open.
             if !has_recent_read && !self.check_liveness().await {
-                self.sibling.sibling_dead.notify_one();
+                self.sibling_signals.sibling_dead.notify_one();
                 return "no response to calls or heartbeats".to_owned();
             }
         }

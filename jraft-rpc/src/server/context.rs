@@ -1,4 +1,4 @@
-//! State shared by all connections of a port.
+//! State shared by all connections to one listening TCP port.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ pub(crate) struct Context {
     pub(crate) processors: Arc<dyn UserProcessors>,
     /// Authenticates new connections. `None` without TLS.
     pub(crate) acceptor: Option<Arc<dyn Acceptor>>,
-    /// The IP addresses from which members recently sent vote requests. Clients try them if DNS is
-    /// stale.
+    /// The IP addresses from which members recently sent vote requests. This process tries them
+    /// when it connects to such a member, in case the member's DNS record is stale.
     pub(crate) observed_addrs: ObservedAddrs,
     pub(crate) limits: PortLimits,
     pub(crate) metrics: PortMetrics,

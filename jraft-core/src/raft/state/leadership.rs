@@ -184,7 +184,7 @@ impl Leadership {
     }
 
     /// Returns the index of this leader's first entry, or `None` if that entry is committed.
-    pub(crate) const fn uncommitted_start_index(&self) -> Option<LogIndex> {
+    pub(crate) const fn first_own_index_if_uncommitted(&self) -> Option<LogIndex> {
         self.start_index
     }
 

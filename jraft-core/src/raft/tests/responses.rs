@@ -14,7 +14,7 @@ use crate::raft::state::effect::{Effect, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
 
-fn is_entries(packet: &Packet) -> bool {
+fn carries_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)
 }
 
@@ -38,7 +38,7 @@ fn start_pre_vote() -> (Group, Vec<Packet>) {
 #[test]
 fn pre_vote_needs_quorum_of_grants() {
     let (mut group, requests) = start_pre_vote();
-    reply(&mut group, &requests[0], vote_response(0, true));
+    reply(&mut group, &requests[0], vote_response(/* term */ 0, /* granted */ true));
     assert_eq!(group.state(0).role(), Role::Follower, "two grants of five must not be a quorum");
     reply(&mut group, &requests[0], vote_response(0, true));
     assert_eq!(group.state(0).role(), Role::Follower, "a duplicate grant must count once");
@@ -59,7 +59,7 @@ fn pre_vote_rejections_do_not_count() {
 fn pre_vote_grants_from_older_term_do_not_count() {
     let (mut group, requests) = start_pre_vote();
     // A heartbeat from node 4 moves node 0 to term 1 before the grants for term 0 arrive.
-    group.heartbeat(4, 0, 1).append_result();
+    group.heartbeat(/* from */ 4, /* to */ 0, /* term */ 1).append_result();
     for packet in &requests {
         reply(&mut group, packet, vote_response(0, true));
     }
@@ -71,14 +71,14 @@ fn error_after_response_does_not_block_replicator() {
     let mut group = Group::new(3);
     group.elect(0);
     group.propose(0, 1);
-    let requests = group.take(is_entries);
+    let requests = group.take(carries_entries);
     group.deliver_packet(requests[0].clone());
     assert_eq!(group.deliver_if(|packet| !packet.is_request()), 1);
     // The request has been answered, and now an RPC error is reported for it too.
     group.lose(requests[0].clone());
-    group.settle_except(is_entries);
+    group.settle_except(carries_entries);
     group.propose(0, 1);
-    let next_requests = group.take(is_entries);
+    let next_requests = group.take(carries_entries);
     assert!(
         next_requests.iter().any(|packet| packet.to == requests[0].to),
         "the next entry must be sent immediately"
@@ -103,7 +103,8 @@ fn heartbeat_rejection_is_ignored_after_replicator_reset() {
     group.settle();
     assert_eq!(group.disk(1).durable.log, group.disk(0).durable.log);
     // The rejection of the old heartbeat arrives only now, and must be ignored.
-    reply(&mut group, &heartbeat[0], append_response(1, false, Some(0)));
+    let rejection = append_response(/* term */ 1, /* success */ false, /* last */ Some(0));
+    reply(&mut group, &heartbeat[0], rejection);
     assert!(group.net.is_empty(), "{:?}", group.net.front().map(Packet::append_kind));
 }
 
@@ -111,6 +112,7 @@ fn heartbeat_rejection_is_ignored_after_replicator_reset() {
 fn leader_fails_if_its_log_is_unreadable() {
     let mut group = Group::new(3);
     group.elect(0);
+    // The version changes whenever the replicator is reset. A read for an older one is ignored.
     let version = group.state(0).replicator(&peer(2)).version();
     // The log read for a follower returns no entries.
     group.act(0, |state, step| state.on_log_read(&peer(2), version, Vec::new(), step));
@@ -191,12 +193,14 @@ fn heartbeats_and_probes_have_own_timeouts() {
     let mut group = Group::with_options(2, options);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
+    // A response has the kind of its request, so this delivers the request and takes the response.
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
     let super::net::Payload::Response(Ok(response)) = vote.payload else {
         panic!("expected a vote response")
     };
     group.step(0, |state, step| state.on_response(&vote.sent, Ok(response), step));
+    // Unlike `act` and `run_iteration`, `step` leaves the effects in the outbox.
     let applied = group.members[0].applied;
     group.step(0, |state, step| state.on_iteration_end(applied, step));
     assert_eq!(outbox_timeouts(&group, AppendKind::Probe), [Duration::from_millis(election)]);

@@ -52,7 +52,7 @@ pub(crate) trait FsmHost: Send + Sync {
     fn record_unknown_outcome(&self) {}
     /// Reports the name of the application method that the worker is about to call, or `None` after
     /// that method has returned.
-    fn set_current_call(&self, _method: Option<&'static str>) {}
+    fn set_running_fsm_call(&self, _method: Option<&'static str>) {}
 }
 
 /// The worker that calls the state machine and completes tasks.
@@ -178,18 +178,18 @@ impl FsmWorker {
         method: &'static str,
         call: impl FnOnce(&mut dyn StateMachine) -> R,
     ) -> std::thread::Result<R> {
-        self.host.set_current_call(Some(method));
+        self.host.set_running_fsm_call(Some(method));
         let result = catch_unwind(AssertUnwindSafe(|| call(&mut *self.machine)));
-        self.host.set_current_call(None);
+        self.host.set_running_fsm_call(None);
         result
     }
 
     /// Calls `run`, which invokes task closures. The whole of `run` is reported to the watchdog as
     /// a single call, because task closures are numerous and short.
     pub(super) fn run_task_closures(&mut self, run: impl FnOnce(&mut Self)) {
-        self.host.set_current_call(Some("task closures"));
+        self.host.set_running_fsm_call(Some("task closures"));
         run(self);
-        self.host.set_current_call(None);
+        self.host.set_running_fsm_call(None);
     }
 
     /// Runs application code and logs a panic instead of propagating it.

@@ -20,12 +20,13 @@ fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
 
 #[test]
 fn corrupts_bits_and_sectors() {
-    let content = corrupted_content(|disk| disk.flip_bit(&path("f"), 700, 7));
+    let content = corrupted_content(|disk| disk.flip_bit(&path("f"), /* byte */ 700, /* bit */ 7));
     assert_eq!((content[699], content[700], content[701]), (2, 0x82, 2));
     let content = corrupted_content(|disk| disk.zero_sector(&path("f"), 1));
     assert_eq!((content[511], content[512], content[1023], content[1024]), (1, 0, 0, 3));
     let content = corrupted_content(|disk| disk.zero_sector(&path("f"), 2));
     assert_eq!((content[1023], content[1024], content[1299], content.len()), (2, 0, 0, 1300));
+    // The arguments are the source and the destination, each a file and a sector number.
     let content = corrupted_content(|disk| disk.copy_sector((&path("f"), 2), (&path("f"), 0)));
     assert_eq!((content[0], content[275], content[276]), (3, 3, 1));
     let content = corrupted_content(|disk| disk.copy_sector((&path("g"), 0), (&path("f"), 2)));

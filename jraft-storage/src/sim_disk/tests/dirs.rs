@@ -1,4 +1,7 @@
 //! Tests for renaming and removing directories.
+//!
+//! `path(name)` is `/d/name`. `oldest_unsynced_op` returns `u64::MAX` if all operations are
+//! durable.
 
 use std::collections::BTreeSet;
 

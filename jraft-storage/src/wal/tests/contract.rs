@@ -1,4 +1,7 @@
 //! Tests the `LogEngine` contract on the real disk and the simulated one.
+//!
+//! The helpers are `entry(index, term)`, `configuration(index, term)`, `entries(indexes, term)`,
+//! `sized_entry(index, term, bytes)` and `read(reader, first_index, max_count)`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -88,6 +91,7 @@ fn recovers_configuration_entries(backend: &mut dyn Backend) {
         [written[0].id, written[1].id]
     );
     assert_eq!(read(&*test_log.log.reader, 99, 9), written);
+    // `terms` lists the first index of each term, and that term.
     assert_eq!(test_log.log.recovered.terms, [(99.into(), 1.into()), (101.into(), 2.into())]);
 }
 

@@ -1,4 +1,5 @@
-//! Tests of [`Record`].
+//! Tests of [`Record`], which tracks what a node wrote to its disk and which part is durable. It
+//! reports a violation of invariant I-15 if a node restarts in a state that no crash could produce.
 //!
 //! Disk operations are numbered. The number passed to `log_flushed`, `log_synced`, `log_opened` and
 //! the corresponding snapshot and metadata methods is that of the last disk operation so far.
@@ -24,7 +25,7 @@ fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
 }
 
 #[test]
-fn flushed_entries_are_durable_without_power_loss() {
+fn flushed_entries_are_durable_if_power_cannot_fail() {
     let (mut record, disk) = record();
     disk.make_durable_below(0);
     record.log_appended(&entries(0, &[1, 1]));
@@ -55,7 +56,7 @@ fn entries_being_truncated_are_not_durable() {
     let (mut record, disk) = record();
     record.log_appended(&entries(0, &[1, 1, 1]));
     record.log_synced(1, &Ok(()));
-    record.log_truncated(LogIndex(1));
+    record.log_truncated(/* last_kept */ LogIndex(1));
     record.log_appended(&entries(1, &[2]));
     assert_eq!(terms(&mut record), [1]);
     disk.make_durable_below(0);

@@ -74,10 +74,10 @@ impl World {
     /// Returns whether the backup of `node` lacks entries that the node has acknowledged to the
     /// current leader, and has the same non-joint configuration as the node has now.
     fn has_stale_backup(&self, node: usize) -> bool {
-        let match_index =
+        let match_indexes =
             (0..self.nodes.len()).filter_map(|leader| self.match_index_on_leader(leader, node));
         let (backup, current) = (self.nodes[node].backup.lock(), self.persisted_conf(node));
-        backup.as_ref().zip(match_index.max()).is_some_and(|(backup, match_index)| {
+        backup.as_ref().zip(match_indexes.max()).is_some_and(|(backup, match_index)| {
             let is_stable = backup.members.is_stable() && current.is_stable();
             is_stable
                 && has_same_members(&backup.members.conf, &current.conf)

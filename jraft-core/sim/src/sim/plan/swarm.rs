@@ -26,13 +26,14 @@ pub fn generate_plan(seed: u64) -> Plan {
         drifts: generate_drifts(&mut rng, nodes),
         options: generate_options(&mut rng),
         load: generate_load(&mut rng),
-        // Use a separate random stream, so that this draw does not change the rest of the plan.
+        // Whether the run has a phase in which only a quorum is healthy. Use a separate random
+        // stream, so that this draw does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
         ..Plan::default()
     };
     let voters = nodes - plan.learners;
     let faults = FaultWeights::new(&mut rng, nodes, voters);
-    if faults.mode == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {
+    if faults.crash_kind == KILL_ONLY && SimRng::new(seed, "sync").chance(300) {
         // This plan has no power failures, so writes survive in the page cache without fsync.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
@@ -59,6 +60,7 @@ fn generate_learners(seed: u64, nodes: usize) -> usize {
 fn generate_policy(rng: &mut SimRng, nodes: usize) -> Policy {
     const TASKS: [&str; 8] =
         ["node", "fsm", "log", "log disk", "meta disk", "timer", "rpc response", "port"];
+    // The `Starve` policies delay each poll of the chosen tasks by a number of microseconds.
     match rng.below(10) {
         0 | 1 => Policy::Fair,
         2..=4 => Policy::Uniform,
@@ -75,8 +77,8 @@ fn generate_net(rng: &mut SimRng) -> NetProfile {
         if rng.chance(500) { rng.choose(values) } else { 0 }
     };
     NetProfile {
-        // The probability of an extra delay, and its maximum length.
         delay,
+        // The probability of an extra delay, and the maximum length of that delay.
         tail: (choose_or_zero(rng, &[2, 10, 50]), rng.choose(&[20_000, 300_000, 4_000_000])),
         loss: choose_or_zero(rng, &[1, 10, 50, 200]),
         duplicate: choose_or_zero(rng, &[5, 50, 300]),
@@ -92,6 +94,7 @@ fn generate_disk(rng: &mut SimRng) -> DiskLatency {
     DiskLatency { log: rng.choose(&LATENCIES), meta: rng.choose(&LATENCIES) }
 }
 
+/// Returns each node's clock drift in parts per million, or an empty list for no drift.
 fn generate_drifts(rng: &mut SimRng, nodes: usize) -> Vec<i64> {
     if rng.chance(600) {
         return Vec::new();
@@ -150,7 +153,7 @@ fn generate_load(rng: &mut SimRng) -> Workload {
     }
 }
 
-/// The value of [`FaultWeights::mode`] for plans with process kills but no power failures.
+/// The value of [`FaultWeights::crash_kind`] for plans with process kills but no power failures.
 const KILL_ONLY: u64 = 0;
 
 /// The relative frequency of each kind of fault in one plan, and the settings for generating the
@@ -162,6 +165,7 @@ struct FaultWeights {
     crash_at_point: u64,
     crash_at_disk_op: u64,
     crash_all_nodes: u64,
+    /// A graceful shutdown.
     stop: u64,
     pause: u64,
     partition: u64,
@@ -171,8 +175,8 @@ struct FaultWeights {
     bit_flip: u64,
     /// The typical time between two faults, in microseconds.
     interval: u64,
-    /// The crash mode: 0 for kills, 1 for power failures, 2 for torn writes, 3 for a mix.
-    mode: u64,
+    /// How nodes crash: 0 for kills, 1 for power failures, 2 for torn writes, 3 for a mix.
+    crash_kind: u64,
 }
 
 impl FaultWeights {
@@ -194,7 +198,7 @@ impl FaultWeights {
             clock_fault: weight_or_zero(200, 4),
             bit_flip: weight_or_zero(100, 2),
             interval: rng.choose(&[100_000, 400_000, 1_500_000]),
-            mode: rng.below(4),
+            crash_kind: rng.below(4),
         }
     }
 
@@ -216,7 +220,7 @@ impl FaultWeights {
     }
 
     fn crash_mode(&self, rng: &mut SimRng) -> CrashMode {
-        match self.mode {
+        match self.crash_kind {
             KILL_ONLY => CrashMode::Kill,
             1 => CrashMode::Power,
             2 => CrashMode::Tear(rng.below(1 << 20)),
@@ -308,7 +312,9 @@ impl FaultWeights {
         add(
             0,
             match rng.below(4) {
+                // The number is a bit mask of the nodes on one side of the partition.
                 0 => Action::Split(rng.within(1, (1 << self.nodes) - 1)),
+                // Two partitions, with only `node` connected to both.
                 1 => Action::Bridge(node),
                 _ => Action::Isolate(node),
             },

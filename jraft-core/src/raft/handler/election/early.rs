@@ -18,11 +18,11 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Handles a connection to the leader that was refused at time `refused_at`.
+    /// Handles the refusal, at time `refused_at`, of an attempt to connect to the leader.
     ///
-    /// Returns the number of election rounds that are reserved for members of higher priority than
-    /// this node. The more rounds, the longer the node waits before it campaigns. Returns `None` if
-    /// the leader may be alive, for example because a request arrived after `refused_at`.
+    /// Returns the number of election rounds in which only members of higher priority than this
+    /// node may campaign. The more rounds, the longer the node waits before it campaigns. Returns
+    /// `None` if the leader may be alive, for example because a request arrived after `refused_at`.
     pub(in crate::raft) fn on_leader_exited(
         &mut self,
         endpoint: &Endpoint,
@@ -44,19 +44,20 @@ impl NodeState {
     /// Called repeatedly until a leader is known. The first call comes a few milliseconds after
     /// [`Self::on_leader_exited`], or after the node starts with an empty log.
     pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
+        // A rival is another member to which this node recently granted a pre-vote.
         let has_no_rival = self
             .election
             .pre_vote_grant
             .candidate(step.now)
             .is_none_or(|candidate| candidate == self.me());
-        // A node with priority 0 (a last resort) does not campaign early during a round that is
-        // reserved for higher priorities.
+        // A node with priority 0 becomes leader only as a last resort. It does not campaign early
+        // during a round that is reserved for higher priorities.
         let defers_to_others = self.election.priority.has_priority_zero()
             && self.election.priority.defers_to_higher_priority();
-        let is_due = self.role == Role::Follower
+        let is_leaderless_follower = self.role == Role::Follower
             && self.leader.is_none()
             && self.election.last_leader_request_arrival <= since;
-        if is_due && has_no_rival && !defers_to_others {
+        if is_leaderless_follower && has_no_rival && !defers_to_others {
             self.start_pre_vote(step);
         }
     }

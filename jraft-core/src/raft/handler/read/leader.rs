@@ -23,7 +23,7 @@ impl Leadership {
         committed: LogIndex,
         now: MonoTime,
     ) {
-        let index = self.uncommitted_start_index().unwrap_or(committed);
+        let index = self.first_own_index_if_uncommitted().unwrap_or(committed);
         match self.reads.back_mut() {
             Some(last_batch) if last_batch.at == now && last_batch.index == index => {
                 last_batch.responders.extend(responders)
@@ -117,7 +117,7 @@ impl Leadership {
         let voters =
             self.replicators.values_mut().filter(|replicator| conf.contains(&replicator.peer));
         for replicator in
-            voters.filter(|replicator| !replicator.contact.was_sent_since(last_read_at))
+            voters.filter(|replicator| !replicator.contact.was_request_sent_since(last_read_at))
         {
             self.sender.send_heartbeat(replicator, log, step);
         }

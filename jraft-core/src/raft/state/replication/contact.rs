@@ -133,7 +133,7 @@ impl Contact {
     }
 
     /// Returns whether a request was sent at or after `time`.
-    pub(crate) fn was_sent_since(&self, time: MonoTime) -> bool {
+    pub(crate) fn was_request_sent_since(&self, time: MonoTime) -> bool {
         self.last_sent >= Some(time)
     }
 
