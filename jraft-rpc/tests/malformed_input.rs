@@ -1,4 +1,9 @@
 //! Sends malformed input to a running server. A healthy connection to it must be unaffected.
+//!
+//! The helpers take these arguments:
+//! - `append(first_index, entry_count)` and `vote(group, term)` build requests.
+//! - `append_response(first_index)` is the fake node's response to `append(first_index, _)`.
+//! - `encode_request(request, wall_ms).to_frame(request_id, timeout_ms)` encodes a request.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -236,7 +241,7 @@ fn rejects_invalid_cli_requests() {
 }
 
 #[test]
-fn one_way_and_headerless_requests_get_no_response() {
+fn one_way_request_and_append_without_header_get_no_response() {
     run_with_healthy_client(RpcOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
@@ -344,7 +349,8 @@ fn closes_stalled_and_idle_connections() {
         let mut slow_client = server.connect_raw().await;
         let bytes = ping(1);
         let mut offset = 0;
-        // At one byte per second, the frame would take more than a minute.
+        // Send one byte per second, so the frame would take more than a minute. The loop ends when
+        // the server closes the connection.
         while tokio::io::AsyncWriteExt::write_all(
             slow_client.frames.get_mut(),
             &bytes[offset..=offset],

@@ -1,5 +1,5 @@
-//! Typical application bugs must be detected with the default seeds, and correct applications must
-//! pass.
+//! Checks that the simulator detects typical application bugs with its default seeds, and that
+//! correct applications pass.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,

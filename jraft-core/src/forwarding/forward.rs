@@ -27,8 +27,8 @@ use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
 use crate::sync::atomic::{AtomicBool, Ordering};
 
-/// The delay before the first retry of a rejected command. It doubles with each retry, and starts
-/// small because elections are short.
+/// The delay before the first retry of a rejected command. It doubles with each retry. It starts
+/// small because a typical cause of rejection is an election, which ends quickly.
 pub(crate) const INITIAL_BACKOFF: Duration = Duration::from_millis(1);
 
 /// The maximum delay between retries.
@@ -38,6 +38,7 @@ pub(crate) const MAX_BACKOFF: Duration = Duration::from_millis(50);
 /// from its own log.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Returns the name of the RPC that forwards commands to `peer`.
 pub(super) fn request_name(group: &GroupId, peer: &PeerId) -> String {
     format!("jraft.Call/{group}/{peer}")
 }
@@ -52,8 +53,8 @@ pub(super) struct ForwardProcessor {
 /// A forwarded command or fence that has passed validation.
 struct ValidatedRequest {
     term: Term,
-    /// The sender: `origin` is the random ID that it generated at startup, and `number` is its
-    /// epoch.
+    /// The sender: `sender.origin` is the random ID that it generated at startup, and
+    /// `sender.number` is its epoch.
     sender: ForwardId,
     is_fence: bool,
     payload: Bytes,
@@ -165,8 +166,8 @@ fn respond(name: &str, reply: Replier, result: &CommandResult) {
     reply.send(Ok(UserMessage::new(name, result.encode())));
 }
 
-/// Sends a command to the leader and returns its result. Retries a failed attempt only if it is
-/// certain not to commit, and for at most `rpc_default_timeout`.
+/// Sends a command to the leader and returns its result. Retries a failed attempt only if that
+/// attempt is certain not to commit. Gives up after `rpc_default_timeout`.
 ///
 /// This function sets `may_commit` while an attempt might still commit. If the future is dropped
 /// before it completes, the caller reads the flag: the outcome is unknown if it is set, and the
@@ -261,7 +262,8 @@ impl Forwarder<'_> {
     }
 
     /// Sends a fence that invalidates the requests of `epoch`. Does nothing if such a fence was
-    /// already sent, or if the previous fence was sent too recently.
+    /// already sent, or if the previous fence was sent too recently. The `number` in a fence's ID
+    /// is the new epoch.
     fn send_fence(&self, leader: &PeerId, term: Term, epoch: u64) {
         let Member { node, forwarding } = self.member;
         let env = &node.inner().env;
@@ -316,7 +318,8 @@ impl Forwarder<'_> {
     }
 }
 
-/// Converts a resolution to a result. Returns `None` if the result cannot be determined locally.
+/// Converts what this member learned about a command from its own log into the command's result.
+/// Returns `None` if the result cannot be determined locally.
 fn resolution_to_result(
     resolution: Result<Resolution, oneshot::error::RecvError>,
 ) -> Option<CommandResult> {

@@ -41,7 +41,7 @@ pub(crate) struct ForwardingState {
     recorded_app_version: AtomicU32,
     /// Whether startup replay has ended: this member has either applied the log that it had at
     /// startup, or stopped with an error.
-    has_replay_ended: AtomicBool,
+    has_startup_replay_ended: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
@@ -61,7 +61,7 @@ impl ForwardingState {
             clock: Arc::new(LeaderClock::new()),
             app_info,
             recorded_app_version: AtomicU32::new(1),
-            has_replay_ended: AtomicBool::new(false),
+            has_startup_replay_ended: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
@@ -88,12 +88,12 @@ impl ForwardingState {
         self.recorded_app_version.store(version, Ordering::Relaxed);
     }
 
-    pub(super) fn has_replay_ended(&self) -> bool {
-        self.has_replay_ended.load(Ordering::Acquire)
+    pub(super) fn has_startup_replay_ended(&self) -> bool {
+        self.has_startup_replay_ended.load(Ordering::Acquire)
     }
 
     pub(super) fn mark_replay_ended(&self) {
-        self.has_replay_ended.store(true, Ordering::Release);
+        self.has_startup_replay_ended.store(true, Ordering::Release);
     }
 
     pub(super) fn record_replied_index(&self, index: LogIndex) {

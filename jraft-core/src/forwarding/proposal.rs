@@ -50,8 +50,9 @@ impl Future for RawProposal {
     }
 }
 
-/// The future of a command that is already wrapped in its [`envelope`](super::envelope). The
-/// command is either submitted to the local node or forwarded to the leader.
+/// The future of a command that is already wrapped in its [`envelope`](super::envelope), the header
+/// that this library adds. The command is either submitted to the local node or forwarded to the
+/// leader.
 pub(crate) struct Delivery {
     state: State,
     /// The versions that the group must support before the command may be appended.
@@ -70,8 +71,9 @@ enum State {
 /// A command that a background task is forwarding.
 struct Forwarded {
     response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
-    /// Whether the command may have reached a leader, and so may be committed. If the task is
-    /// dropped, the caller gets an unknown outcome if this flag is set, and a rejection otherwise.
+    /// Whether the command may have reached a leader, and so may be committed. If the background
+    /// task is dropped, this flag decides what the caller gets: an unknown outcome if it is set,
+    /// and a rejection otherwise.
     may_commit: Arc<AtomicBool>,
 }
 

@@ -14,9 +14,9 @@ use super::request_id::RequestId;
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
 /// clock that the members share through the log).
 ///
-/// When the deduplication table is full, it evicts the IDs with the oldest timestamps. Without this
-/// limit, one client with a wrong clock could fill the table with far-future IDs, and every correct
-/// ID would then be evicted immediately.
+/// When the table that deduplicates requests by ID is full, it evicts the IDs with the oldest
+/// timestamps. Without this limit, one client with a wrong clock could fill the table with
+/// far-future IDs, and every correct ID would then be evicted immediately.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// What a member must support to apply a command.
@@ -50,9 +50,9 @@ impl Requirements {
     /// # Errors
     /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
     ///   or the request ID's timestamp is too far in the future.
-    /// - `EBUSY`: a member has not reported its version, or the leader does not know the group time
-    ///   yet. The command would then be applied with a stale time, so an application-level lease
-    ///   that it grants would expire early.
+    /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
+    /// - `EBUSY`: the leader does not know the group time yet. The command would be applied with a
+    ///   stale time, so an application-level lease that it grants would expire early.
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
         let node_impl = leader.node.inner();
         let clock = &leader.forwarding.clock;
@@ -117,7 +117,7 @@ impl Requirements {
 /// the time would jump forward. Every lease that the application had granted in between would
 /// expire at once.
 fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
-    if !leader.forwarding.has_replay_ended() {
+    if !leader.forwarding.has_startup_replay_ended() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
     }
     leader

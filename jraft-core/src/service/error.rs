@@ -25,7 +25,7 @@ pub enum StartError {
     /// The listener could not be opened.
     #[error("{0}")]
     Listen(#[from] RpcError),
-    /// This node, or another processor for the same request name, is already registered.
+    /// A node with the same ID, or a processor with the same request name, is already registered.
     #[error("{0} is already registered")]
     Duplicate(String),
     /// The TLS settings are invalid.

@@ -16,12 +16,14 @@ fn mutual_tls_passes_identity_to_processor() {
         let port = fixture.open_port(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b.example", "spiffe://prod/b"]));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
+        // The echo processor responds to "who" with the caller's identity.
         let identity = client
             .invoke(&port.endpoint, UserMessage::new("test.Echo", "who"), TIMEOUT)
             .await
             .unwrap();
         assert_eq!(identity.body, "spiffe://prod/b, b.example");
         let tls = port.listener.stats().tls.unwrap();
+        // The ping and the application request use separate connections.
         assert_eq!((tls.handshakes, tls.failed_handshakes, tls.plaintext), (2, 0, 0));
         assert_eq!(tls.cert_expires, 67_090_118_400, "the expiry must be 4096-01-01");
     });
@@ -107,7 +109,7 @@ fn both_sides_report_untrusted_client() {
         for (client_year, start_year, end_year, expected_log) in
             [(2001, 2000, 2002, "has expired"), (3001, 3000, 3002, "is not valid yet")]
         {
-            // Use a new port for each case, because a port rate-limits its warnings.
+            // Start a new server for each case, because a server rate-limits its warnings.
             let fixture = TlsFixture::new();
             let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
             let mut params = certificate_params(&["b"]);

@@ -54,7 +54,7 @@ impl TlsFixture {
         Arc::new(TlsNet::new(env, Arc::new(self.pipes.clone()), files).unwrap())
     }
 
-    /// Opens a port on the host `server`.
+    /// Starts a server that listens on `server:1`.
     async fn open_port(&self, files: TlsFiles) -> Port {
         Port::open(|env| self.net(env, files)).await
     }
@@ -72,7 +72,7 @@ fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
     BoltRpcFactory::new(env.clone(), net, RpcOptions::default()).client()
 }
 
-/// A listening port and its log output.
+/// A listening server and its log output.
 struct Port {
     endpoint: Endpoint,
     node: Arc<FakeNode>,

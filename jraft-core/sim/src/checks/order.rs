@@ -29,7 +29,7 @@ impl Order {
     }
 
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-        let previous = &facts.nodes[node];
+        let previous = &facts.nodes[node]; // As of the previous inspection.
         let history = &mut self.0[node];
         let min_term = if std::mem::replace(&mut history.was_inspected_since_start, true) {
             previous.term

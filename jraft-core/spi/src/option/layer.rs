@@ -198,8 +198,9 @@ fn split_section(section: Section, key: &str) -> (Section, &str) {
     }
 }
 
-/// Creates the error for an unknown name, which suggests the most similar known name. If `section`
-/// is `Raft` or `Rpc`, each of the two names is shown with the prefix of its section.
+/// Creates the error for an unknown name. The error suggests the most similar known name. If
+/// `section` is `Raft` or `Rpc`, both the unknown name and the suggestion are shown with their
+/// section prefixes.
 fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     let java_names =
         [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);

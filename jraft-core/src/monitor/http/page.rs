@@ -1,4 +1,4 @@
-//! Renders the status page. The HTML is complete without scripts: `page.js` only fetches it again
+//! Renders the status page. The HTML is complete without scripts: `page.js` only reloads the HTML
 //! every second and swaps in the new content.
 
 use std::fmt::Write;

@@ -21,7 +21,7 @@ pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
-    /// Checks whether a leader has exited after its connection closes.
+    /// When the connection from a leader closes, checks whether the leader's process has exited.
     probes: Arc<LeaderProbes>,
 }
 

@@ -46,7 +46,7 @@ pub(crate) enum Event {
     /// from a leader has arrived since the given time.
     EarlyCampaign(MonoTime),
 
-    /// All writes up to this one are durable.
+    /// The write with this ID and all earlier writes are durable.
     Durable(WriteId),
     /// This write failed because the disk is full. It will be retried.
     DiskFull(WriteId, String),
@@ -55,8 +55,8 @@ pub(crate) enum Event {
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
-    /// The named state machine method has been running for the given duration. A duration of zero
-    /// means that the method has returned.
+    /// The watchdog reports that the named state machine method has been running for the given
+    /// duration. An empty name with a duration of zero means that the reported call has returned.
     StuckCall(&'static str, Duration),
 
     /// Local readers need a read index.

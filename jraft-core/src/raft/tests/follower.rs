@@ -1,9 +1,13 @@
 //! AppendEntries on the follower: term checks, log matching, truncation and the commit index.
 //!
 //! The helpers take these arguments:
-//! - `append((from, to), term, prev, entries, leader_commit)` builds a request.
+//! - `append((from, to), term, prev, entries, leader_commit)` builds a request, and
+//!   `group.append(request)` delivers it.
 //! - `heartbeat(from, to, term)` sends a heartbeat.
 //! - `at(index, term)` is a log ID, and `data(index, term)` is a data entry.
+//! - `meta_with_vote(term, voted_for)` is a node's metadata. An `Image` is the content of its disk.
+//! - `group.step(node, handler)` runs a handler and leaves its effects in the node's outbox.
+//!   `group.act(node, handler)` also executes the effects.
 //!
 //! `append_result()` returns the response as `(term, success, last log index)`.
 
@@ -127,8 +131,9 @@ fn two_leaders_in_one_term_force_new_term() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 2));
 }
 
-/// Sends one request and asserts that the follower's commit index is `committed`. It must be the
-/// minimum of the leader's commit index and the last index that the request shows to match.
+/// Sends one request and asserts that the follower's commit index is `committed`. That must be the
+/// lower of the leader's commit index and the last index at which the request proves that the two
+/// logs match.
 #[track_caller]
 fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
@@ -192,11 +197,12 @@ fn truncation_logs(initial_terms: &[u64]) -> Vec<(String, Level)> {
 }
 
 #[test]
-fn truncation_logs_removed_range() {
+fn truncation_is_logged_with_removed_range() {
     let short_message =
         "truncating conflicting entries 2 to 4 of terms 1 to 3 for leader b:1".to_owned();
     assert_eq!(truncation_logs(&[1, 1, 2, 3]), [(short_message, Level::Info)]);
     let (long_message, level) = truncation_logs(&[1; 1100]).remove(0);
+    // Truncating this many entries suggests that members run on stale copies of their data.
     assert!(level == Level::Warning && long_message.contains("stale copies"), "{long_message}");
     assert_eq!(truncation_logs(&[1]), []);
 }
@@ -309,7 +315,7 @@ fn promoted_learner_campaigns() {
 }
 
 #[test]
-fn start_and_stop_following_alternate() {
+fn start_following_and_stop_following_notices_alternate() {
     let mut group = follower(1, &[]);
     group.heartbeat(1, 0, 2).append_result();
     group.heartbeat(1, 0, 2).append_result();

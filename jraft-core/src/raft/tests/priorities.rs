@@ -15,9 +15,9 @@ use crate::node_status::Role;
 /// that a member campaigns only as a last resort, and -1 that it ignores priorities.
 fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
     let conf: Vec<String> = (priorities.iter().enumerate())
-        .map(|(i, priority)| format!("{}:{}:{priority}", peer(i), 0))
+        .map(|(i, priority)| format!("{}:0:{priority}", peer(i))) // host:port:index:priority
         .collect();
-    let image = Image { log: log(&[0]), ..Image::default() };
+    let image = Image { log: log(/* terms */ &[0]), ..Image::default() };
     Group::from_images(options, vec![image; priorities.len()], &conf.join(","))
 }
 
@@ -137,7 +137,7 @@ fn zero_priority_member_leads_until_higher_priority_member_catches_up() {
     let mut group = with_priorities(&[100, 50, 0], NodeOptions::default());
     group.run_secs(10);
     group.isolate(1);
-    let task = group.propose(0, 1);
+    let task = group.propose(0, /* count */ 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
     let last = group.state(0).last_log();
@@ -187,7 +187,7 @@ fn transfer_target_among_equal_logs_is_chosen_by_priority() {
     for (priorities, successor) in [([1, 80, 100], 2), ([1, 0, -1], 2), ([1, 100, 80], 1)] {
         let mut group = with_priorities(&priorities, NodeOptions::default());
         group.force_election(0);
-        let _response = group.transfer(0, None);
+        let _response = group.transfer(0, /* target */ None);
         group.settle();
         assert_eq!(group.state(successor).role(), Role::Leader, "{priorities:?}");
     }
@@ -198,7 +198,7 @@ fn preferred_member_regains_leadership_after_catching_up() {
     let mut group = with_priorities(&[100, 60, 10], priority_transfer_options());
     group.run_secs(10);
     assert_eq!(group.kill_leader().0, 1);
-    group.propose(1, 3);
+    group.propose(1, /* count */ 3);
     group.start(0);
     group.run_secs(2);
     assert_eq!(group.leader(), Some(0));

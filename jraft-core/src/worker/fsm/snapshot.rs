@@ -1,6 +1,9 @@
 //! Captures and loads snapshots on the FSM worker.
 //!
 //! Corresponds to SOFAJRaft's `FSMCallerImpl#doSnapshotSave` and `doSnapshotLoad`.
+//!
+//! *Orphans* are tasks that were still uncommitted when this node stepped down as leader. A loaded
+//! snapshot hides whether those that it covers were committed, so their outcome is unknown.
 
 use std::sync::Arc;
 
@@ -23,8 +26,10 @@ impl FsmWorker {
             return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
         }
         // The snapshot's metadata: the ID of the last applied entry, and the configuration.
-        let last =
-            ConfigurationEntry { id: LogId::new(self.applied, self.term), ..self.applied_conf.clone() };
+        let last = ConfigurationEntry {
+            id: LogId::new(self.applied, self.term),
+            ..self.applied_conf.clone()
+        };
         sim_point!("before snapshot capture");
         let result = self.call("on_snapshot_save", |machine| machine.on_snapshot_save());
         let event = match (result, &self.snapshots) {
@@ -72,8 +77,8 @@ impl FsmWorker {
                 // The default job ID marks the load at startup, so the node fails to start.
                 self.fail(Status::new(RaftError::ESTATEMACHINE, cause));
             } else {
-                // The snapshot came from the leader and is already stored. Only applying halts; the
-                // node keeps replicating the entries that follow the snapshot.
+                // The snapshot came from the leader and is already stored. The state machine halts,
+                // but the node keeps replicating the entries that follow the snapshot.
                 self.halt(halted_at_entry(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }

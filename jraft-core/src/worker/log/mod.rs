@@ -103,7 +103,7 @@ impl LogThread {
     /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
     /// the order in which the protocol issued them.
     pub(crate) fn write(&self, slot: u64, writes: Writes) {
-        self.thread.push_or_merge(Command::Write { slot, writes }, Command::join);
+        self.thread.push_or_merge(Command::Write { slot, writes }, Command::merge);
     }
 
     /// Removes the entries before `first_kept`. Those entries must be durable and covered by a
@@ -153,7 +153,7 @@ pub(super) fn closed_error() -> StorageError {
 impl Command {
     /// Merges `next` into this command if both are writes of the same group. Otherwise returns
     /// `next`.
-    pub(super) fn join(&mut self, next: Self) -> Option<Self> {
+    pub(super) fn merge(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
             (
                 Self::Write { slot, writes },
@@ -173,8 +173,9 @@ impl Command {
 }
 
 impl Work for Command {
-    /// Fails a node that attaches after the worker has stopped. The worker itself fails the nodes
-    /// that were already attached.
+    /// Handles a command that arrives after the worker has stopped: a node that tries to attach is
+    /// sent a fatal error. The worker itself reports the error to the nodes that were already
+    /// attached.
     fn abandon(self) {
         if let Self::Attach { inbox, .. } = self {
             inbox.send(Event::Failed(storage_error_status(&closed_error())));

@@ -54,10 +54,10 @@ pub(super) struct Search<'a, M: Model> {
     /// The operations with unknown outcome that are linearized.
     linearized_unknown: Bits,
     /// The visited search states. The key is the set of linearized completed operations and the
-    /// model's state. The value lists, for each visit, the operations with unknown outcome that had
-    /// been used. A later visit that has used a superset of these has fewer options left, so it
-    /// cannot find anything new. Keys are stored in full, since a hash collision could hide a
-    /// linearization.
+    /// model's state. The value holds, for each visit, the set of linearized operations with
+    /// unknown outcome. A later visit whose set is a superset of one of these has fewer options
+    /// left, so it cannot find anything new. Keys are stored in full, since a hash collision could
+    /// hide a linearization.
     visited: BTreeMap<(Packed, M::State), Vec<Bits>>,
     /// The choices so far, each with the state before it.
     stack: Vec<(Choice, M::State)>,
@@ -173,7 +173,7 @@ impl<'a, M: Model> Search<'a, M> {
         let is_unknown = operation.response().is_none();
         // An operation with unknown outcome can be omitted if it changes nothing.
         if is_unknown && next_state == self.state
-            || !self.depends_on_previous(operation, &next_state)
+            || !self.needs_previous_unknown_first(operation, &next_state)
         {
             return false;
         }
@@ -204,7 +204,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// Pruning that case loses no linearization. The search also tries `operation` without the
     /// previous operation. The previous operation has no return time, so it can still be placed
     /// later if it is needed.
-    fn depends_on_previous(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
+    fn needs_previous_unknown_first(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
         let Some((Choice::Unknown(group, _), previous_state)) = self.stack.last() else {
             return true;
         };

@@ -39,7 +39,7 @@ pub struct Observer {
 struct RegisteredNode {
     pid: ProcessId,
     node: Node,
-    /// The handle for client commands, once a forwarding service has started.
+    /// The handle for client commands. Set only if the node forwards proposals to its leader.
     forwarder: Option<RawHandle>,
     /// The latest state that the node's state machine has published.
     machine_state: Arc<Mutex<MachineState>>,

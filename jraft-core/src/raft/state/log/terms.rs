@@ -69,7 +69,7 @@ impl TermIndex {
         }
     }
 
-    /// Removes the entries up to `base`, which must be in the log.
+    /// Removes the entries up to and including `base`, which must be in the log.
     pub(crate) fn compact(&mut self, base: LogIndex) {
         let term = self.term_at(base).expect("compaction index must be in the log");
         self.base = LogId::new(base, term);
