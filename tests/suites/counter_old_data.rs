@@ -1,5 +1,6 @@
-//! An earlier version of the counter implemented `StateMachine` with its own encoding. The current
-//! version, an `App`, must reject that data instead of misreading it as another value.
+//! An earlier version of the example counter implemented `StateMachine`, with its own encoding for
+//! commands and snapshots. The current version, an `App`, must reject data in that encoding instead
+//! of misreading it as another value.
 
 use std::path::Path;
 use std::time::Duration;
@@ -40,6 +41,7 @@ impl StateMachine for OldCounter {
 /// Returns the builder of a single-node group.
 fn builder(world: &World, dir: &Path) -> RaftGroupBuilder {
     let dir = dir.to_str().unwrap();
+    // The arguments are the data directory, the group, the node's address and the initial members.
     let args = ServerArgs::parse_from(["counter-server", dir, "counter", "a:1", "a:1"]);
     server::builder(&args, NodeOptions::default(), &world.runtime().build().unwrap())
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use jraft_tests::programs::{root, simulator};
-use jraft_tests::sim::fault::points::POINTS;
+use jraft_tests::sim::fault::points::CRASH_POINTS;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
 use jraft_tests::{env_setting, print_uncaptured};
@@ -251,7 +251,7 @@ fn names_in_source(prefix: &str) -> BTreeSet<String> {
 /// The simulator must be able to crash a node at every `sim_point!`.
 #[test]
 fn crash_points_match_source() {
-    let listed: BTreeSet<String> = POINTS.iter().map(|point| (*point).to_owned()).collect();
+    let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = names_in_source("sim_point!(\"");
     // The points before and after each effect are named by `("before x", "after x")` pairs.
     named.extend(names_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));

@@ -1,4 +1,5 @@
-//! Tests groups that use TLS: members, tools, certificate rotation and migration from plaintext.
+//! Tests groups that use TLS: members, admin tools, certificate rotation and migration from
+//! plaintext.
 //!
 //! `jraft-rpc/tests/tls` tests individual connections.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
@@ -72,13 +73,13 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
 
 /// Starts three TLS members, each on a default runtime with its own threads and the real clock.
 /// Also returns their runtimes.
-fn group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
+fn start_group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
     start_all(TestCluster::unstarted(name), |index| runtime(files(index)))
 }
 
-/// Like [`group`], but uses the clock and network of `world`, so that machine load cannot cause
-/// elections.
-fn group_in(
+/// Like [`start_group`], but uses the clock and network of `world`, so that machine load cannot
+/// cause elections.
+fn start_group_in(
     world: &World,
     name: &'static str,
     files: impl Fn(usize) -> TlsFiles,
@@ -107,7 +108,8 @@ fn certificates_and_cas_rotate_under_load() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let name = |index: usize| format!("m{index}");
     let (mut cluster, runtimes) =
-        group_in(&world, "reload", |index| certificates.issue(&name(index)));
+        start_group_in(&world, "reload", |index| certificates.issue(&name(index)));
+    // Commits a command whose payload is the number 1.
     cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -128,8 +130,8 @@ fn certificates_and_cas_rotate_under_load() {
         (&second, second.pem()),
     ] {
         for (index, runtime) in runtimes.iter().enumerate() {
-            let pair = signer.sign(&certificate_params(&[HOST, &name(index)]));
-            let files = write_tls_files(&certificates.path(&name(index)), &pair, &trusted);
+            let cert_and_key = signer.sign(&certificate_params(&[HOST, &name(index)]));
+            let files = write_tls_files(&certificates.path(&name(index)), &cert_and_key, &trusted);
             // Reload now. Otherwise the runtime reloads the files within 10 s.
             runtime.change_tls(files).unwrap();
             for _ in 0..5 {
@@ -197,7 +199,7 @@ fn group_migrates_to_tls_without_downtime() {
 #[test]
 fn only_admins_can_transfer_leadership() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
-    let (mut cluster, runtimes) = group_in(&world, "access", |index| {
+    let (mut cluster, runtimes) = start_group_in(&world, "access", |index| {
         certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
     cluster.commit_number(1);
@@ -225,8 +227,8 @@ fn only_admins_can_transfer_leadership() {
     cluster.shutdown();
 }
 
-/// A flood of handshakes must not delay heartbeats for a second, after which followers would
-/// campaign.
+/// A flood of handshakes must not delay heartbeats by a second or more, because the followers would
+/// then campaign.
 ///
 /// Handshakes take no virtual time, so this test does not cover their CPU usage. The tests of
 /// `HandshakeLimiter` do.
@@ -235,7 +237,7 @@ fn only_admins_can_transfer_leadership() {
 fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "flood", |index| certificates.issue(&format!("m{index}")));
+        start_group_in(&world, "flood", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -256,7 +258,7 @@ fn handshake_flood_causes_no_election() {
 #[ignore = "takes several seconds"]
 fn group_commits_during_handshake_flood() {
     let certificates = Certificates::new();
-    let (mut cluster, _runtimes) = group("flood", |index| certificates.issue(&format!("m{index}")));
+    let (mut cluster, _runtimes) = start_group("flood", |index| certificates.issue(&format!("m{index}")));
     let attacker = cluster::runtime_without_logging().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood reaches 200 handshakes", TIMEOUT, || {
@@ -287,12 +289,12 @@ fn flood(
     let handshakes = Arc::new(AtomicU64::new(0));
     for (index, client) in (0..3).flat_map(|index| (0..320).map(move |client| (index, client))) {
         let endpoint: Endpoint = cluster.address(index).parse().unwrap();
-        let (net, clock, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
+        let (net, task_env, handshakes) = (net.clone(), env.clone(), Arc::clone(&handshakes));
         env.spawn_on_loop("flood", async move {
             loop {
                 let Ok(mut stream) = net.connect(&endpoint).await else {
                     // The listen backlog is full, or the member has shut down.
-                    clock.sleep(Duration::from_millis(10)).await;
+                    task_env.sleep(Duration::from_millis(10)).await;
                     continue;
                 };
                 if client < 300 {
@@ -302,7 +304,7 @@ fn flood(
                 }
                 drop(net.client_handshake(stream, &endpoint).await);
                 handshakes.fetch_add(1, Ordering::Relaxed);
-                clock.sleep(pause).await;
+                task_env.sleep(pause).await;
             }
         });
     }
@@ -314,10 +316,11 @@ fn flood(
 fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
-        group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
+        start_group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_number(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin_program());
+        // The arguments are the group name, a member's address and the subcommand.
         command.args(["tool", cluster.address(0), "leader"]).args(arguments).output().unwrap()
     };
     let path = certificates.path("m0");
@@ -342,7 +345,7 @@ fn admin_tool_supports_tls() {
 fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let files = |index| certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]);
-    let (mut cluster, _runtimes) = group_in(&world, "denied", files);
+    let (mut cluster, _runtimes) = start_group_in(&world, "denied", files);
     cluster.commit_number(1);
     drop(certificates.issue("client"));
     let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
@@ -459,8 +462,8 @@ impl Clock for FrozenClock {
 #[test]
 fn silent_connections_do_not_block_health_probes() {
     let certificates = Certificates::new();
-    let threads = cluster::runtime_without_logging().build().unwrap();
-    let mut env = threads.env();
+    let host_runtime = cluster::runtime_without_logging().build().unwrap();
+    let mut env = host_runtime.env();
     env.clock = Arc::new(FrozenClock(env.clock));
     let runtime = Runtime::builder().env(env).tls(certificates.issue("m0")).build().unwrap();
     let port = block_on(runtime.serve_status_with_tls("127.0.0.1:0")).unwrap();
@@ -492,16 +495,16 @@ fn kubernetes_probes_work_with_tls() {
     let container = &stateful_set.unwrap()["spec"]["template"]["spec"]["containers"][0];
     let patch = &manifest("kubernetes-tls.yaml")[0]["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], patch["name"]);
-    let [me, status] = free_addresses();
+    let [raft_address, status_address] = free_addresses();
     let mut script = format!(
-        "TLS='{} --exit-on-eof'\nINITIAL_CONF={me}\n{}",
+        "TLS='{} --exit-on-eof'\nINITIAL_CONF={raft_address}\n{}",
         patch["env"][0]["value"].as_str().unwrap(),
         container["args"][0].as_str().unwrap()
     );
     for (name, replacement) in [
-        ("$HOSTNAME.orders:8081", me.as_str()),
-        ("0.0.0.0:8081", &me),
-        ("0.0.0.0:9090", &status),
+        ("$HOSTNAME.orders:8081", raft_address.as_str()),
+        ("0.0.0.0:8081", &raft_address),
+        ("0.0.0.0:9090", &status_address),
         ("counter-server /data", &format!("{} {files}/data", program("counter-server").display())),
         ("/tls/tls.crt", &format!("{files}/own.pem")),
         ("/tls/tls.key", &format!("{files}/own.key")),
@@ -515,13 +518,13 @@ fn kubernetes_probes_work_with_tls() {
     let mut pod = Command::new("sh");
     let pod = pod.args(["-c", &script]).stdin(Stdio::piped()).stdout(Stdio::null());
     let mut pod = pod.spawn().unwrap();
-    until("the port is open", TIMEOUT, || TcpStream::connect(&status).is_ok());
+    until("the port is open", TIMEOUT, || TcpStream::connect(&status_address).is_ok());
     for probe in ["livenessProbe", "readinessProbe"] {
         let probe = &patch[probe]["httpGet"];
         assert_eq!(probe["scheme"], "HTTPS");
         let path = probe["path"].as_str().unwrap();
         until(path, TIMEOUT, || {
-            get_without_certificate(&certificates.authority, &status, path)
+            get_without_certificate(&certificates.authority, &status_address, path)
                 .starts_with("HTTP/1.1 200")
         });
     }

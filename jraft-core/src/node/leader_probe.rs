@@ -24,8 +24,8 @@ use crate::timer::random_in;
 
 /// Random part of the delay before a campaign. Doubles with each attempt.
 const JITTER: Duration = Duration::from_millis(10);
-/// Additional delay per rank. A node's rank is the number of priority levels that may campaign
-/// before it does.
+/// Additional delay per rank. A node's rank is the number of distinct election priorities whose
+/// members get to campaign before this node.
 const RANK_DELAY: Duration = Duration::from_millis(50);
 /// Number of early campaigns before the node falls back to the election timeout.
 const MAX_ATTEMPTS: u32 = 7;
@@ -41,6 +41,7 @@ impl LeaderProbes {
     /// leader's process has exited.
     pub(super) fn start_probe(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
         let Some(first_follower) = followers.first().map(Node::inner) else { return };
+        // If a task for this leader is already running, setting its flag makes it probe again.
         if self.0.lock().insert(leader.clone(), true).is_some() {
             return;
         }
@@ -80,6 +81,7 @@ impl NodeImpl {
         let purpose = format!("early election of {} at {}", self.id, started_at.as_nanos());
         let mut rng = env.rng.stream(&purpose);
         self.env.spawn_on_loop("early election", async move {
+            // `random_in(base, extra, ..)` returns a delay between `base` and `base + extra`.
             let mut delay = random_in(RANK_DELAY * rank, JITTER, &mut rng);
             for attempt in 1..=MAX_ATTEMPTS {
                 env.sleep(delay).await;

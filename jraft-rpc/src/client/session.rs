@@ -99,8 +99,9 @@ impl Connection {
         Ok((net.connect(&self.to).await?, addresses))
     }
 
-    /// Connects to the address from which the member recently sent a vote request. Shortly
-    /// afterwards, also tries the member's host name, which may still resolve to an old address.
+    /// Connects to `observed_addr`, the address from which the member recently sent a vote request.
+    /// Shortly afterwards, also tries the member's host name, which may still resolve to an old
+    /// address.
     async fn connect_to_observed(
         &self,
         observed_addr: SocketAddr,
@@ -176,6 +177,8 @@ impl Connection {
                     }
                 }
             }
+            // If Raft calls are still pending now that the buffered responses are handled, restart
+            // the wait after which the endpoint is suspected.
             self.state.lock().calls.record_read(self.now());
             match read_some(&mut reader, &mut buffer).await {
                 Ok(bytes) => self.received_bytes.add(bytes as u64),
@@ -321,6 +324,7 @@ impl Connection {
         let last_read_at = self.last_read_at();
         let (mut has_data_ahead, heartbeat_end) = self.with_out_queue(|out| {
             let has_data_ahead = out.unsent_bytes() > 0;
+            // `out.tail()` is the buffer at the end of the send queue.
             FixedHeader::without_body(FrameKind::Heartbeat, self.next_id()).put(out.tail());
             (has_data_ahead, self.written_bytes() + out.unsent_bytes() as u64)
         });

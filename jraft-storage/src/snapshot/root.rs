@@ -33,8 +33,8 @@ impl SnapshotRoot {
         self.path.join(format!("{prefix}{index}"))
     }
 
-    /// Returns the directory of a draft (an unpublished snapshot) that is discarded if it is
-    /// interrupted.
+    /// Returns the directory for a draft (an unpublished snapshot) whose writing cannot resume. The
+    /// draft is discarded after an interruption.
     pub(super) fn draft_dir(&self) -> PathBuf {
         self.path.join(DRAFT_DIR)
     }
@@ -134,6 +134,7 @@ fn remove_tree(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> Result<()
 /// A file that has other hard links is only unlinked. It may be a live file that the state machine
 /// linked into the snapshot, and truncating it would destroy that data.
 fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Result<()> {
+    // `None` means that the file was unlinked but must not be truncated.
     let Some(file) = disk.unlink_and_open(path)? else { return Ok(()) };
     let mut remaining_bytes = file.size()?;
     while remaining_bytes > TRUNCATE_STEP_BYTES {

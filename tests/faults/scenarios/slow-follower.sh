@@ -6,22 +6,24 @@
 # leader steps down, every pause in commits is shorter than 1 s, and throughput stays at or above
 # 80% of its earlier level. The 20% margin allows for other load on the machine.
 
-rate=${1:-10mbit}
-begin_case "$rate for one follower"
+link_rate=${1:-10mbit}
+begin_case "$link_rate for one follower"
 set_up_three_hosts
 start_bench --warmup 1 --seconds 45 --inflight 1024 --payload 1024
-leader_id=$(leader) victim=$((leader_id % 3 + 1))
+leader_id=$(leader) follower_id=$((leader_id % 3 + 1))
 sleep 4
+# `applied [MEMBER]` prints the number of applied entries, by default the maximum over all members.
 commit_rate() { # SECONDS: prints the commits per second over that interval
   local initial_count start=$EPOCHREALTIME; initial_count=$(applied)
   sleep "$1"; calc "($(applied) - $initial_count) / ($EPOCHREALTIME - $start)"
 }
 rate_before=$(commit_rate 15)
-limit_rate "$client_ns" "to$victim" "$rate"
-limit_rate "${ns[$victim]}" eth0 "$rate"
+# Limit both directions: the bridge port that leads to the follower, and the follower's own device.
+limit_rate "$client_ns" "to$follower_id" "$link_rate"
+limit_rate "${ns[$follower_id]}" eth0 "$link_rate"
 start_time=$(date +%T.%3N) rate_after=$(commit_rate 20) stall=$(longest_stall "$start_time") step_downs=$(count_step_downs)
 log "  $rate_before committed/s before, $rate_after with the slow link; longest pause $stall s; $step_downs leaders stepped down"
-log "  the follower has applied $(applied "$victim") of $(applied)"
+log "  the follower has applied $(applied "$follower_id") of $(applied)"
 check "throughput stays at 80% or more" "$rate_after >= 0.8 * $rate_before"
 check "every pause in commits is shorter than 1 s" "$stall < 1"
 check "no leader steps down" "$step_downs == 0"

@@ -155,12 +155,12 @@ fn commit_timeout(facts: &Facts) -> u64 {
     // If a leader's last request was lost, it sends nothing more to that node until the request
     // times out.
     let request_timeout = options.rpc.rpc_default_timeout;
-    (max_election_timeouts(&facts.peers) * timeout + request_timeout) * 1_000_000
+    (election_timeouts_until_commit(&facts.peers) * timeout + request_timeout) * 1_000_000
 }
 
 /// Returns the maximum number of election timeouts until a healthy quorum commits. Each additional
 /// priority level adds two timeouts, so that its members can campaign twice.
-pub fn max_election_timeouts(peers: &[PeerId]) -> u64 {
+pub fn election_timeouts_until_commit(peers: &[PeerId]) -> u64 {
     let mut priorities: Vec<i32> = peers.iter().map(PeerId::priority).collect();
     priorities.sort_unstable();
     priorities.dedup();

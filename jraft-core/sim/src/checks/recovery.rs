@@ -47,6 +47,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, fingerprint};
     use super::*;
 
+    /// Reports that node 0 found the entries `recovered` in its log when it started.
     fn open_log(world: &World<Recovery>, recovered: &[super::super::record::Fingerprint]) {
         let recovered = DiskLog::new(LogIndex(1), recovered.to_vec());
         // The number of the disk operation, 9, is arbitrary.
@@ -56,6 +57,7 @@ mod tests {
     #[test]
     fn allows_intact_log() {
         let mut world = World::new(Recovery::new(3));
+        // Node 0 persists two entries of term 1. Both have the payload "x".
         world.persist_entries(0, &[1, 1]);
         world.start(0).unwrap();
         open_log(&world, &[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]);

@@ -17,8 +17,8 @@ options! {
         /// snapshot. A SOFAJRaft leader applies this timeout to the entire installation, so
         /// increase it on such a leader if the state is large (milliseconds; SOFAJRaft: 300000).
         rpc_install_snapshot_timeout: u64 = 300_000, 1..=JAVA_INT_MAX;
-        /// Adds a checksum to each outgoing frame. Checksums of incoming frames are always verified
-        /// (SOFAJRaft: false).
+        /// In SOFAJRaft, adds a checksum to each outgoing frame. This library ignores the option,
+        /// and always verifies the checksums of incoming frames (SOFAJRaft: false).
         enable_rpc_checksum: bool = false, Any,
             no_effect "outgoing frames use bolt version 1, which has no checksum field";
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the

@@ -25,7 +25,8 @@ pub(crate) enum LogEvent {
     AdminRequest { by: String, request: String, step_down_cause: Option<Cause> },
     #[error("slow disk write; duration_ms={}", .0.as_millis())]
     SlowDisk(Duration),
-    /// A leader's write has not completed yet.
+    /// This node is the leader, and one of its disk writes is still incomplete after the given
+    /// duration.
     #[error("disk write stalled; elapsed_ms={}", .0.as_millis())]
     DiskStalled(Duration),
     #[error("slow state machine call; method={0} duration_ms={ms}", ms = .1.as_millis())]
@@ -69,7 +70,8 @@ pub(crate) enum LogEvent {
         error.as_ref().map_or_else(|| "unexpected response".to_owned(), ToString::to_string)
     )]
     ReplicationFailed { peer: PeerId, failures: u32, error: Option<RpcError> },
-    /// A member that lost its data voted for this node, or responded to it.
+    /// This node received a vote or another response from the given member, which has lost its
+    /// data.
     #[error(
         "voter lost its data or runs with another member's directory, and is excluded from \
          the quorum until a leader readmits it. If directories were swapped, stop those \
@@ -91,7 +93,8 @@ pub(crate) enum LogEvent {
     ClusterIdMismatch(PeerId),
     #[error("voter caught up after data loss, readmitting it to the quorum; peer={0}")]
     VoterReadmitted(PeerId),
-    /// A quorum follows this leader, but grants it no lease.
+    /// A quorum follows this leader, but too few members grant it the lease that it needs to serve
+    /// reads locally.
     #[error(
         "no leader lease: too many members run SOFAJRaft or have a shorter \
          election_timeout_ms; reads fall back to ReadIndex"

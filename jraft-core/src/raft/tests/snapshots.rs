@@ -29,7 +29,8 @@ struct SingleNode {
 
 type ResponseReceiver = oneshot::Receiver<Result<RaftResponse, Status>>;
 
-fn snapshot_conf(index: u64, term: u64) -> ConfigurationEntry {
+/// Returns the metadata of a snapshot: its last log ID, `at(index, term)`, and its configuration.
+fn snapshot_meta(index: u64, term: u64) -> ConfigurationEntry {
     ConfigurationEntry {
         conf: "a:1,b:1,c:1".parse().unwrap(),
         id: at(index, term),
@@ -112,7 +113,7 @@ impl SingleNode {
             server: peer(1),
             peer: peer(0),
             term: Term(3),
-            last: snapshot_conf(index, 3).into(),
+            last: snapshot_meta(index, 3).into(),
             uri: "remote://b:1/7".parse().unwrap(),
         };
         let effects =
@@ -124,7 +125,7 @@ impl SingleNode {
         self.step(|state, step| state.on_snapshot_event(job_id, event, step))
     }
 
-    /// Reports that all writes up to `write_id` are durable.
+    /// Reports that all writes up to `write_id` are durable. The node numbers its writes from 1.
     fn mark_durable(&mut self, write_id: u64) -> Vec<Effect> {
         self.step(|state, step| state.on_durable(WriteId(write_id), step))
     }
@@ -199,7 +200,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     );
     assert!(response.try_recv().is_err());
     let effects =
-        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(4, 3), bytes: 9 });
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(4, 3), bytes: 9 });
     assert!(
         matches!(&effects[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
@@ -217,8 +218,9 @@ fn log_is_compacted_only_up_to_snapshot() {
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
     let save = node.step(|state, step| state.save_snapshot(step));
     node.on_event(job_id(&save), SnapshotEvent::Written(LogIndex(2)));
-    node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_conf(2, 3), bytes: 9 });
+    node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_meta(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
+    // The argument of `on_iteration_end` is the applied index.
     let effects = node.step(|state, step| state.on_iteration_end(LogIndex(3), step));
     assert_eq!(snapshot_actions(&effects), ["compact 3"]);
     node.now = node.now + Duration::from_secs(1);
@@ -243,7 +245,7 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
         ["publish { installed: true }"]
     );
     let effects =
-        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(9, 3), bytes: 5 });
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(9, 3), bytes: 5 });
     assert_eq!(snapshot_actions(&effects), ["reset 10", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     let mut load_effects = node.on_event(job_id, SnapshotEvent::Loaded);
@@ -265,7 +267,7 @@ fn install_keeps_later_log_entries() {
     let job_id = job_id(&effects);
     node.on_event(job_id, SnapshotEvent::Written(LogIndex(3)));
     let effects =
-        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_conf(3, 3), bytes: 5 });
+        node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(3, 3), bytes: 5 });
     assert_eq!(snapshot_actions(&effects), ["clearmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A retry succeeds immediately.
@@ -283,7 +285,7 @@ fn snapshot_conflicting_with_committed_entry_is_rejected() {
 }
 
 #[test]
-fn install_is_discarded_if_commit_index_passes_it() {
+fn fetched_snapshot_is_discarded_if_already_committed() {
     let mut node = SingleNode::with_log(&[1, 3, 3, 3]);
     node.step(NodeState::on_start);
     let (effects, _response) = node.install(3);
@@ -359,15 +361,15 @@ fn interrupted_install_is_finished_at_startup() {
     // The log ends before the snapshot.
     let mut short_log = Recovered::empty();
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short_log.push(&data(index, term)));
-    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_conf(9, 3));
+    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_meta(9, 3));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 10"]);
     assert_eq!(snapshot_actions(&node.mark_durable(1)), ["clearmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // The log conflicts with the snapshot.
-    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_conf(2, 2));
+    let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_meta(2, 2));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 3"]);
     // The log already matches the snapshot.
-    let mut node = SingleNode::after_interrupted_install(short_log, snapshot_conf(2, 3));
+    let mut node = SingleNode::after_interrupted_install(short_log, snapshot_meta(2, 3));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["clearmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
@@ -389,6 +391,7 @@ fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Op
 
 #[test]
 fn snapshot_is_saved_when_enough_entries_are_applied() {
+    // The margin is the minimum number of entries that are applied between two snapshots.
     let with_margin = |margin| {
         move |options: &mut NodeOptions| {
             options.snapshot_interval_secs = 10;
@@ -400,7 +403,7 @@ fn snapshot_is_saved_when_enough_entries_are_applied() {
     assert_eq!(
         secs_until_save(0, with_margin(0)),
         None,
-        "no snapshot must be saved without applied entries"
+        "a snapshot must not be saved before any entry is applied"
     );
     assert_eq!(secs_until_save(6, |options| options.snapshot_interval_secs = 0), None);
 }
@@ -453,7 +456,7 @@ fn forced_configuration_overrides_snapshot_configuration() {
     // Restart from a snapshot at index 3. A snapshot does not store the index of its configuration
     // entry, so its configuration can appear to be newer than the forced one.
     let snapshot =
-        OpenedSnapshot { supported: true, last: snapshot_conf(3, 3), ..Default::default() };
+        OpenedSnapshot { supported: true, last: snapshot_meta(3, 3), ..Default::default() };
     let (recovered, options) = (Recovered::empty_after(LogIndex(3)), NodeOptions::default());
     let restarted_node = SingleNode::open(
         saved_meta.expect("the metadata must be saved"),

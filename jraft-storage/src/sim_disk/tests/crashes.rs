@@ -1,4 +1,6 @@
 //! Tests for simulated crashes, and for disk and file handles that a crashed process still holds.
+//!
+//! `path("f")` is `/d/f`: the tests keep their files in the directory `/d`.
 
 use std::collections::BTreeSet;
 
@@ -113,6 +115,7 @@ fn losing_directory_loses_its_contents() {
     disk.create_dir_all(&path("sub")).unwrap();
     create_durable_file(&disk, "sub/f", b"one").sync_data().unwrap();
     disk.sync_dir(&path("sub")).unwrap();
+    // `durable_content` returns what the file would contain after a power loss.
     assert_eq!(durable_content(&disk, "sub/f"), None);
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(

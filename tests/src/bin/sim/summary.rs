@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_tests::checks::coverage::Coverage;
 use jraft_tests::sim::fault::armed::FaultCounts;
-use jraft_tests::sim::fault::points::POINTS;
+use jraft_tests::sim::fault::points::CRASH_POINTS;
 use jraft_tests::sim::rng::Digest;
 use jraft_tests::sim::run::Report;
 use jraft_tests::sim::workload::history::OperationCounts;
@@ -23,15 +23,19 @@ pub(crate) struct Summary {
     /// Simulated nanoseconds.
     pub(crate) simulated_ns: u64,
     messages: u64,
+    /// The number of task polls by the simulator's executor.
     polls: u64,
     operations: OperationCounts,
     faults: FaultCounts,
+    /// How often each rare protocol state was reached.
     coverage: Coverage,
-    /// How often each crash point was reached.
+    /// How often each crash point was reached. A crash point is a named place in the code at which
+    /// the simulator can crash a node.
     crash_points: BTreeMap<&'static str, u64>,
     /// The seed and the violation message of each failed run.
     pub(crate) violations: Vec<(u64, String)>,
-    /// A hash over the digests of all runs, for comparing two batches.
+    /// A hash over the digests of all runs, for comparing two batches. A run's digest is a hash of
+    /// all its events.
     digest: Digest,
     /// The CPU time of all threads.
     cpu_time: Duration,
@@ -75,7 +79,7 @@ impl Summary {
         sum.unknown += counts.unknown;
         self.faults.add(&report.faults);
         self.coverage.add(&report.coverage);
-        for (name, count) in &report.points {
+        for (name, count) in &report.crash_point_hits {
             *self.crash_points.entry(name).or_default() += count;
         }
         self.digest.add(report.digest);
@@ -104,7 +108,7 @@ impl Summary {
         );
         text.push_str(&self.format_counts());
         let missed_crash_points = self.missed_crash_points();
-        let (reached, total) = (POINTS.len() - missed_crash_points.len(), POINTS.len());
+        let (reached, total) = (CRASH_POINTS.len() - missed_crash_points.len(), CRASH_POINTS.len());
         row(
             &mut text,
             "crash points reached",
@@ -156,7 +160,7 @@ impl Summary {
     }
 
     fn missed_crash_points(&self) -> Vec<&'static str> {
-        POINTS.into_iter().filter(|point| !self.crash_points.contains_key(point)).collect()
+        CRASH_POINTS.into_iter().filter(|point| !self.crash_points.contains_key(point)).collect()
     }
 
     fn digest(&self) -> String {

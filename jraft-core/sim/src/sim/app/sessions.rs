@@ -74,8 +74,9 @@ impl Client {
         for session in 0.. {
             let pause =
                 Duration::from_micros(think_rng.within(self.think_time.0, self.think_time.1));
-            executor.sleep(None, pause).await;
-            // The simulator stops and pauses all clients through `history`.
+            executor.sleep(/* node */ None, pause).await;
+            // `history`, the record of all client operations, also holds the flags with which the
+            // simulator stops and pauses the clients.
             if history.is_stopped() {
                 return;
             }
@@ -120,8 +121,9 @@ fn paused_runtime() -> Runtime {
     without_tripwire(build).expect("a runtime without I/O can always be built")
 }
 
-/// Runs `call` with `jraft_tripwire` disabled, so that reading the system clock does not fail the
-/// run. The tokio runtime reads that clock only for its metrics, which do not affect the run.
+/// Runs `call` with `jraft_tripwire`, the detector of nondeterministic calls, disabled, so that
+/// reading the system clock does not fail the run. The tokio runtime reads that clock only for its
+/// metrics, which do not affect the run.
 fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     jraft_tripwire::arm(false);
     let result = call();

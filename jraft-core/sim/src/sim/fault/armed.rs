@@ -54,7 +54,7 @@ impl ArmedFaults {
     }
 
     /// Returns whether an injected fault may have halted the state machine.
-    pub const fn may_have_halted(&self) -> bool {
+    pub const fn may_have_halted_state_machine(&self) -> bool {
         self.has_state_machine_fault || self.has_disk_fault
     }
 

@@ -7,7 +7,7 @@
 
 /// The crash points that generated plans use. The generator picks them by index, so reordering this
 /// list changes the plan that a seed produces.
-pub const POINTS: [&str; 66] = [
+pub const CRASH_POINTS: [&str; 66] = [
     "after accepted",
     "after respond",
     "after respond change",

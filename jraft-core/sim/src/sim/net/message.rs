@@ -65,7 +65,7 @@ pub struct MessageNet {
     peers: Vec<PeerId>,
     ports: Mutex<Vec<Option<Port>>>,
     /// The messages held by a script, in the order in which they were sent.
-    pub held: Mutex<VecDeque<HeldMessage>>,
+    pub held_messages: Mutex<VecDeque<HeldMessage>>,
 }
 
 /// The port on which a process listens for requests.
@@ -124,7 +124,7 @@ impl MessageNet {
             bandwidth,
             peers,
             ports,
-            held: Mutex::default(),
+            held_messages: Mutex::default(),
         })
     }
 
@@ -189,7 +189,7 @@ impl MessageNet {
             Delivery::Held => {
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.receive(rpc.clone()));
-                self.held.lock().push_back(HeldMessage { header, summary: "", deliver });
+                self.held_messages.lock().push_back(HeldMessage { header, summary: "", deliver });
             }
             Delivery::Arrives(delay_nanos, duplicate_delay) => {
                 for delay in [Some(delay_nanos), duplicate_delay].into_iter().flatten() {
@@ -253,7 +253,7 @@ impl MessageNet {
                 let summary = response.as_ref().map_or("error", Response::summary);
                 let net = Arc::clone(self);
                 let deliver = Box::new(move || net.complete(&rpc, response.clone()));
-                self.held.lock().push_back(HeldMessage { header, summary, deliver });
+                self.held_messages.lock().push_back(HeldMessage { header, summary, deliver });
             }
             Delivery::Arrives(delay, _) => {
                 let net = Arc::clone(self);

@@ -263,7 +263,7 @@ impl FaultWeights {
                 add(outage_micros, Action::Boot(node));
             }
             Some(1) => {
-                let point = rng.choose(&crate::sim::fault::points::POINTS).to_owned();
+                let point = rng.choose(&crate::sim::fault::points::CRASH_POINTS).to_owned();
                 let nth = rng.choose(&[1, 1, 2, 5, 20]);
                 add(0, Action::CrashAt(node, self.crash_mode(rng), nth, point));
                 add(outage_micros + 200_000, Action::Boot(node));

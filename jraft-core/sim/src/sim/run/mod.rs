@@ -57,7 +57,7 @@ pub struct Report {
     pub coverage: Coverage,
     /// How often each crash point was reached. A crash point is a named place in the code at which
     /// the simulator can crash a node.
-    pub points: BTreeMap<&'static str, u64>,
+    pub crash_point_hits: BTreeMap<&'static str, u64>,
     /// Statistics of the application under test.
     pub stats: AppStats,
     /// The human-readable events.
@@ -149,7 +149,7 @@ fn report(world: &World) -> Report {
         operations,
         faults,
         coverage,
-        points: world.point_hits.lock().clone(),
+        crash_point_hits: world.crash_point_hits.lock().clone(),
         stats: world.observer.app_checker.get().map(AppChecker::stats).unwrap_or_default(),
         timeline: world.observer.timeline.clone(),
     }
@@ -173,7 +173,7 @@ impl HookGuard {
         let world = Arc::downgrade(world);
         sim::set_point_hook(Some(Rc::new(move |name| {
             let Some((world, pid)) = world.upgrade().zip(current_process()) else { return };
-            world.reach_point(pid, name);
+            world.on_crash_point_reached(pid, name);
         })));
         // In strict mode, blocking on a lock panics.
         sim::set_strict(true);

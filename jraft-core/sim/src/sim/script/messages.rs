@@ -83,7 +83,7 @@ impl Scenario {
         }
         messages.iter().for_each(HeldMessage::deliver);
         if copy {
-            self.world.net.held.lock().extend(messages);
+            self.world.net.held_messages.lock().extend(messages);
         }
         NO_OUTPUT
     }
@@ -99,7 +99,7 @@ impl Scenario {
     /// Removes and returns up to `count` matching held messages. Starts with the oldest, or with
     /// the newest if `reverse` is true.
     fn take_held(&self, filter: &MessageFilter, count: usize, reverse: bool) -> Vec<HeldMessage> {
-        let mut held = self.world.net.held.lock();
+        let mut held = self.world.net.held_messages.lock();
         let positions = (0..held.len()).filter(|&position| filter.matches(&held[position].header));
         let mut positions: Vec<usize> = positions.collect();
         if reverse {
@@ -115,14 +115,14 @@ impl Scenario {
 
     /// Counts the held messages that match.
     pub(super) fn count_held(&self, filter: &MessageFilter) -> usize {
-        let held = self.world.net.held.lock();
+        let held = self.world.net.held_messages.lock();
         held.iter().filter(|message| filter.matches(&message.header)).count()
     }
 
     /// `held`, `held vote`: prints one line per held message.
     pub(super) fn held(&mut self, words: &mut Words<'_>) -> CommandResult {
         let filter = self.parse_filter(words)?;
-        let held = self.world.net.held.lock();
+        let held = self.world.net.held_messages.lock();
         let matching = held.iter().filter(|message| filter.matches(&message.header));
         let lines: Vec<String> = matching.map(|message| self.format_message(message)).collect();
         Ok(if lines.is_empty() { "nothing is held".to_owned() } else { lines.join("\n") })

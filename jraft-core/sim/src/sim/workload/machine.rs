@@ -38,8 +38,8 @@ pub struct MachineState {
     pub app_state: AppState,
 }
 
-/// A timer that runs on group time (the replicated clock). Adding to a counter sets it. Its purpose
-/// is to exercise `ForwardingStateMachine::wake_at`.
+/// A timer that runs on group time, the clock that the group replicates through its log.
+/// `Call::Add` sets the timer. It exists to exercise `ForwardingStateMachine::wake_at`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarm {
     /// The deadline in milliseconds; 0 if the alarm is not set.
@@ -108,7 +108,8 @@ impl MachineState {
 /// The names of the files in a snapshot.
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
-const HISTORY: &str = "more/history";
+/// The file with the remaining fields: `commands_hash`, `alarm` and `app_state`.
+const SCALARS: &str = "more/history";
 /// The name of the file with filler bytes, which are derived from the state so that snapshots vary
 /// in size.
 const PADDING: &str = "ballast";
@@ -135,14 +136,14 @@ impl MachineState {
         files.write(PADDING, &self.padding())?;
         files.write(REGISTERS, &encode_map(&self.registers))?;
         files.write(COUNTERS, &encode_map(&self.counters))?;
-        let mut history = vec![self.commands_hash];
+        let mut words = vec![self.commands_hash];
         if self.alarm != Alarm::default() || self.app_state != AppState::default() {
-            history.extend([self.alarm.deadline, self.alarm.fire_count]);
+            words.extend([self.alarm.deadline, self.alarm.fire_count]);
         }
         if self.app_state != AppState::default() {
-            history.extend([self.app_state.last_index, self.app_state.hash]);
+            words.extend([self.app_state.last_index, self.app_state.hash]);
         }
-        files.write(HISTORY, &encode_words(history))
+        files.write(SCALARS, &encode_words(words))
     }
 
     /// Loads the state from a snapshot. `read` returns the contents of a snapshot file.
@@ -150,7 +151,7 @@ impl MachineState {
     /// # Errors
     /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
     pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
-        let bytes = read(HISTORY)?;
+        let bytes = read(SCALARS)?;
         // `save` omits the alarm and the application state if they have their default values. The
         // file then has too few words, and the missing fields default to zero.
         let [commands_hash] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
@@ -284,8 +285,9 @@ impl SimStateMachine {
         Ok(Some(app_reply))
     }
 
-    /// Encodes the reply to command `number`. The application's reply is appended if the test runs
-    /// the application's own client code, rather than a command generator.
+    /// Encodes the reply to the command with the sequence number `number`. The application's reply
+    /// is appended if the test runs the application's own client code, rather than a command
+    /// generator.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
         let has_own_clients =
             |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
@@ -310,9 +312,9 @@ impl SimStateMachine {
     fn advance_time(&mut self, id: LogId, time: GroupTime) {
         self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
-            let latest =
+            let max_correct_millis =
                 self.observer.executor.max_correct_wall_time().unwrap_or(u64::MAX) / 1_000_000;
-            let (node, max_correct_time) = (self.pid.node, GroupTime(latest));
+            let (node, max_correct_time) = (self.pid.node, GroupTime(max_correct_millis));
             self.observer.observe(&Observation::TimeDelivered {
                 node,
                 at: id,
@@ -442,7 +444,7 @@ mod tests {
         };
         files.insert(REGISTERS, encode_map(&machine_state.registers));
         files.insert(COUNTERS, encode_map(&machine_state.counters));
-        files.insert(HISTORY, encode_words([machine_state.commands_hash, 9, 1, 5, 6]));
+        files.insert(SCALARS, encode_words([machine_state.commands_hash, 9, 1, 5, 6]));
         files.insert(PADDING, machine_state.padding());
         let load =
             |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));

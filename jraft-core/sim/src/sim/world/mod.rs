@@ -40,7 +40,7 @@ use super::workload::requests::RequestTracker;
 use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
-use crate::checks::progress::max_election_timeouts;
+use crate::checks::progress::election_timeouts_until_commit;
 use crate::checks::record::Record;
 
 /// The parts of a node that outlive its processes.
@@ -51,13 +51,16 @@ pub struct SimNode {
     pub record: Arc<Mutex<Record>>,
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
-    /// The faults that are scheduled to occur at a later disk operation, crash point or `on_apply`.
+    /// The faults that are scheduled to occur at a later disk operation, `on_apply` call or crash
+    /// point. A crash point is a named place in the code at which the simulator can crash a node.
     pub armed_faults: Arc<Mutex<ArmedFaults>>,
     /// A copy of the state machine's state, for clients and checks to read.
     pub machine_state: Arc<Mutex<MachineState>>,
+    /// The node's running Raft service, or `None` while the node is down.
     service: Mutex<Option<Service>>,
     /// The error with which the node failed to start on a corrupt disk.
     pub(crate) start_error: Mutex<Option<String>>,
+    /// Whether the simulator has corrupted the disk.
     pub(crate) is_corrupt: Mutex<bool>,
     /// A backup of the disk.
     pub(crate) backup: Mutex<Option<Backup>>,
@@ -84,7 +87,7 @@ pub struct World {
     /// The processes that crashed.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
     /// The number of times that each crash point was reached.
-    pub point_hits: Mutex<BTreeMap<&'static str, u64>>,
+    pub crash_point_hits: Mutex<BTreeMap<&'static str, u64>>,
     plan: Plan,
     options: NodeOptions,
     peers: Vec<PeerId>,
@@ -92,6 +95,7 @@ pub struct World {
     /// because a crash can be triggered from within the process's own code, which is then still
     /// running.
     dead_services: Mutex<Vec<Service>>,
+    /// Whether a process has died since `drop_dead_processes` last ran.
     has_dead_process: Mutex<bool>,
     /// The last node whose disk was wiped, and its incarnation (the random ID of its data
     /// directory) before the wipe.
@@ -143,7 +147,8 @@ impl FaultListener for DiskListener {
 }
 
 impl World {
-    /// Creates the world of a plan, with all nodes down.
+    /// Creates the world that `plan` describes, with all nodes down. If `with_timeline` is set, the
+    /// world records a timeline, which is a human-readable list of the run's events.
     ///
     /// # Errors
     /// Returns an error if the plan has an unknown or invalid option or priority.
@@ -197,7 +202,7 @@ impl World {
             history: Arc::default(),
             faults: Mutex::default(),
             crashed: Mutex::default(),
-            point_hits: Mutex::default(),
+            crash_point_hits: Mutex::default(),
             plan: plan.clone(),
             options,
             peers,
@@ -235,13 +240,13 @@ impl World {
 
     /// Records that a process reached a crash point, and crashes the node if a crash is scheduled
     /// for that point.
-    pub fn reach_point(&self, pid: ProcessId, name: &'static str) {
+    pub fn on_crash_point_reached(&self, pid: ProcessId, name: &'static str) {
         // A crashed process runs until its current poll returns. Ignore the crash points that it
         // reaches meanwhile.
         if !self.executor.is_alive(pid) {
             return;
         }
-        *self.point_hits.lock().entry(name).or_default() += 1;
+        *self.crash_point_hits.lock().entry(name).or_default() += 1;
         let mode = self.nodes[pid.node].armed_faults.lock().on_crash_point(name);
         if let Some(mode) = mode {
             self.record_event(Some(pid.node), LineKind::Other, || {
@@ -294,8 +299,8 @@ impl World {
         {
             self.observer.check_node(pid.node);
             let sim_node = &self.nodes[pid.node];
-            // Recovery from a corrupt disk may yield wrong data. That is a violation only if the
-            // node then starts, so it is not reported here.
+            // A node may recover wrong data from a corrupt disk. That is a violation only if the
+            // node goes on to start with that data, so this step does not report it.
             let is_corrupt = *sim_node.is_corrupt.lock();
             let violation = if is_corrupt { None } else { sim_node.record.lock().take_violation() };
             if let Some(violation) = violation {
@@ -328,7 +333,7 @@ impl World {
     /// Checks that a state machine halts only after an injected failure or read error.
     fn check_halt_is_expected(&self, node: usize, status: &NodeStatus) {
         if let Some(halted) = &status.halted
-            && !self.nodes[node].armed_faults.lock().may_have_halted()
+            && !self.nodes[node].armed_faults.lock().may_have_halted_state_machine()
         {
             let reason = &halted.reason;
             self.executor.fail(format!("I-27: the state machine of node {node} halted: {reason}"));
@@ -384,7 +389,7 @@ impl World {
             drop(service);
         }
         drop(std::mem::take(&mut *self.dead_services.lock()));
-        self.net.held.lock().clear();
+        self.net.held_messages.lock().clear();
         for Bandwidth { uplink, downlink } in &self.net.bandwidth {
             uplink.clear();
             downlink.clear();
@@ -407,7 +412,7 @@ impl World {
     /// Returns the time limit for a healthy quorum to elect a leader and commit an entry, in
     /// nanoseconds.
     pub fn election_and_commit_limit_nanos(&self) -> u64 {
-        max_election_timeouts(&self.peers) * self.max_election_timeout().as_nanos() as u64
+        election_timeouts_until_commit(&self.peers) * self.max_election_timeout().as_nanos() as u64
     }
 
     /// Returns whether `leader` may transfer leadership on its own initiative, to a member of

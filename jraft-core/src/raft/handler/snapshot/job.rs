@@ -62,7 +62,7 @@ impl NodeState {
     }
 
     pub(in crate::raft) fn save_snapshot(&mut self, step: &mut Step) {
-        let job_id = self.snapshots.start_job(None, step.now);
+        let job_id = self.snapshots.start_job(/* install */ None, step.now);
         step.push(Effect::SaveState(job_id));
     }
 
@@ -124,6 +124,8 @@ impl NodeState {
         job.stage = Stage::Loading;
         let needs_loading = self.is_beyond_commit(id.index);
         self.align_log_with_snapshot(last, step);
+        // A marker on disk identifies an unfinished install after a crash. It can be cleared once
+        // the log changes are durable.
         self.defer_until_persisted(
             self.persist.writes.last_write_id(),
             Deferred::ClearInstallMarker(job_id),
@@ -178,8 +180,10 @@ impl NodeState {
     ) {
         let sender = (&request.server, request.cluster_id);
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
+        // `check_step_down` makes this node follow the sender. It returns `false` if the node
+        // already knows another leader in that term.
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
-            return self.respond_to_install(reply, false, step);
+            return self.respond_to_install(reply, /* success */ false, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;

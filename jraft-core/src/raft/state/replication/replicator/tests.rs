@@ -107,7 +107,8 @@ fn backtracks_exponentially() {
         }
         unreachable!("the loop must end with a match");
     };
-    // The stride doubles after each mismatch, so 17 steps go back 2^17 - 1 entries, to 868,930.
+    // The stride (the distance between two probes) doubles after each mismatch, so 17 steps go back
+    // 2^17 - 1 entries, to 868,930.
     assert_eq!(steps(900_000), (17, 1_000_001 - (1 << 17) + 1));
     assert_eq!(steps(868_929), (1, 868_929), "the stride must restart at one");
 }
@@ -128,6 +129,8 @@ fn peer_with_lost_log_is_probed_again() {
     let mut replicator = replicating(0);
     let entries = replicator.record_sent(5, 1);
     assert_eq!(replicator.on_accepted(entries, NOW), Some(LogIndex(5)));
+    // A rejected heartbeat reports that the peer's last index is 0. `true` means that a new probe
+    // starts.
     assert!(replicator.on_heartbeat_mismatch(version(2), LogIndex(0)));
     assert_eq!((replicator.next_index(), replicator.matched()), (LogIndex(6), LogIndex(5)));
     let probe = replicator.record_sent(0, 0);
@@ -160,7 +163,7 @@ fn repeated_acknowledgement_keeps_match_index() {
 }
 
 #[test]
-fn sends_one_request_at_a_time_after_rejection() {
+fn sends_one_request_at_a_time_after_failure() {
     let mut replicator = replicating(0);
     for failures in 1..=3 {
         replicator.record_sent(1, 1);
@@ -179,7 +182,7 @@ fn sends_one_request_at_a_time_after_rejection() {
 }
 
 #[test]
-fn request_limit_doubles_after_rejection() {
+fn request_limit_grows_back_after_failure() {
     let mut replicator = replicating(0);
     replicator.pause_after_failure(version(2), NOW);
     let probe = replicator.record_sent(0, 0);
@@ -191,6 +194,7 @@ fn request_limit_doubles_after_rejection() {
         }
         replicator.on_accepted(in_flight.remove(0), NOW);
     }
+    // The loop has just acknowledged one request, so the limit is one more than those in flight.
     assert_eq!(in_flight.len() + 1, 8, "the limit must double three times");
 }
 
@@ -221,7 +225,7 @@ fn idle_peer_needs_commit_index_until_it_is_sent() {
     let entries = replicator.record_sent(5, 1);
     assert!(
         !replicator.needs_commit_index(LogIndex(3)),
-        "no broadcast must be due before entries are acknowledged"
+        "the commit index must not be sent before entries are acknowledged"
     );
     replicator.on_accepted(entries, NOW);
     assert!(replicator.needs_commit_index(LogIndex(3)));
@@ -232,14 +236,14 @@ fn idle_peer_needs_commit_index_until_it_is_sent() {
     replicator.record_commit_sent(LogIndex(5));
     assert!(
         !replicator.needs_commit_index(LogIndex(9)),
-        "no broadcast must be due beyond the match index"
+        "the commit index must not be sent again once it covers the match index"
     );
     let next = replicator.record_sent(1, 1);
     replicator.on_accepted(next, NOW);
     replicator.record_sent(1, 1);
     assert!(
         !replicator.needs_commit_index(LogIndex(9)),
-        "no broadcast must be due while entries are in flight"
+        "the commit index must not be sent separately while entries are in flight"
     );
 }
 
