@@ -257,8 +257,8 @@ fn crash_points_match_source() {
     named.extend(names_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
     let after = names_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // `Effect::Abandoned` occurs only after an invariant violation, so no passing run reaches its
-    // points.
+    // `Effect::DropUnexecuted` occurs only after an invariant violation, so no passing run reaches
+    // its points.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);
 }

@@ -96,6 +96,7 @@ fn untested_examples(files: &[Source]) -> Vec<String> {
             let fences = lines.filter_map(|line| {
                 line.strip_prefix("/// ```").or_else(|| line.strip_prefix("//! ```"))
             });
+            // Every second fence opens a code block, and is followed by the block's language.
             other.path.starts_with(&dir) && fences.step_by(2).any(|kind| kind != "text")
         };
         let untested = files.iter().filter(has_example);
@@ -123,7 +124,7 @@ fn only_simulator_enables_its_hooks() {
     assert_clean(&sim_feature_uses(repository()));
     let sample = "[features]\ndefault = [\"wal\", \"sim\"]\n\n[dependencies]\n\
                    jraft-core = { workspace = true, features = [\"sim\"] }\n";
-    assert_finds(2, "jraft-example/Cargo.toml", sample, sim_feature_uses);
+    assert_finds(/* count */ 2, "jraft-example/Cargo.toml", sample, sim_feature_uses);
     let tests = "[dev-dependencies]\njraft-sim.workspace = true\n";
     assert_finds(1, "jraft-example/Cargo.toml", tests, sim_feature_uses);
     let simulator = sample.replace("default", "other");

@@ -1,5 +1,8 @@
 //! The format of log entries and forwarded requests in a forwarding group, that is, a group whose
 //! followers forward proposals to the leader. An *envelope* is the header in front of each body.
+//! The *group time* is the wall clock time that the leader writes to the log, so that all members
+//! see the same value. A *control entry* is written by this library and holds no application
+//! command.
 //!
 //! ```text
 //! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes] body
@@ -22,8 +25,9 @@ use crate::fsm::GroupTime;
 /// The encoding version. It is the first byte of every envelope, of every encoded command result
 /// and of the snapshot's metadata file.
 pub(super) const ENCODING_VERSION: u8 = 1;
-/// The lowest protocol version that supports all envelope fields. Members with an older version can
-/// decode only fences, and commands that have neither a request ID nor a time.
+/// The lowest version of the protocol between members that supports all envelope fields. Members
+/// with an older version can decode only fences, and commands that have neither a request ID nor a
+/// time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;

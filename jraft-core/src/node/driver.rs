@@ -53,7 +53,7 @@ pub(crate) struct NodeDriver {
     pending: VecDeque<AcceptedTask>,
     /// Whether several tasks were in flight when the last batch was taken. Only then is it worth
     /// waiting briefly for more tasks (see [`Batching`]).
-    is_concurrent: bool,
+    has_concurrent_tasks: bool,
     batching: Batching,
     /// When the handlers last ran. Used for latency metrics.
     last_step_at: MonoTime,
@@ -81,7 +81,7 @@ impl NodeDriver {
             tasks: Vec::new(),
             writes: Vec::new(),
             pending: VecDeque::new(),
-            is_concurrent: false,
+            has_concurrent_tasks: false,
             batching: Batching::default(),
             last_step_at: MonoTime::ZERO,
             batch_queued_at: MonoTime::ZERO,
@@ -92,6 +92,7 @@ impl NodeDriver {
     /// Runs until the inbox is closed, then closes the node.
     pub(crate) async fn run(mut self) {
         let node = Arc::clone(&self.node);
+        // `take` waits for events, and returns `false` once the inbox is closed and empty.
         while node.inbox.take(&mut self.events).await {
             self.iterate(Iteration::Normal);
             if !node.inbox.is_empty() {
@@ -165,14 +166,16 @@ impl NodeDriver {
         self.effects = effects;
         if !self.writes.is_empty() {
             let storage = &self.node.storage;
+            // Several groups can share the log worker. `slot` identifies this group to it.
             storage.log.write(storage.slot, mem::take(&mut self.writes));
         }
     }
 
-    /// Takes all queued tasks as one batch, unless the FSM worker applies backpressure.
+    /// Takes all queued tasks as one batch, unless the FSM (state machine) worker applies
+    /// backpressure.
     fn take_tasks(&mut self, iteration: Iteration) {
         let proposals = &self.node.proposals;
-        let queue_len = if self.is_concurrent {
+        let queue_len = if self.has_concurrent_tasks {
             self.batching.wait(&*self.node.env.clock, || proposals.len())
         } else {
             proposals.len()
@@ -180,7 +183,7 @@ impl NodeDriver {
         if queue_len == 0 {
             return;
         }
-        self.is_concurrent = queue_len > 1 || !self.pending.is_empty();
+        self.has_concurrent_tasks = queue_len > 1 || !self.pending.is_empty();
         // The last iteration ignores backpressure, since no later one could take the tasks.
         if iteration == Iteration::Last || !self.node.fsm.is_saturated() {
             self.batch_queued_at = proposals.take(&mut self.tasks);
@@ -203,12 +206,12 @@ impl NodeDriver {
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
             }
-            Effect::SaveState(job_id) => self.send_to_fsm(FsmCommand::SaveSnapshot(job_id)),
-            Effect::LoadState(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
+            Effect::SaveSnapshot(job_id) => self.send_to_fsm(FsmCommand::SaveSnapshot(job_id)),
+            Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
             Effect::Snapshot(job_id, work) => {
                 self.snapshots().thread.push(SnapshotCommand::Work(job_id, work));
             }
-            Effect::StopFetch(job_id) => self.snapshots().cancel_download(job_id),
+            Effect::CancelDownload(job_id) => self.snapshots().cancel_download(job_id),
             // Sending fails if the caller has stopped waiting, which is harmless.
             Effect::RespondSnapshot { responder, result } => {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));
@@ -246,7 +249,7 @@ impl NodeDriver {
                 self.complete(task.done, task.context, Outcome::Rejected(rejection));
             }
             Effect::OrphanPending { reason } => self.orphan_pending(reason.status()),
-            Effect::Abandoned(effects) => drop(effects),
+            Effect::DropUnexecuted(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
             Effect::RetryDisk => self.schedule_disk_retry(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
@@ -289,12 +292,12 @@ impl NodeDriver {
 
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
-            let times = (self.batch_queued_at, self.last_step_at);
+            let queued_and_appended_at = (self.batch_queued_at, self.last_step_at);
             let metrics = &self.node.metrics.iteration;
             self.proposal_tracker.record_appended(
                 last.id.index,
                 tasks.len() as u64,
-                times,
+                queued_and_appended_at,
                 metrics,
             );
         }

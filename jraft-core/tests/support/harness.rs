@@ -45,7 +45,7 @@ thread_local! {
 pub(crate) fn in_virtual_time<T>(test: impl Future<Output = T>) -> T {
     let seed = std::env::var("JRAFT_TEST_SEED")
         .map_or(1, |seed| seed.parse().expect("JRAFT_TEST_SEED must be an unsigned integer"));
-    run(true, async {
+    run(/* is_virtual_time */ true, async {
         let env =
             tokio_env::tokio_env(seed, SystemTime::UNIX_EPOCH + WALL_AT_START, discard_logger());
         let seeds = env.rng.stream("runtimes");
@@ -57,7 +57,7 @@ pub(crate) fn in_virtual_time<T>(test: impl Future<Output = T>) -> T {
 /// Runs a test that needs real threads or sockets. [`runtime`] then starts production threads.
 pub(crate) fn in_real_time<T>(test: impl Future<Output = T>) -> T {
     CLOCK.set(Some(TestClock::Real));
-    run(false, test)
+    run(/* is_virtual_time */ false, test)
 }
 
 fn run<T>(is_virtual_time: bool, test: impl Future<Output = T>) -> T {

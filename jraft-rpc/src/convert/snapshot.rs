@@ -28,8 +28,8 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
 }
 
 pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, DecodeError> {
-    // Check the size before decoding, which can multiply it: an empty peer ID takes 2 bytes on the
-    // wire but 24 in memory.
+    // Check the size first, because the decoded message can be many times larger: an empty peer ID
+    // takes 2 bytes on the wire but 24 in memory.
     if content.len() > MAX_META_BYTES {
         return Err(DecodeError::invalid(format!(
             "InstallSnapshot request is too large: {} bytes",

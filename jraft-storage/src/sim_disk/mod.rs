@@ -62,7 +62,7 @@ impl SimDisk {
     /// Creates an empty disk. `seed` determines the results of
     /// [`Disk::unique_id`](crate::Disk::unique_id).
     pub fn new(seed: u64) -> Self {
-        Self::from_parts(Image::default(), seed, None, 0)
+        Self::from_parts(Image::default(), seed, /* recorded_ops */ None, /* epoch */ 0)
     }
 
     fn from_parts(
@@ -87,8 +87,8 @@ impl SimDisk {
 
     /// Crashes the running process and returns a handle for the next one.
     ///
-    /// Can be called at any time, including from a hook. The hook, read fault and capacity are
-    /// retained. Faults scheduled by [`fail_after`](Self::fail_after) and
+    /// Can be called at any time, including from a [hook](Self::set_hook). The hook, the read fault
+    /// and the capacity limit remain set. Faults scheduled by [`fail_after`](Self::fail_after) and
     /// [`fail_next_sync_and_drop_pages`](Self::fail_next_sync_and_drop_pages) are cleared.
     pub fn crash(&self, crash: Crash) -> Self {
         self.state.lock().crash(crash);
@@ -120,11 +120,11 @@ impl SimDisk {
         self.state.lock().image.last_op
     }
 
-    /// Returns the *unsynced floor* of `dir`: the number of the oldest operation under it that a
-    /// power loss could undo, or `u64::MAX` if there is none.
+    /// Returns the number of the oldest operation under `dir` that a power loss could undo, or
+    /// `u64::MAX` if there is none.
     ///
     /// All operations under `dir` with lower numbers are durable. This covers writes, lengths, file
-    /// names and directory names. It is cheap enough to call after every simulation step.
+    /// names and directory names. This method is cheap enough to call after every simulation step.
     pub fn oldest_unsynced_op_under(&self, dir: &Path) -> u64 {
         self.state.lock().image.oldest_unsynced_op(dir).unwrap_or(u64::MAX)
     }
@@ -191,6 +191,8 @@ impl SimDisk {
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
         let (scheduled, hook) = self.state.lock().admit(self.epoch, &op)?;
+        // `for_op` replaces a fault that this operation cannot have, such as a short write of a
+        // sync, with a plain error.
         let run_hook = |phase| {
             hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, phase)).for_op(&op, phase)
         };
@@ -239,6 +241,7 @@ impl State {
         Ok((self.faults.next_action(op), self.faults.hook.clone()))
     }
 
+    /// Numbers and records `op`, then performs it by calling `run`.
     fn run<T>(
         &mut self,
         op: &Op,

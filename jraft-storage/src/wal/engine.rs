@@ -93,7 +93,7 @@ impl WalEngine {
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
         if segments.is_empty() {
             let first = pool.take_next_segment(/* min_bytes */ 0)?;
-            (end, chain) = (Position::new(1, DATA_START), first.seed);
+            (end, chain) = (Position::new(1, DATA_START), first.checksum_seed);
             segments.push_back(first);
         }
         let last = Arc::clone(segments.back().expect("the log has at least one segment"));

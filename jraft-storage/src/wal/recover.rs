@@ -13,7 +13,7 @@ use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare_path, retire_segment};
 use super::replay::{Replay, ScannedRecord, decode_link};
-use super::scan::{Batch, TailScan, Window};
+use super::scan::{Batch, TailScan, SegmentReader};
 use super::segment::{Segment, corruption_error};
 use crate::disk::{Context, Disk};
 
@@ -41,6 +41,7 @@ struct Scan<'a> {
     /// Index into `segments` of the segment being read.
     current: usize,
     offset: u64,
+    /// The initial value for the next record's checksum, as in [`Recovery::chain`].
     chain: u32,
     /// The highest *durable watermark* in the batches replayed so far. A batch's watermark is the
     /// position up to which the log was durable when the batch was written.
@@ -62,7 +63,7 @@ pub(super) fn recover(
         let end = Position::default();
         return Ok(Recovery { replay, segments, spares, end, chain: 0 });
     };
-    let chain = first.seed;
+    let chain = first.checksum_seed;
     let durable = Position::default();
     let replay = Replay::default();
     let current = 0;
@@ -100,9 +101,9 @@ fn list_files(
                 let missing = dir.join(Segment::file_name(last.sequence() + 1));
                 return Err(corruption_error(
                     &missing,
-                    0,
-                    "",
-                    0,
+                    /* offset */ 0,
+                    /* group */ "",
+                    /* index */ 0,
                     "segment is missing, but later segments exist",
                 ));
             }
@@ -139,11 +140,11 @@ impl Scan<'_> {
 
     /// Replays batches until one fails verification, and returns the reason for that failure.
     fn replay_all(&mut self) -> Result<&'static str, StorageError> {
-        let mut window = Window::new(Arc::clone(self.segment()));
+        let mut reader = SegmentReader::new(Arc::clone(self.segment()));
         loop {
-            let reason = match window.read_batch(self.offset, self.chain)? {
+            let reason = match reader.read_batch(self.offset, self.chain)? {
                 Ok(batch) => {
-                    self.replay_batch(&batch, &mut window)?;
+                    self.replay_batch(&batch, &mut reader)?;
                     continue;
                 }
                 Err(reason) => reason,
@@ -151,20 +152,20 @@ impl Scan<'_> {
             let Some(next) = self.segments.get(self.current + 1).cloned() else {
                 return Ok(reason);
             };
-            let mut next_window = Window::new(Arc::clone(&next));
-            let Ok(batch) = next_window.read_batch(DATA_START, next.seed)? else {
+            let mut next_reader = SegmentReader::new(Arc::clone(&next));
+            let Ok(batch) = next_reader.read_batch(DATA_START, next.checksum_seed)? else {
                 return Ok(reason);
             };
-            self.check_link(&batch, &mut next_window, reason)?;
-            (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.seed);
-            window = next_window;
+            self.check_link(&batch, &mut next_reader, reason)?;
+            (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.checksum_seed);
+            reader = next_reader;
         }
     }
 
-    fn replay_batch(&mut self, batch: &Batch, window: &mut Window) -> Result<(), StorageError> {
+    fn replay_batch(&mut self, batch: &Batch, reader: &mut SegmentReader) -> Result<(), StorageError> {
         let segment = Arc::clone(self.segment());
         for (offset, record) in &batch.records {
-            let bytes = window.record_bytes(*offset, record)?;
+            let bytes = reader.record_bytes(*offset, record)?;
             let scanned = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
             if let Err(reason) = self.replay.apply(&scanned) {
                 return Err(self.corruption_error(*offset, reason));
@@ -176,17 +177,17 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Checks that replay of the current segment stopped where the next segment says it ends. The
-    /// first record of the next segment, its *link record*, stores that position. A segment is
-    /// started only after the previous one is durable, so a mismatch is corruption.
+    /// Checks that replay of the current segment stopped at that segment's true end. The first
+    /// record of the next segment, its *link record*, stores that position. A segment is started
+    /// only after the previous one is durable, so a mismatch is corruption.
     fn check_link(
         &self,
         first: &Batch,
-        window: &mut Window,
+        reader: &mut SegmentReader,
         reason: &str,
     ) -> Result<(), StorageError> {
         let link = match first.records.first() {
-            Some((offset, record)) => decode_link(record, window.record_bytes(*offset, record)?),
+            Some((offset, record)) => decode_link(record, reader.record_bytes(*offset, record)?),
             None => None,
         };
         if link == Some((self.position(), self.chain)) {
@@ -206,10 +207,10 @@ impl Scan<'_> {
         let position = self.position();
         let mut watermark = self.durable;
         for segment in &self.segments[self.current + 1..] {
-            let tail = Window::new(Arc::clone(segment)).scan_tail(DATA_START)?;
+            let tail = SegmentReader::new(Arc::clone(segment)).scan_tail(DATA_START)?;
             watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
         }
-        let tail = Window::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
+        let tail = SegmentReader::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
         watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
         if position < watermark {
             return Err(self.corruption_error(
@@ -232,7 +233,7 @@ impl Scan<'_> {
                     "entries {first} to {} are missing because older segments were lost",
                     first_index_on_disk - 1
                 );
-                return Err(self.corruption_error(0, reason));
+                return Err(self.corruption_error(/* offset */ 0, reason));
             }
         }
         self.zero_torn_tail(&tail)
@@ -303,9 +304,9 @@ impl Scan<'_> {
         let durable_offset =
             if self.durable.segment == segment.sequence() { self.durable.offset } else { 0 };
         let mut offset = durable_offset.max(DATA_START);
-        let mut window = Window::new(Arc::clone(segment));
+        let mut reader = SegmentReader::new(Arc::clone(segment));
         while offset < self.offset {
-            let bytes = window.slice(offset, (self.offset - offset).min(ZEROS.len() as u64))?;
+            let bytes = reader.slice(offset, (self.offset - offset).min(ZEROS.len() as u64))?;
             file.write_at(offset, bytes).context("write", &segment.path)?;
             offset += bytes.len() as u64;
         }

@@ -12,7 +12,7 @@ use super::segment::Segment;
 use crate::disk::Context;
 
 /// A sliding read buffer over a segment.
-pub(super) struct Window {
+pub(super) struct SegmentReader {
     segment: Arc<Segment>,
     start: u64,
     bytes: Vec<u8>,
@@ -40,7 +40,7 @@ pub(super) struct TailScan {
     pub(super) nonzero_bytes_end: u64,
 }
 
-impl Window {
+impl SegmentReader {
     pub(super) fn new(segment: Arc<Segment>) -> Self {
         Self { segment, start: 0, bytes: Vec::new() }
     }
@@ -78,7 +78,7 @@ impl Window {
         offset: u64,
         chain: u32,
     ) -> Result<Result<Batch, &'static str>, StorageError> {
-        let checksum_seed = self.segment.seed;
+        let checksum_seed = self.segment.checksum_seed;
         let head = self.slice(offset, BATCH_HEADER_BYTES as u64)?;
         let Some(header) = BatchHeader::decode(head, offset, checksum_seed) else {
             return Ok(Err("no valid batch header"));
@@ -118,7 +118,7 @@ impl Window {
     /// Searches every aligned offset at or after `start` for valid batch headers.
     pub(super) fn scan_tail(&mut self, start: u64) -> Result<TailScan, StorageError> {
         let size = self.segment.header.file_size;
-        let checksum_seed = self.segment.seed;
+        let checksum_seed = self.segment.checksum_seed;
         let mut tail =
             TailScan { durable_watermark: None, batches_end: start, nonzero_bytes_end: start };
         let mut offset = start.next_multiple_of(ALIGN);

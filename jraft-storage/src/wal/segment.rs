@@ -18,7 +18,7 @@ use crate::disk::{Context, DiskFile, check_exists};
 pub(super) struct Segment {
     pub(super) header: SegmentHeader,
     /// Initial value for the segment's checksums.
-    pub(super) seed: u32,
+    pub(super) checksum_seed: u32,
     pub(super) path: PathBuf,
     file_cache: Arc<FileCache>,
     /// A weak reference to the open file. [`FileCache`] keeps the files of the newest segments
@@ -36,12 +36,12 @@ impl Segment {
         file: Arc<dyn DiskFile>,
         file_cache: &Arc<FileCache>,
     ) -> Self {
-        let seed = header.checksum_seed();
+        let checksum_seed = header.checksum_seed();
         let weak = Arc::downgrade(&file);
         file_cache.insert_newest(header.sequence, file);
         Self {
             header,
-            seed,
+            checksum_seed,
             path,
             file_cache: Arc::clone(file_cache),
             file: weak,

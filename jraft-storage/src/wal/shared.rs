@@ -130,7 +130,7 @@ impl Tail {
     pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) -> u32 {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
         self.offset = offset;
-        let seed = segment.seed;
+        let seed = segment.checksum_seed;
         self.segment = segment;
         std::mem::replace(&mut self.chain, seed)
     }
@@ -153,7 +153,7 @@ impl Tail {
             durable,
             previous_checksum: chain,
         };
-        self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.seed));
+        self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.checksum_seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
         self.offset += self.bytes.len() as u64;
         let batch = (offset, Arc::new(std::mem::take(&mut self.bytes)));

@@ -41,6 +41,7 @@ enum Operation {
     AppendConfiguration,
     TruncatePrefix { count: u8 },
     TruncateSuffix { count: u8 },
+    /// Removes all entries, and skips `gap` indexes before the next one.
     Reset { gap: u8 },
     Sync,
 }
@@ -120,6 +121,7 @@ fn open(disk: &SimDisk) -> Result<(WalEngine, OpenedLog), StorageError> {
 }
 
 fn sync(engine: &mut WalEngine) {
+    // The callback receives the result of the fsync, and panics on an error.
     engine.sync(Durable::new(Result::unwrap));
 }
 

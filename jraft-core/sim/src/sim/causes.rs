@@ -164,7 +164,7 @@ type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<Diagnoses, String> {
     let timeout_ns = world.max_election_timeout().as_nanos() as u64;
     // Bootstrap needs the votes of all members.
-    (0..world.nodes.len()).for_each(|node| world.boot(node));
+    (0..world.nodes.len()).for_each(|node| world.ensure_running(node));
     client::start(&world.observer, &world.history, world.plan().load);
     world
         .run_until(world.executor.now() + 20 * timeout_ns, |world| current_leader(world).is_some());

@@ -38,7 +38,7 @@ impl AdminError {
     ///
     /// A timeout or a shutdown may have interrupted the operation at any point. Any other error
     /// means that it had no effect.
-    pub(crate) fn after_submit(rejection: Rejection) -> Self {
+    pub(crate) fn from_submitted_request(rejection: Rejection) -> Self {
         match rejection {
             Rejection::Timeout(status) | Rejection::ShuttingDown(status) => {
                 Self::Unknown { status }
@@ -55,7 +55,7 @@ impl AdminError {
         if status.is(RaftError::EPERM) && status.message() == SOFAJRAFT_STEPPED_DOWN {
             return Self::Unknown { status };
         }
-        Self::after_submit(Rejection::from_remote_status(status))
+        Self::from_submitted_request(Rejection::from_remote_status(status))
     }
 
     /// Classifies the failure of a transfer request that was sent to a remote node.

@@ -250,7 +250,7 @@ impl Node {
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
         let result = self.inner.snapshot().await;
-        result.map_err(|status| AdminError::after_submit(self.inner.rejection(status)))
+        result.map_err(|status| AdminError::from_submitted_request(self.inner.rejection(status)))
     }
 
     /// Waits until this node knows a leader that accepts proposals, and returns its ID.
@@ -354,7 +354,7 @@ impl Node {
         let node = Arc::clone(&self.inner);
         let transfer =
             async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
-        self.inner.run_on_event_loop(transfer).await.map_err(AdminError::after_submit)?
+        self.inner.run_on_event_loop(transfer).await.map_err(AdminError::from_submitted_request)?
     }
 
     /// Returns a rejection if the node has shut down. Without this check, the caller of an
@@ -392,7 +392,7 @@ impl Node {
     /// Returns the number of fsyncs of the log and the Raft metadata. Groups that share a log
     /// engine share this count.
     pub fn fsyncs(&self) -> u64 {
-        self.inner.storage.log.syncs()
+        self.inner.storage.log.fsync_count()
     }
 
     /// Returns the applied index.

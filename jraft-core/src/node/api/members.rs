@@ -167,7 +167,7 @@ impl Node {
         self.inner()
             .request_from_driver(Event::CancelChange)
             .await
-            .map_err(AdminError::after_submit)
+            .map_err(AdminError::from_submitted_request)
     }
 
     /// Forces a new configuration on this node, without consensus.
@@ -200,7 +200,7 @@ impl Node {
         self.inner()
             .request_from_driver(|responder| Event::ResetPeers(conf, responder))
             .await
-            .map_err(AdminError::after_submit)
+            .map_err(AdminError::from_submitted_request)
     }
 
     fn rejection(&self, reason: &Reason) -> Rejection {

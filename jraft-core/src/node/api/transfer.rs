@@ -48,7 +48,7 @@ impl NodeImpl {
         let target = to.clone();
         self.request_from_driver(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
-            .map_err(AdminError::after_submit)?;
+            .map_err(AdminError::from_submitted_request)?;
         // This node has now stepped down, unless it is the target itself. A rejection would imply
         // that nothing changed, so an error from here on is reported as an unknown outcome.
         let leader = self.wait_for_leader(timeout).await;

@@ -105,6 +105,7 @@ impl Node {
             if entry.kind != EntryType::Data {
                 continue;
             }
+            // `extract_command` is set only in groups that add a header to each command.
             let command = match node.extract_command {
                 Some(extract_command) => {
                     extract_command(entry.data).map_err(|reason| read_error(index, &reason))?
@@ -136,6 +137,7 @@ impl NodeImpl {
     }
 
     fn check_readable(&self, index: LogIndex) -> Result<(), UserLogError> {
+        // `Shutting` and the roles that follow it mean that shutdown has begun.
         if self.view.role() >= Role::Shutting {
             return Err(shutdown_error());
         }
@@ -146,6 +148,7 @@ impl NodeImpl {
     }
 
     async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
+        // The semaphore limits concurrent reads. The job holds the permit until it is dropped.
         let permit = Arc::clone(&self.entry_read_permits).acquire_owned().await;
         let permit = Box::new(permit.map_err(|_| shutdown_error())?);
         let (reply, response) = oneshot::channel();

@@ -194,7 +194,7 @@ impl NodeState {
         self.abandon_snapshot_job(step);
         self.discard_unwritten();
         let abandoned_effects = std::mem::take(&mut step.effects);
-        step.push(Effect::Abandoned(abandoned_effects));
+        step.push(Effect::DropUnexecuted(abandoned_effects));
         step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
         let status = reason.status();
         let to = (self.role, self.term);

@@ -70,11 +70,11 @@ pub(crate) enum Effect {
     /// Sends InstallSnapshot for the latest snapshot. Completes with `Event::Response`.
     SendSnapshot { to: PeerId, timeout: Duration, sent: SentRequest, cluster_id: ClusterId },
     /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
-    SaveState(JobId),
+    SaveSnapshot(JobId),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
-    LoadState(JobId),
+    LoadSnapshot(JobId),
     /// Cancels the download of a snapshot.
-    StopFetch(JobId),
+    CancelDownload(JobId),
     /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
     /// Completes a snapshot request.
@@ -104,7 +104,7 @@ pub(crate) enum Effect {
     OrphanPending { reason: Reason },
     /// Drops these effects without executing them. Dropping them runs application destructors, so
     /// it is left to the node driver, which does it outside the node lock.
-    Abandoned(Vec<Self>),
+    DropUnexecuted(Vec<Self>),
     /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout. The
     /// delay grows with `rank`, so that members of higher priority campaign first.
     CampaignEarly { rank: u32 },
@@ -126,7 +126,7 @@ impl Effect {
             Self::ReadLog { .. } => ("before read log", "after read log"),
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
-            Self::SaveState(_) | Self::LoadState(_) | Self::StopFetch(_) | Self::Snapshot(..) => {
+            Self::SaveSnapshot(_) | Self::LoadSnapshot(_) | Self::CancelDownload(_) | Self::Snapshot(..) => {
                 ("before snapshot effect", "after snapshot effect")
             }
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
@@ -140,7 +140,7 @@ impl Effect {
             Self::Accepted(_) => ("before accepted", "after accepted"),
             Self::Rejected { .. } => ("before rejected", "after rejected"),
             Self::OrphanPending { .. } => ("before orphan pending", "after orphan pending"),
-            Self::Abandoned(_) => ("before abandoned", "after abandoned"),
+            Self::DropUnexecuted(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),
             Self::RetryDisk => ("before retry disk", "after retry disk"),
             Self::Timer(..) => ("before timer", "after timer"),

@@ -2,8 +2,10 @@
 //! are durable.
 //!
 //! Requests are built with `append((from, to), term, prev_log, entries, commit_index)`,
-//! `heartbeat(from, to, term)` and `vote(from, to, term, last_log)`. `append_result` returns
-//! `(term, success, last index)`, or `None` while the response is deferred.
+//! `heartbeat(from, to, term)` and `vote(from, to, term, last_log)`. An entry is built with
+//! `data(index, term)`, and a log ID with `at(index, term)`. `append_result` returns
+//! `(term, success, last index)`, or `None` while the response is deferred. `group.act(node, ..)`
+//! runs a handler on that node.
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
@@ -17,7 +19,7 @@ use crate::raft::state::replication::after_persist::MAX_DEFERRED;
 /// Returns a group in which only node 0 runs, as a follower in term 1 with a paused disk. Its log
 /// entries have the given `terms`.
 fn follower(terms: &[u64]) -> Group {
-    let image = Image { meta: meta_with_vote(1, None), log: log(terms) };
+    let image = Image { meta: meta_with_vote(/* term */ 1, None), log: log(terms) };
     let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
     group.pause_disk(0);
     group
@@ -108,7 +110,8 @@ fn entries_are_written_only_after_term_is_durable() {
     group.finish_meta_save(0);
     assert!(group.write_next_log_change(0) && group.sync_log(0));
     // Wherever the node crashes, no entry on disk has a term above the persisted term, so the node
-    // can restart.
+    // can restart. The crash keeps the first `surviving_writes` unsynced log writes, and keeps the
+    // unfinished save of the term and vote if `keeps_meta` is set.
     for (surviving_writes, keeps_meta) in [(0, false), (0, true), (1, true)] {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));
@@ -172,7 +175,7 @@ fn leader_acknowledges_nothing_after_disk_failure() {
     let mut group = Group::new(3);
     group.elect(0);
     group.pause_disk(0);
-    let task = group.propose(0, 1);
+    let task = group.propose(0, /* count */ 1);
     let error = Status::new(RaftError::EIO, "fsync failed");
     group.act(0, |state, step| state.on_error(&error, step));
     group.settle();

@@ -21,9 +21,9 @@ pub(super) struct Stats {
     pub(super) commits: u64,
     pub(super) truncations: u64,
     /// Votes that were granted, excluding pre-votes.
-    pub(super) grants: u64,
+    pub(super) granted_votes: u64,
     /// Successful AppendEntries responses.
-    pub(super) acceptances: u64,
+    pub(super) accepted_appends: u64,
     pub(super) log_reads: u64,
     /// ReadIndex requests that succeeded.
     pub(super) read_indexes: u64,
@@ -34,7 +34,7 @@ pub(super) struct Stats {
     /// Joint configurations that were committed.
     pub(super) joint_commits: u64,
     /// Steps after which the node was a leader with a valid lease.
-    pub(super) leased_steps: u64,
+    pub(super) steps_with_lease: u64,
 }
 
 impl Stats {
@@ -43,15 +43,15 @@ impl Stats {
             elections: self.elections + other.elections,
             commits: self.commits + other.commits,
             truncations: self.truncations + other.truncations,
-            grants: self.grants + other.grants,
-            acceptances: self.acceptances + other.acceptances,
+            granted_votes: self.granted_votes + other.granted_votes,
+            accepted_appends: self.accepted_appends + other.accepted_appends,
             log_reads: self.log_reads + other.log_reads,
             read_indexes: self.read_indexes + other.read_indexes,
             restarts: self.restarts + other.restarts,
             wipes: self.wipes + other.wipes,
             unknown_outcomes: self.unknown_outcomes + other.unknown_outcomes,
             joint_commits: self.joint_commits + other.joint_commits,
-            leased_steps: self.leased_steps + other.leased_steps,
+            steps_with_lease: self.steps_with_lease + other.steps_with_lease,
         }
     }
 }
@@ -162,7 +162,7 @@ impl InvariantChecker {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
             let is_leased = other.lease_read_index(now).is_some();
-            self.stats.leased_steps += u64::from(is_leased && j == i);
+            self.stats.steps_with_lease += u64::from(is_leased && j == i);
             let is_old = other.term() < state.term();
             assert!(
                 !is_leased || !is_old,
@@ -306,14 +306,14 @@ impl InvariantChecker {
             (RaftRequest::RequestVote(request), RaftResponse::RequestVote(response))
                 if response.granted && !request.pre_vote =>
             {
-                self.stats.grants += 1;
+                self.stats.granted_votes += 1;
                 assert_eq!(response.term, request.term, "a grant must carry the request's term");
                 self.check_vote(i, member, request, "a grant");
             }
             (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
                 if response.success =>
             {
-                self.stats.acceptances += 1;
+                self.stats.accepted_appends += 1;
                 Self::check_acknowledgement(member, request, *response);
             }
             _ => {}

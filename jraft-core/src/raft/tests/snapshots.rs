@@ -150,9 +150,9 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
 /// on-disk marker of an unfinished install.
 fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
-        Effect::SaveState(_) => Some("save".to_owned()),
-        Effect::LoadState(_) => Some("load".to_owned()),
-        Effect::StopFetch(_) => Some("interrupt".to_owned()),
+        Effect::SaveSnapshot(_) => Some("save".to_owned()),
+        Effect::LoadSnapshot(_) => Some("load".to_owned()),
+        Effect::CancelDownload(_) => Some("interrupt".to_owned()),
         Effect::Snapshot(_, SnapshotWork::Fetch { last, .. }) => {
             Some(format!("fetch {}", last.id.index))
         }
@@ -168,7 +168,7 @@ fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
 
 fn job_id(effects: &[Effect]) -> JobId {
     let job_id = effects.iter().find_map(|effect| match effect {
-        Effect::SaveState(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
+        Effect::SaveSnapshot(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
         _ => None,
     });
     job_id.expect("a snapshot job must have started")

@@ -391,7 +391,7 @@ impl Group {
             Effect::RespondReads { responders, result: response } => {
                 self.complete_reads(i, responders, &response)
             }
-            Effect::Abandoned(effects) => drop(effects),
+            Effect::DropUnexecuted(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.start_timer(i, kind, Duration::ZERO),
             Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => {
@@ -400,9 +400,9 @@ impl Group {
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) | Effect::RetryDisk => {}
             Effect::SendSnapshot { .. }
-            | Effect::SaveState(_)
-            | Effect::LoadState(_)
-            | Effect::StopFetch(_)
+            | Effect::SaveSnapshot(_)
+            | Effect::LoadSnapshot(_)
+            | Effect::CancelDownload(_)
             | Effect::Snapshot(..)
             | Effect::RespondSnapshot { .. }
             | Effect::Compact { .. } => panic!("Group does not support snapshots"),

@@ -141,7 +141,7 @@ impl LogThread {
     }
 
     /// Returns the number of log fsyncs plus metadata saves so far.
-    pub(crate) fn syncs(&self) -> u64 {
+    pub(crate) fn fsync_count(&self) -> u64 {
         self.log_syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
     }
 }

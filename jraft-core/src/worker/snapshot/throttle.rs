@@ -36,7 +36,7 @@ impl Throttle {
 
     fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, pause_factor: u32) -> Self {
         let last_pause_end = clock.now();
-        let fsync_count = log.syncs();
+        let fsync_count = log.fsync_count();
         Self { clock, log, pause_factor, last_pause_end, fsync_count, bytes: 0 }
     }
 
@@ -46,13 +46,13 @@ impl Throttle {
         if self.bytes < PAUSE_INTERVAL_BYTES {
             return;
         }
-        let fsync_count = self.log.syncs();
+        let fsync_count = self.log.fsync_count();
         if fsync_count > self.fsync_count {
             let work_time = self.clock.now().since(self.last_pause_end);
             self.clock.sleep_blocking((work_time * self.pause_factor).min(MAX_PAUSE));
         }
         (self.last_pause_end, self.fsync_count, self.bytes) =
-            (self.clock.now(), self.log.syncs(), 0);
+            (self.clock.now(), self.log.fsync_count(), 0);
     }
 }
 

@@ -77,10 +77,10 @@ impl Client {
             executor.sleep(/* node */ None, pause).await;
             // `history`, the record of all client operations, also holds the flags with which the
             // simulator stops and pauses the clients.
-            if history.is_stopped() {
+            if history.are_clients_stopped() {
                 return;
             }
-            if history.is_paused() {
+            if history.are_clients_paused() {
                 continue;
             }
             let rng = SimRng::new(executor.seed, &format!("session {session} of {name}"));

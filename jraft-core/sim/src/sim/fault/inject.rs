@@ -30,7 +30,7 @@ impl World {
             Action::CrashAtOp(node, mode, nth) => {
                 self.nodes[*node].armed_faults.lock().crash_at_op = Some(((*nth).max(1), *mode));
             }
-            Action::Boot(node) => self.boot(*node),
+            Action::Boot(node) => self.ensure_running(*node),
             Action::Stop(node) => self.stop(*node),
             Action::Pause(node, micros) => self.pause(*node, *micros),
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
@@ -234,7 +234,7 @@ impl World {
             self.executor.resume(node);
         }
         if sim_node.start_error.lock().is_none() {
-            self.boot(node);
+            self.ensure_running(node);
         }
     }
 }

@@ -81,7 +81,7 @@ impl World {
             disk.put_file(&format_path, &format_bytes);
         }
         self.faults.lock().increment("disk wiped");
-        self.boot(node);
+        self.ensure_running(node);
     }
 
     /// Returns whether the most recently wiped member counts towards the quorum again. Also returns
@@ -144,7 +144,7 @@ fn await_readmission(world: &Arc<World>) {
     // Pause the clients after a quarter of the time limit, so that the member can catch up.
     let pause_at = world.executor.now() + timeout / 4;
     let is_readmitted = |world: &Arc<World>| {
-        world.history.set_paused(world.executor.now() >= pause_at);
+        world.history.set_clients_paused(world.executor.now() >= pause_at);
         let was_readmitted = world.is_wiped_member_readmitted();
         restart_down_nodes(world);
         was_readmitted
@@ -152,7 +152,7 @@ fn await_readmission(world: &Arc<World>) {
     await_or_fail(world, timeout, is_readmitted, || {
         "I-27: a wiped member was not readmitted".to_owned()
     });
-    world.history.set_paused(false);
+    world.history.set_clients_paused(false);
 }
 
 fn add_all_members(world: &Arc<World>, conf: &Configuration) {
@@ -165,7 +165,7 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
     // catch up while clients keep writing. Pause the clients after a quarter of the time limit.
     let pause_at = world.executor.now() + timeout / 4;
     let is_done = |world: &Arc<World>| {
-        world.history.set_paused(world.executor.now() >= pause_at);
+        world.history.set_clients_paused(world.executor.now() >= pause_at);
         if world.executor.now() >= requested_at + RETRY_NANOS {
             requested_at = world.executor.now();
             world.request_conf(conf, &is_confirmed);
@@ -175,5 +175,5 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
         was_confirmed
     };
     await_or_fail(world, timeout, is_done, || "I-27: not all nodes became members".to_owned());
-    world.history.set_paused(false);
+    world.history.set_clients_paused(false);
 }

@@ -57,7 +57,7 @@ impl World {
         self.nodes[node].disk.restore(&disk);
         self.nodes[node].record.lock().replace_contents(record_copy);
         self.faults.lock().increment("stale backup");
-        self.boot(node);
+        self.ensure_running(node);
         true
     }
 

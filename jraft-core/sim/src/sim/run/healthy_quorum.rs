@@ -112,7 +112,7 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
     let quorum = HealthyQuorum::generate(world, is_idle);
     if quorum.is_none() || !is_idle || world.executor.violation().is_some() {
-        world.history.set_paused(false);
+        world.history.set_clients_paused(false);
     }
     let Some(mut quorum) = quorum else { return };
     quorum.start_phase(world);
@@ -127,7 +127,7 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
 /// Heals all nodes, pauses the clients, and returns whether the logs converge. A failure to
 /// converge is not reported here, because the last phase of the run checks convergence again.
 fn await_convergence(world: &Arc<World>) -> bool {
-    world.history.set_paused(true);
+    world.history.set_clients_paused(true);
     world.heal_network();
     let heal_all =
         |world: &Arc<World>| (0..world.nodes.len()).for_each(|node| world.heal_node(node));
@@ -145,7 +145,8 @@ const fn rpc_timeout(world: &World) -> u64 {
 }
 
 impl HealthyQuorum {
-    /// Selects the quorum and the outages. Returns `None` if no quorum has intact disks.
+    /// Selects the quorum and the outages. Returns `None` if too few voters have intact disks to
+    /// form a quorum.
     fn generate(world: &World, is_idle: bool) -> Option<Self> {
         let voters = world.voter_count();
         let quorum_size = voters / 2 + 1;
@@ -216,7 +217,7 @@ impl HealthyQuorum {
     }
 
     fn start_phase(&self, world: &Arc<World>) {
-        world.record_event(None, LineKind::Other, || {
+        world.record_event(/* node */ None, LineKind::Other, || {
             format!("healthy quorum {:?}; outages: {:?}", self.members, self.outages)
         });
         world.heal_network();
@@ -238,7 +239,7 @@ impl HealthyQuorum {
                     world.executor.stall_disk(node);
                 }
                 _ if world.failed_to_start(node) => {}
-                _ => world.boot(node),
+                _ => world.ensure_running(node),
             }
         }
         self.members.iter().for_each(|&node| world.heal_node(node));
@@ -248,7 +249,7 @@ impl HealthyQuorum {
     /// began.
     fn restart_down_nodes(&self, world: &Arc<World>) {
         let intact_members = self.members.iter().filter(|&&node| !world.failed_to_start(node));
-        intact_members.for_each(|&node| world.boot(node));
+        intact_members.for_each(|&node| world.ensure_running(node));
     }
 
     fn await_start(&self, world: &Arc<World>) -> bool {
@@ -327,21 +328,22 @@ impl HealthyQuorum {
         }
         let timeout = world.max_election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
-        // Allow time for two operations if clients use ReadIndex, because the first may go to a
-        // partitioned follower. That follower rejects writes immediately, but forwards reads to its
-        // unreachable leader, so they time out.
+        // Allow time for two operations if clients read with ReadIndex, because the first may go to
+        // a partitioned follower. That follower rejects writes immediately, but forwards reads to
+        // its unreachable leader, so the reads time out.
         let attempts = if load.read_index { 2 } else { 1 };
         // If members forward proposals, writes time out on a partitioned member too. Clients try
-        // each member in turn, so allow a further attempt for each outsider.
+        // each member in turn, so allow three attempts, plus one for each outsider.
         let attempts =
             if world.plan().forwarding { 3 + self.outages.len() as u64 } else { attempts };
-        let client_time = attempts * (load.timeout_ms * 1_000_000 + load.think_time.1 * 1000);
+        let (_, max_think_micros) = load.think_time;
+        let client_time = attempts * (load.timeout_ms * 1_000_000 + max_think_micros * 1000);
         // Allow extra time for a failed leadership transfer, since the target may be an outsider
         // that is unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
         world.run_until(world.executor.now() + observation_time, |_| false);
-        world.history.set_paused(false);
+        world.history.set_clients_paused(false);
         let replies_before = world.history.counts().succeeded;
         world.run_until(world.executor.now() + client_time, |_| false);
         if world.executor.violation().is_some() {

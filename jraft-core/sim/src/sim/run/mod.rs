@@ -198,7 +198,7 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
             }
         });
     }
-    (0..plan.nodes).for_each(|node| world.boot(node));
+    (0..plan.nodes).for_each(|node| world.ensure_running(node));
     client::start(&world.observer, &world.history, plan.load);
     let end = plan.fault_ms * 1_000_000;
     world.run_until(end, |_| false);
@@ -275,7 +275,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
 /// each time that they are evaluated, because a node that was still shutting down when the faults
 /// ended can only be started later.
 pub(crate) fn restart_down_nodes(world: &Arc<World>) {
-    nodes_with_intact_disks(world).for_each(|node| world.boot(node));
+    nodes_with_intact_disks(world).for_each(|node| world.ensure_running(node));
 }
 
 /// Runs until the group has converged. Returns `false` after a violation, or if no node applies an

@@ -41,7 +41,7 @@ pub(crate) fn run(world: &Arc<World>) {
     world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
     // The forced configuration must survive a restart.
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
-    survivors.iter().for_each(|&node| world.boot(node));
+    survivors.iter().for_each(|&node| world.ensure_running(node));
     let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
     if !await_or_fail(world, 2 * world.election_and_commit_limit_nanos(), has_leader, || {
         "I-27: the survivors did not recover".to_owned()
@@ -50,7 +50,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }
     world.faults.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
-    lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.boot(node));
+    lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
     let leader_may_change =
         leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));

@@ -14,7 +14,7 @@ const NO_OUTPUT: CommandResult = Ok(String::new());
 impl Scenario {
     /// Starts nodes, and waits until each is running or has crashed.
     pub(super) fn start(&self, nodes: &[usize]) {
-        nodes.iter().for_each(|&node| self.world.boot(node));
+        nodes.iter().for_each(|&node| self.world.ensure_running(node));
         let is_done = |scenario: &Self, node| {
             scenario.node(node).is_some() || scenario.world.executor.pid(node).is_none()
         };

@@ -109,6 +109,7 @@ fn build_task(
         }
         history.count_outcome(&outcome);
         match &outcome {
+            // If the client has timed out and recorded an unknown outcome, change it to a failure.
             Outcome::Rejected(_) => history.record_late_rejection(number),
             // A state machine or storage error justifies any unknown outcome.
             Outcome::Unknown(status)
@@ -149,6 +150,8 @@ pub(crate) struct Client {
     pub(crate) observer: Arc<Observer>,
     pub(crate) history: Arc<History>,
     pub(crate) load: Workload,
+    /// The number of this client. Elsewhere in this file, `number` is an operation's number in the
+    /// history.
     pub(crate) number: u32,
     pub(crate) rng: SimRng,
     /// Generates the commands for the application under test.
@@ -165,10 +168,10 @@ pub(crate) struct Client {
 
 impl Client {
     async fn run(mut self) {
-        while !self.history.is_stopped() {
+        while !self.history.are_clients_stopped() {
             let think_time = self.think_time();
             self.observer.executor.sleep(/* node */ None, think_time).await;
-            if self.history.is_paused() {
+            if self.history.are_clients_paused() {
                 continue;
             }
             let key = self.rng.below(self.load.keys);
@@ -190,7 +193,7 @@ impl Client {
     /// Returns the think time before the next operation.
     fn think_time(&mut self) -> Duration {
         let (mut from, mut to) = self.load.think_time;
-        if self.history.is_throttled() {
+        if self.history.are_clients_throttled() {
             (from, to) = (from.max(THROTTLED_THINK_MICROS.0), to.max(THROTTLED_THINK_MICROS.1));
         }
         Duration::from_micros(self.rng.within(from, to))
@@ -276,6 +279,7 @@ impl Client {
             return false;
         };
         let (sender, receiver) = oneshot::channel();
+        // `load.payload` is the number of padding bytes to add to the command.
         let command = Command { number, key, call }.encode(self.load.payload);
         // Sending fails if the client has timed out and dropped the receiver.
         let on_outcome = |outcome| drop(sender.send(outcome));

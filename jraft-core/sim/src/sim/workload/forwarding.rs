@@ -64,7 +64,7 @@ impl Client {
                 AttemptOutcome::Unknown => completion = Completion::Unknown,
             }
             self.switch_to_next_member();
-            if self.history.is_paused() {
+            if self.history.are_clients_paused() {
                 break;
             }
             self.wait_before_retry().await;
@@ -112,7 +112,7 @@ impl Client {
     /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
     async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
-        let millis = if self.history.is_throttled() { 10 } else { millis };
+        let millis = if self.history.are_clients_throttled() { 10 } else { millis };
         self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
     }
 

@@ -138,20 +138,20 @@ impl History {
     }
 
     /// Returns whether [`Self::stop_clients`] was called.
-    pub(crate) fn is_stopped(&self) -> bool {
+    pub(crate) fn are_clients_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
     /// Waits until [`Self::stop_clients`] is called.
     pub(crate) async fn stopped(&self) {
         let notified = self.stop_signal.notified();
-        if !self.is_stopped() {
+        if !self.are_clients_stopped() {
             notified.await;
         }
     }
 
     /// Pauses or resumes the clients.
-    pub fn set_paused(&self, is_paused: bool) {
+    pub fn set_clients_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::Relaxed);
     }
 
@@ -161,12 +161,12 @@ impl History {
     }
 
     /// Returns whether clients are throttled, which they are after the fault phase.
-    pub(crate) fn is_throttled(&self) -> bool {
+    pub(crate) fn are_clients_throttled(&self) -> bool {
         self.is_throttled.load(Ordering::Relaxed)
     }
 
     /// Returns whether clients are paused.
-    pub(crate) fn is_paused(&self) -> bool {
+    pub(crate) fn are_clients_paused(&self) -> bool {
         self.is_paused.load(Ordering::Relaxed)
     }
 

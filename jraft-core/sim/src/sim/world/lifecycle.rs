@@ -33,14 +33,14 @@ impl World {
 
     /// Starts a node if it is down, and restarts it if it has failed or halted. The restart begins
     /// with a graceful shutdown, which runs the completion callbacks of the node's pending tasks.
-    pub fn boot(self: &Arc<Self>, node: usize) {
+    pub fn ensure_running(self: &Arc<Self>, node: usize) {
         if let Some(handle) = self.observer.node(node) {
             if !self.is_healthy(node) {
                 self.check_halt_is_expected(node, &handle.status());
                 let world = Arc::clone(self);
                 // Delay the restart by 1 ms, so that the old process is dropped first.
                 let restart = move || {
-                    world.executor.clone().schedule_after(1_000_000, move || world.boot(node))
+                    world.executor.clone().schedule_after(1_000_000, move || world.ensure_running(node))
                 };
                 self.stop_then(node, restart);
             }

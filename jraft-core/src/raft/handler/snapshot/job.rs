@@ -63,7 +63,7 @@ impl NodeState {
 
     pub(in crate::raft) fn save_snapshot(&mut self, step: &mut Step) {
         let job_id = self.snapshots.start_job(/* install */ None, step.now);
-        step.push(Effect::SaveState(job_id));
+        step.push(Effect::SaveSnapshot(job_id));
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
@@ -132,7 +132,7 @@ impl NodeState {
             step,
         );
         if needs_loading {
-            step.push(Effect::LoadState(job_id));
+            step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);
         }
@@ -234,7 +234,7 @@ impl NodeState {
         } else {
             step.reject(reply, Reason::InstallingSnapshot);
             if stage == Stage::WritingFiles {
-                step.push(Effect::StopFetch(job_id));
+                step.push(Effect::CancelDownload(job_id));
             }
         }
         None
@@ -246,7 +246,7 @@ impl NodeState {
         let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::WritingFiles;
         if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
         {
-            step.push(Effect::StopFetch(job_id));
+            step.push(Effect::CancelDownload(job_id));
         }
     }
 

@@ -108,8 +108,10 @@ fn mutated_counter(max_addition: u64, rng: &mut SimRng) -> Vec<CounterOp> {
     history
 }
 
-/// Runs the two passes that precede the search: `unique::resolve_unknown` and `zones::narrow`. For
-/// a history without compare-and-set operations, they detect every violation.
+/// Runs the two passes that precede the search for a valid order. `unique::resolve_unknown`
+/// resolves unknown outcomes, and `zones::narrow` orders the *zones*: a zone is all the operations
+/// that write or read one value. For a history without compare-and-set operations, these passes
+/// detect every violation.
 fn preprocess(history: &[RegisterOp]) -> Result<Vec<RegisterOp>, Vec<String>> {
     unique::resolve_unknown(history).and_then(zones::narrow)
 }
@@ -152,7 +154,7 @@ fn register_matches_brute_force() {
 fn counter_matches_brute_force() {
     let mut linearizable_count = 0;
     for seed in 0..ROUNDS {
-        let history = mutated_counter(3, &mut SimRng::new(seed));
+        let history = mutated_counter(/* max_addition */ 3, &mut SimRng::new(seed));
         let expected = brute_force(&Counter, &history);
         linearizable_count += u64::from(expected);
         let verdict = check(&Counter, &history, Budget::default());
@@ -168,14 +170,14 @@ fn counter_matches_brute_force() {
 }
 
 #[test]
-fn sum_check_of_increments_matches_brute_force() {
+fn check_totals_matches_brute_force_if_additions_are_at_most_one() {
     let mut linearizable_count = 0;
     for seed in 0..ROUNDS {
-        let history = mutated_counter(1, &mut SimRng::new(seed));
+        let history = mutated_counter(/* max_addition */ 1, &mut SimRng::new(seed));
         let expected = brute_force(&Counter, &history);
         linearizable_count += u64::from(expected);
-        let sums = check_totals(&history);
-        assert_eq!(sums.is_ok(), expected, "{seed}: {sums:?}\n{history:#?}");
+        let verdict = check_totals(&history);
+        assert_eq!(verdict.is_ok(), expected, "{seed}: {verdict:?}\n{history:#?}");
     }
     assert_mixed_verdicts(linearizable_count, ROUNDS);
 }
@@ -185,7 +187,7 @@ fn zones_match_brute_force() {
     let mut linearizable_count = 0;
     for seed in 0..ROUNDS {
         let rng = &mut SimRng::new(seed);
-        let history = mutated_register(random_load(rng), 0, rng);
+        let history = mutated_register(random_load(rng), /* cas_percent */ 0, rng);
         let expected = brute_force(&Register, &history);
         linearizable_count += u64::from(expected);
         let zones = preprocess(&history);
@@ -206,7 +208,7 @@ fn search_matches_zones_on_longer_histories() {
             unknown_percent: 2,
             failed_percent: 5,
         };
-        let history = mutated_register(load, 0, rng);
+        let history = mutated_register(load, /* cas_percent */ 0, rng);
         let expected = preprocess(&history).is_ok();
         linearizable_count += u64::from(expected);
         let verdict = check(&Register, &history, Budget::default());

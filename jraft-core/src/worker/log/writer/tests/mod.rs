@@ -367,10 +367,10 @@ fn sync_count_includes_meta_saves() {
     let (mut worker, _) = worker(&engine);
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
-    assert_eq!(worker.handle.syncs(), 2);
+    assert_eq!(worker.handle.fsync_count(), 2);
     engine.0.lock().pending_syncs.drain(..).for_each(Durable::ok);
     (3..=5).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
-    assert_eq!(worker.handle.syncs(), 5);
+    assert_eq!(worker.handle.fsync_count(), 5);
 }
 
 #[test]
