@@ -13,6 +13,7 @@ use jraft_core::{AdminError, NodeOptions, Outcome, ProposeError, Rejection, Task
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
+const GROUP: &str = "unit";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn test_options() -> NodeOptions {
@@ -28,7 +29,7 @@ fn node_starts_and_shuts_down() {
     let no_members = "";
     for _ in 0..2 {
         let (service, _) =
-            cluster::start(&world, "unit", &me, no_members, dir.path(), &test_options()).unwrap();
+            cluster::start(&world, GROUP, &me, no_members, dir.path(), &test_options()).unwrap();
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
@@ -46,8 +47,9 @@ fn overloaded_node_completes_every_task() {
     let [me] = world.addresses();
     let mut options = test_options();
     options.raft.disruptor_buffer_size = 2;
+    // `me` is both the node's address and the whole initial configuration.
     let (service, history) =
-        cluster::start(&world, "unit", &me, &me, dir.path(), &options).unwrap();
+        cluster::start(&world, GROUP, &me, &me, dir.path(), &options).unwrap();
     let node = service.node();
     world.block_on(node.watch().until(|status| status.role == Role::Leader));
     let (completed, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -81,11 +83,13 @@ fn single_node_group_commits() {
     let world = World::with_virtual_time();
     let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
+    // `me` is both the node's address and the whole initial configuration.
     let (service, history) =
-        cluster::start(&world, "unit", &me, &me, dir.path(), &test_options()).unwrap();
+        cluster::start(&world, GROUP, &me, &me, dir.path(), &test_options()).unwrap();
     world.block_on(service.node().watch().until(|status| status.role == Role::Leader));
     for number in 0..10_i64 {
         let reply = service.node().propose::<usize>(number.to_be_bytes().to_vec());
+        // The state machine replies with the number of commands that it has applied.
         assert_eq!(world.block_on(reply).unwrap() as i64, number + 1);
     }
     assert_eq!(history.numbers(), (0..10).collect::<Vec<_>>());
@@ -95,7 +99,7 @@ fn single_node_group_commits() {
 #[test]
 fn node_without_quorum_has_no_leader() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::unstarted_in(&world, "unit");
+    let mut cluster = TestCluster::unstarted_in(&world, GROUP);
     cluster.start_node(0, &test_options());
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
@@ -110,7 +114,7 @@ fn node_without_quorum_has_no_leader() {
 #[test]
 fn isolated_leader_steps_down_and_keeps_its_term() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     cluster.commit_number(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
@@ -135,7 +139,7 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
 #[test]
 fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     cluster.await_equal_indexes_at_least(1);
     for number in 0..10 {
         cluster.commit_number(number);
@@ -162,7 +166,7 @@ fn three_nodes_replicate_with_soft_memory_limit() {
     let world = World::with_virtual_time();
     let mut options = test_options();
     options.raft.max_logs_in_memory_bytes = 100;
-    let mut cluster = TestCluster::start_in(&world, "unit", &options);
+    let mut cluster = TestCluster::start_in(&world, GROUP, &options);
     for number in 0..10 {
         cluster.commit_number(number);
     }
@@ -179,7 +183,7 @@ fn group_replicates_with_checksums() {
         options.raft.enable_log_entry_checksum = enabled;
         options
     };
-    let mut cluster = TestCluster::unstarted_in(&world, "unit");
+    let mut cluster = TestCluster::unstarted_in(&world, GROUP);
     for enabled in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
         (0..3).for_each(|index| cluster.start_node(index, &with_checksums(enabled[index])));
         cluster.await_leader();
@@ -193,7 +197,7 @@ fn group_replicates_with_checksums() {
 #[test]
 fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     (0..10).for_each(|number| cluster.commit_number(number));
     let old = cluster.await_leader();
     cluster.stop(old);
@@ -209,7 +213,7 @@ fn group_survives_leader_failure() {
 #[test]
 fn leader_remains_stable() {
     let world = World::with_virtual_time();
-    let cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let cluster = TestCluster::start_in(&world, GROUP, &test_options());
     cluster.await_equal_indexes_at_least(1);
     let before: Vec<_> =
         cluster.status().into_iter().map(|status| (status.term, status.leader)).collect();
@@ -223,7 +227,7 @@ fn leader_remains_stable() {
 #[test]
 fn restarted_follower_recovers() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let follower = (cluster.await_leader() + 1) % 3;
     cluster.stop(follower);
     (0..30).for_each(|number| cluster.commit_number(number));
@@ -237,7 +241,7 @@ fn restarted_follower_recovers() {
 #[test]
 fn group_stays_available_during_rolling_restart() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     for round in 0..3_i64 {
         cluster.commit_number(round);
         let old = cluster.await_leader();
@@ -261,7 +265,7 @@ fn group_stays_available_during_rolling_restart() {
 #[test]
 fn leadership_transfers_to_just_restarted_member() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let old = cluster.await_leader();
     let next = (old + 1) % 3;
     // Let the connection for entries become idle. After a second of idleness, it reconnects on
@@ -283,7 +287,7 @@ fn leadership_transfers_to_just_restarted_member() {
 #[test]
 fn hung_members_delay_admin_client_only_briefly() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let (group, conf) = (cluster.group().parse().unwrap(), cluster.node(0).status().conf);
     let cli = CliService::new(&world.runtime().build().unwrap());
     let hang = |cluster: &mut TestCluster, index: usize| {
@@ -315,7 +319,7 @@ fn hung_members_delay_admin_client_only_briefly() {
 #[test]
 fn leadership_transfers_to_requested_peer() {
     let world = World::with_virtual_time();
-    let cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let group = cluster.group().parse().unwrap();
     let cli = CliService::new(&world.runtime().build().unwrap());
     for _ in 0..3 {
@@ -340,7 +344,7 @@ fn leadership_transfers_to_requested_peer() {
 #[test]
 fn leader_saves_its_records_on_step_down() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &test_options());
+    let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let leader = cluster.await_leader();
     (0..3).filter(|index| *index != leader).for_each(|index| cluster.stop(index));
     let dir = cluster.data_dir(leader).join("recorder");

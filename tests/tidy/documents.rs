@@ -132,6 +132,7 @@ fn unused_options(files: &[Source]) -> Vec<String> {
                 continue;
             };
             let name = name.0;
+            // An `AlwaysTrue` option accepts no other value, so no code needs to read it.
             let is_exempt = row.contains("AlwaysTrue") || has_word(row, "no_effect");
             if !is_exempt && !used_names.contains(name) {
                 findings.push(format!("{}: option {name} is never read", file.path));

@@ -217,7 +217,7 @@ fn describe_action(action: &Action) -> (RowKind, String) {
         }
         Action::AdvanceToWakeup => (
             RowKind::Milestone,
-            "all clocks jump to the next `wake_at`, if there is one".to_owned(),
+            "all wall clocks jump to the application's next wakeup, or by an hour".to_owned(),
         ),
         _ => (RowKind::Fault, format!("fault: {action}")),
     }
@@ -234,6 +234,7 @@ fn describe_node(line: &Line, previous: MemberState) -> (RowKind, String) {
         LineKind::SnapshotLoaded(index) => {
             (RowKind::Milestone, format!("snapshot loaded, up to entry {index}"))
         }
+        // `epoch` counts the starts of a node, so 1 is its first start.
         LineKind::Started { epoch: 1 } => (RowKind::Event, "started".to_owned()),
         LineKind::Started { .. } => (RowKind::Milestone, "restarted".to_owned()),
         LineKind::StartFailed => (RowKind::Fault, text),

@@ -13,9 +13,9 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether a saved snapshot has been decoded again as a check. Some types cannot deserialize
-    /// their own output, which would otherwise go unnoticed until a snapshot is loaded. The check
-    /// is skipped after it has passed once.
+    /// Whether the encoded state has been decoded successfully once, after which later snapshots
+    /// skip that check. Some types cannot deserialize their own output, which would otherwise go
+    /// unnoticed until a snapshot is loaded.
     is_decoding_verified: Arc<AtomicBool>,
 }
 

@@ -1,8 +1,10 @@
-//! The state machine that wraps the application's state machine in a forwarding group.
+//! The state machine that wraps the application's state machine in a forwarding group, that is, a
+//! group in which every member accepts commands and forwards them to the leader.
 //!
-//! It strips the envelope from each command, executes control entries, filters duplicate requests
-//! and delivers the results of the commands that this member forwarded. It owns the library's part
-//! of the replicated state: the group time, the application version and the dedup table.
+//! It strips the envelope (the library's header) from each command, executes control entries,
+//! filters duplicate requests and delivers the results of the commands that this member forwarded.
+//! It owns the library's part of the replicated state: the group time (the latest timestamp in the
+//! log), the application version and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -33,7 +35,7 @@ pub(super) struct EnvelopeMachine {
     inner: Box<dyn ForwardingStateMachine>,
     forwarding: Arc<ForwardingState>,
     time: GroupTime,
-    /// The application version that all members run.
+    /// The application version that all members run. A new group starts at version 1.
     version: u32,
     dedup: DedupTable,
     /// The envelopes of the batch that is passed to `inner` next.
@@ -62,16 +64,17 @@ impl EnvelopeMachine {
     /// Handles an entry that `inner` must not see: a control entry, a duplicate request or a fence
     /// (an entry that invalidates its sender's commands that are still in flight). Returns `false`
     /// for any other entry.
-    fn handle_internal(&mut self, entry: &LogEntry, envelope: &Envelope, slot: &mut Slot) -> bool {
+    fn try_handle_internal(&mut self, entry: &LogEntry, envelope: &Envelope, slot: &mut Slot) -> bool {
         let previous_result = self.previous_result(entry, envelope);
         if matches!(envelope.content, Content::Command(_)) && previous_result.is_none() {
             return false;
         }
-        self.forwarding.tracker.observe_term(entry.id.term);
+        self.forwarding.tracker.on_term_applied(entry.id.term);
         if let Content::Fence(fence) = envelope.content {
             self.forwarding.tracker.on_fence_applied(fence);
         }
         if envelope.content == Content::HashCheck {
+            // Forget the result of the previous hash check, since this one replaces it.
             self.forwarding.clear_state_divergence();
             self.start_hashing(entry.id.index);
         }
@@ -97,7 +100,7 @@ impl EnvelopeMachine {
             return mark_unavailable("it applied the entry too late, or its clock is wrong");
         }
         let encode = || self.inner.on_snapshot_save();
-        let Some(save) = self.forwarding.time_snapshot_encoding(encode) else {
+        let Some(save) = self.forwarding.measure_snapshot_encoding(encode) else {
             return mark_unavailable("its state machine does not support snapshots");
         };
         let mut metadata = self.time.0.to_be_bytes().to_vec();
@@ -149,7 +152,7 @@ impl EnvelopeMachine {
         }
         // A hash check entry calls `on_snapshot_save`, which may panic.
         if catch_panic("on_snapshot_save", || {
-            self.handle_internal(first, &envelope, &mut entries.slots()[0])
+            self.try_handle_internal(first, &envelope, &mut entries.slots()[0])
         })? {
             entries.skip(1);
             return Ok(());
@@ -171,17 +174,17 @@ impl EnvelopeMachine {
         let consumed = self.offsets.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = consumed.saturating_sub(rolled_back);
-        self.complete(&remaining[..applied], entries.slots());
+        self.complete_commands(&remaining[..applied], entries.slots());
         entries.skip(applied);
         result
     }
 
     /// Delivers the results of applied commands to local callers and stores replies in the dedup
     /// table.
-    fn complete(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
+    fn complete_commands(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
-            self.forwarding.tracker.observe_term(entry.id.term);
+            self.forwarding.tracker.on_term_applied(entry.id.term);
             if envelope.forward_id.is_none() && envelope.request_id.is_none() {
                 continue;
             }
@@ -210,8 +213,8 @@ impl EnvelopeMachine {
 
     /// Advances the group time. It never moves backwards.
     fn advance_time(&mut self, time: GroupTime, id: LogId) {
-        // The leader timestamps entries only once all members support the required protocol
-        // version.
+        // The leader timestamps entries only once all members support the protocol version that
+        // timestamps require. This entry therefore proves that they do.
         self.forwarding.clock.mark_protocol_version_recorded();
         if time > self.time {
             self.time = time;
@@ -255,9 +258,10 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_leader_start(&mut self, term: Term) {
-        self.forwarding.mark_replay_ended();
+        self.forwarding.mark_startup_replay_ended();
         self.inner.on_leader_start(term);
         self.set_alarm();
+        // `member()` is `None` only during startup, before the node is attached to this state.
         if let Some(member) = self.forwarding.member() {
             if self.forwarding.app_info.periodic_hash_check {
                 spawn_periodic_check(member.clone(), term);
@@ -281,12 +285,12 @@ impl StateMachine for EnvelopeMachine {
     /// Also resolves this member's pending commands from earlier terms, which can no longer commit.
     /// Doing so here covers every term change, because each term starts with a configuration entry.
     fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
-        self.forwarding.tracker.observe_term(id.term);
+        self.forwarding.tracker.on_term_applied(id.term);
         self.inner.on_configuration_committed(conf, id);
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let save = self.forwarding.time_snapshot_encoding(|| self.inner.on_snapshot_save())?;
+        let save = self.forwarding.measure_snapshot_encoding(|| self.inner.on_snapshot_save())?;
         if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
@@ -315,6 +319,7 @@ impl StateMachine for EnvelopeMachine {
         if time != GroupTime(0) {
             self.forwarding.clock.mark_protocol_version_recorded();
         }
+        // The snapshot may already include pending commands, but it does not hold their results.
         self.forwarding.tracker.resolve_all_as_unknown();
         self.set_alarm();
         Ok(())
@@ -322,7 +327,7 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_error(&mut self, reason: &Status) {
         self.forwarding.tracker.resolve_all_as_unknown();
-        self.forwarding.mark_replay_ended();
+        self.forwarding.mark_startup_replay_ended();
         self.inner.on_error(reason);
     }
 

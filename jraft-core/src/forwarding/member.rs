@@ -92,7 +92,7 @@ impl ForwardingState {
         self.has_startup_replay_ended.load(Ordering::Acquire)
     }
 
-    pub(super) fn mark_replay_ended(&self) {
+    pub(super) fn mark_startup_replay_ended(&self) {
         self.has_startup_replay_ended.store(true, Ordering::Release);
     }
 
@@ -110,7 +110,7 @@ impl ForwardingState {
     }
 
     /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
-    pub(super) fn time_snapshot_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
+    pub(super) fn measure_snapshot_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
         let node = self.node.lock().clone();
         let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
         let started = now();

@@ -31,9 +31,9 @@ pub fn apply_standalone(
     let (offset, needs_reply) = (0, true);
     let starts = [(offset, needs_reply)];
     let commands = Commands { offsets: &starts, time: context.time, version: context.version };
-    let (mut on_commit, deadline_passed) = (|_: LogIndex| {}, || false);
+    let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
     machine.on_apply(
-        &mut Entries::new(&entry, &mut slots, &mut on_commit, &deadline_passed)
+        &mut Entries::new(&entry, &mut slots, &mut on_commit, &is_past_shutdown_deadline)
             .without_envelopes(commands),
     )?;
     Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)

@@ -47,7 +47,7 @@ pub(super) struct ForwardTracker {
     /// The random ID that this member generated at startup. It is written to each entry that the
     /// member forwards, so that the member can recognize its own entries. 0 until the node starts.
     origin: AtomicU64,
-    /// A copy of `TrackerState::applied_term`, so that `observe_term` locks `state` only when the
+    /// A copy of `TrackerState::applied_term`, so that `on_term_applied` locks `state` only when the
     /// term changes.
     term: AtomicU64,
     state: Mutex<TrackerState>,
@@ -147,7 +147,7 @@ impl ForwardTracker {
 
     /// Records that an entry of `term` was applied. Terms in the log never decrease, so pending
     /// commands of earlier terms can no longer commit, and resolve as `Dropped`.
-    pub(super) fn observe_term(&self, term: Term) {
+    pub(super) fn on_term_applied(&self, term: Term) {
         if self.term.load(Ordering::Relaxed) == term.0 {
             return;
         }

@@ -28,8 +28,9 @@ pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
     last_yielded: Option<LogId>,
+    /// Called by [`Self::commit`] with the index of the last entry yielded.
     on_commit: &'a mut dyn FnMut(LogIndex),
-    deadline_passed: &'a dyn Fn() -> bool,
+    is_past_shutdown_deadline: &'a dyn Fn() -> bool,
     /// Where each command starts in its entry. Set only in a forwarding group (one that accepts
     /// proposals on any member), where a header, the envelope, precedes each command.
     commands: Option<Commands<'a>>,
@@ -50,9 +51,9 @@ impl<'a> Entries<'a> {
         entries: &'a [LogEntry],
         slots: &'a mut [Slot],
         on_commit: &'a mut dyn FnMut(LogIndex),
-        deadline_passed: &'a dyn Fn() -> bool,
+        is_past_shutdown_deadline: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { entries, slots, last_yielded: None, on_commit, deadline_passed, commands: None }
+        Self { entries, slots, last_yielded: None, on_commit, is_past_shutdown_deadline, commands: None }
     }
 
     /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)
@@ -72,7 +73,7 @@ impl<'a> Entries<'a> {
 
     /// Returns the entries not yet yielded, or none if the shutdown deadline has passed.
     pub(crate) fn remaining(&self) -> &'a [LogEntry] {
-        if (self.deadline_passed)() { &[] } else { self.entries }
+        if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
     }
 
     /// Returns an iterator over the next commands, without their envelopes. Does not advance
@@ -84,7 +85,7 @@ impl<'a> Entries<'a> {
             slots: &mut self.slots[..count],
             last_yielded: None,
             on_commit: &mut *self.on_commit,
-            deadline_passed: self.deadline_passed,
+            is_past_shutdown_deadline: self.is_past_shutdown_deadline,
             commands: Some(commands),
         }
     }

@@ -109,6 +109,7 @@ impl CounterClient {
 
     fn request(&self, operation: Operation) -> UserMessage {
         let request = Request { group: self.group.clone(), operation };
+        // `NAME` is the request type under which the server registers the counter's handler.
         UserMessage::new(NAME, json!(request).to_string())
     }
 

@@ -1,8 +1,9 @@
-//! The accept loop and connection admission of a port (bolt's `RpcServer`).
+//! The accept loop and connection admission of a port. Corresponds to SOFABolt's `RpcServer`.
 //!
 //! A new connection starts in the pending pool, where it does not count towards `max_connections`.
 //! Once it has authenticated, it is *admitted*: it takes one of the port's limited *slots*. If no
-//! slot is free, an idle client is evicted, or the connection waits.
+//! slot is free, an idle client is evicted, or the connection waits. A `PendingSlot` is not one of
+//! these slots, but a connection's place in the pending pool.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -138,7 +139,7 @@ impl Shared {
                     let now = self.context.env.clock.now();
                     if !self.pending.evict()
                         && let Some(connection) =
-                            slot_usage(now, self.state.lock().slots()).longest_idle
+                            slot_usage(now, self.state.lock().slots()).longest_idle_client
                     {
                         connection.evict();
                     }
@@ -215,7 +216,7 @@ impl Shared {
             let fits = usage.clients + usage.members < limits.max_admitted
                 && (kind == ConnectionKind::Member || usage.clients < limits.max_clients);
             if !fits {
-                let Some(idle_connection) = usage.longest_idle else { return false };
+                let Some(idle_connection) = usage.longest_idle_client else { return false };
                 idle_connection.evict();
             }
         }

@@ -34,13 +34,13 @@ pub(super) struct SlotUsage<T> {
     pub(super) members: usize,
     /// The connection to evict: the client that has been idle longest. Connections of members and
     /// connections with a request in flight are never selected.
-    pub(super) longest_idle: Option<T>,
+    pub(super) longest_idle_client: Option<T>,
 }
 
 /// Counts the connections and selects the eviction candidate, in one pass.
 pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)>) -> SlotUsage<T> {
     let (mut clients, mut members) = (0, 0);
-    let mut longest_idle: Option<(T, MonoTime)> = None;
+    let mut longest_idle_client: Option<(T, MonoTime)> = None;
     for (connection, Slot { kind, is_busy, last_active_at }) in slots {
         match kind {
             ConnectionKind::Unidentified => {}
@@ -49,16 +49,16 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
                 clients += 1;
                 let is_idle = !is_busy && now.since(last_active_at) >= MIN_IDLE_TIME;
                 if is_idle
-                    && longest_idle
+                    && longest_idle_client
                         .as_ref()
                         .is_none_or(|(_, idle_since)| last_active_at < *idle_since)
                 {
-                    longest_idle = Some((connection, last_active_at));
+                    longest_idle_client = Some((connection, last_active_at));
                 }
             }
         }
     }
-    SlotUsage { clients, members, longest_idle: longest_idle.map(|(connection, _)| connection) }
+    SlotUsage { clients, members, longest_idle_client: longest_idle_client.map(|(connection, _)| connection) }
 }
 
 /// The minimum idle time before a connection may be evicted. Closing it earlier could lose a
@@ -82,10 +82,10 @@ mod tests {
             ("new client", slot(ConnectionKind::Client, false, 1000)),
         ];
         for expected in ["old client", "client"] {
-            assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle, Some(expected));
+            assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle_client, Some(expected));
             slots.retain(|(name, _)| *name != expected);
         }
-        assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle, None);
-        assert_eq!(slot_usage(at(2000), slots.iter().copied()).longest_idle, Some("new client"));
+        assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle_client, None);
+        assert_eq!(slot_usage(at(2000), slots.iter().copied()).longest_idle_client, Some("new client"));
     }
 }

@@ -92,6 +92,10 @@ mod tests {
     use super::super::support::{World, append, assert_violates, entries, entry};
     use super::*;
 
+    // The tests use these helpers:
+    // - `append(leader, term, (prev_index, prev_term), entry_terms)` builds a request.
+    // - `entries(prev_index, entry_terms)` builds the entries that follow `prev_index`.
+
     fn observe_append(
         world: &mut World<LogMatching>,
         prev_term: Option<u64>,

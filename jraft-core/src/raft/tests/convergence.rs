@@ -7,7 +7,7 @@ use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
 /// Asserts that each node with an empty outbox runs exactly the timers of its role.
-pub(super) fn check_timers(group: &Group) {
+pub(super) fn assert_timers_match_roles(group: &Group) {
     for member in group.members.iter().filter(|member| member.outbox.is_empty()) {
         let Some(state) = &member.state else { continue };
         let expected: &[TimerKind] = match state.role() {

@@ -2,7 +2,7 @@
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
-use super::convergence::check_timers;
+use super::convergence::assert_timers_match_roles;
 use super::disk::Image;
 use super::messages::vote_response;
 use super::net::{Packet, Payload};
@@ -49,7 +49,7 @@ fn send_heartbeat_to_candidate(group: &mut Group) {
 #[track_caller]
 fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
     assert_eq!((group.state(i).role(), group.state(i).term().0), (role, term));
-    check_timers(group);
+    assert_timers_match_roles(group);
 }
 
 #[test]

@@ -13,7 +13,7 @@
 
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
-use super::convergence::check_timers;
+use super::convergence::assert_timers_match_roles;
 use super::disk::{Image, meta_with_vote};
 use super::messages::append;
 use super::support::{Group, at, data, log, peer, reply_to};
@@ -89,7 +89,7 @@ fn every_role_adopts_higher_term() {
         assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 8));
         assert_eq!(group.state(0).leader(), Some(&peer(1)));
         assert_eq!(group.disk(0).durable.meta, meta_with_vote(8, None));
-        check_timers(&group);
+        assert_timers_match_roles(&group);
         assert!(group.members[0].timers[&TimerKind::Election].since(group.now).as_millis() >= 1000);
         assert_eq!(group.heartbeat(2, 0, 7).append_result(), Some((8, false, None)));
     }
@@ -116,7 +116,7 @@ fn candidate_steps_down_for_leader_of_same_term() {
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.heartbeat(2, 0, 1).append_result().unwrap().1);
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 1));
-    check_timers(&group);
+    assert_timers_match_roles(&group);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn conflict_with_committed_entry_is_fatal() {
     assert!(response.get().unwrap().is_err());
     assert_eq!(group.state(0).role(), Role::Error);
     assert_eq!(terms(&group), [1, 1, 2], "nothing must be truncated");
-    check_timers(&group);
+    assert_timers_match_roles(&group);
 }
 
 /// Returns the truncation log lines of a follower with the log `initial_terms` when its leader has
@@ -303,7 +303,7 @@ fn promoted_learner_campaigns() {
     group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
     group.append(append((1, 0), 1, at(1, 1), &[conf_entry(2, &[0, 1, 2], &[])], 0)).append_result();
-    check_timers(&group);
+    assert_timers_match_roles(&group);
     group.advance_ms(10_000);
     group.fire(0, TimerKind::Election);
     assert!(group.state(0).election.pre_vote.is_some(), "the new voter must campaign");

@@ -1,5 +1,8 @@
 //! A full disk: which requests a node rejects, which it still serves, and recovery without a
 //! restart.
+//!
+//! `group.propose(node, count)` proposes `count` tasks. `group.act(node, handler)` runs `handler`
+//! in one event loop iteration of that node. `group.net` holds the undelivered messages.
 
 use jraft_spi::{RaftError, Status};
 
@@ -83,8 +86,11 @@ fn leader_steps_down_if_only_its_disk_is_full() {
 #[test]
 fn follower_rejects_entries_but_serves_other_requests() {
     let mut group = Group::new(3);
-    // Node 0 sends requests to node 1 in term 1. `append_result` returns
-    // `(term, success, last index)`, and `vote_result` returns `(term, granted)`.
+    // Node 0 sends requests to node 1 in term 1. The helpers are:
+    // - `heartbeat(from, to, term)`
+    // - `append((from, to), term, at(prev_index, prev_term), entries, commit_index)`
+    // - `append_result`, which returns `(term, success, last index)`
+    // - `vote_result`, which returns `(term, granted)`
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(0))));
     group.pause_disk(1);
     let entry = |index| data(index, 1);

@@ -1,4 +1,4 @@
-//! The effect of an installed snapshot on the log.
+//! The effect of an installed snapshot on the log. Log IDs are written `at(index, term)`.
 
 use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};

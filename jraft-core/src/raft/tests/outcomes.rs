@@ -1,10 +1,14 @@
 //! Task outcomes, and the behavior of a node on shutdown, errors and invariant violations.
+//!
+//! `group.propose(node, count)` proposes `count` consecutively numbered tasks, and returns the
+//! number of the first. `group.step(node, handler)` only runs `handler`. `group.act` also ends the
+//! event loop iteration, which executes the handler's effects.
 
 use std::sync::Arc;
 
 use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
-use super::convergence::check_timers;
+use super::convergence::assert_timers_match_roles;
 use super::support::Group;
 use crate::closure::Outcome;
 use crate::node_status::Role;
@@ -127,7 +131,7 @@ fn shutdown_completes_every_task_once() {
         assert_eq!(group.outcome(task), "unknown");
     }
     assert_eq!(group.state(0).role(), Role::Shutting);
-    check_timers(&group);
+    assert_timers_match_roles(&group);
 }
 
 #[test]
@@ -146,7 +150,7 @@ fn leader_error_stops_timers_and_replication() {
         })
         .collect();
     assert_eq!(events, ["start", "stop", "error"]);
-    check_timers(&group);
+    assert_timers_match_roles(&group);
     for kind in TimerKind::ALL {
         group.fire(0, kind);
     }
@@ -163,7 +167,7 @@ fn shutdown_cancels_candidacy() {
     group.act(0, |state, step| state.on_shutdown(step));
     group.finish_meta_save(0);
     assert!(group.net.is_empty(), "no RequestVote must be sent");
-    check_timers(&group);
+    assert_timers_match_roles(&group);
 }
 
 #[test]
@@ -214,6 +218,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
 fn invariant_violation_responds_outside_lock() {
     let mut group = Group::new(3);
     group.pause_disk(0);
+    // Node 1 requests the vote of node 0 in term 5.
     let mut vote = group.vote(1, 0, 5, LogId::NONE);
     assert!(vote.get().is_none(), "the response must wait for the disk");
     group.step(0, |state, step| state.on_invariant_violation("test", step));
@@ -247,7 +252,7 @@ fn tasks_are_rejected_while_log_memory_is_full() {
 fn node_that_fails_before_start_stays_failed() {
     let mut group = Group::new(3);
     group.crash(0);
-    group.recover(0);
+    group.recover_without_starting(0);
     group.act(0, |state, step| state.on_error(&io_error(), step));
     group.act(0, NodeState::on_start);
     assert_eq!(group.state(0).role(), Role::Error);

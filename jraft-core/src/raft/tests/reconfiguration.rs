@@ -47,6 +47,7 @@ fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize
 
 #[test]
 fn membership_change_without_leader_fails_with_eperm() {
+    // Only the first of the three members exists. It starts with an empty disk image.
     let mut group =
         Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
     group.run_secs(5);
@@ -127,11 +128,11 @@ fn several_voters_are_added_only_when_all_are_up() {
     let set = |voters: &[usize]| Change::set_all(conf(voters));
     group.crash(1);
     group.crash(2);
-    for (started, voters) in [(1, &[0, 1][..]), (2, &[0, 1, 2])] {
+    for (next_to_start, voters) in [(1, &[0, 1][..]), (2, &[0, 1, 2])] {
         let response = group.change(0, &set(voters));
         assert_eq!(error_code(wait_for_change(&mut group, response)), RaftError::ECATCHUP);
         assert_eq!(group.state(0).conf().conf, conf(&[0]));
-        group.start(started);
+        group.start(next_to_start);
     }
     let response = group.change(0, &set(&[0, 1, 2]));
     assert_changed(&mut group, response, &[0, 1, 2]);
@@ -143,6 +144,7 @@ fn joint_configuration_waits_for_new_quorum() {
     let mut group = Group::new(4);
     group.elect(0);
     group.crash(3);
+    // `force` starts the change although only one of the two new voters is reachable.
     let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
     let outcome = wait_for_change(&mut group, response).try_recv();
     assert!(matches!(outcome, Ok(Err(ChangeError::Unknown(_)))), "{outcome:?}");
@@ -219,6 +221,7 @@ fn follower_read_fails_with_leader_error() {
     let mut group = Group::new(3);
     group.elect(0);
     let read = group.read_index(1);
+    // Intercept the request that the follower sends to the leader, and answer it with an error.
     let request = group.take(|packet| packet.kind() == "ReadIndex").remove(0);
     let status = Reason::NotLeader.status();
     group.respond(request, Err(jraft_spi::rpc::RpcError::Remote(status.clone())));

@@ -11,7 +11,7 @@ use jraft_spi::{
     ConfigurationChange, ConfigurationEntry, LogIndex, NodeId, NodeOptions, RaftError, Status, Term,
 };
 
-use super::convergence::check_timers;
+use super::convergence::assert_timers_match_roles;
 use super::disk::{Image, meta_with_vote};
 use super::messages::{append, append_response, vote_response};
 use super::net::{Packet, Payload, connection_lost};
@@ -59,7 +59,7 @@ fn replication_starts_with_probe_and_stops_on_step_down() {
 
     group.act(0, |state, step| state.step_down(state.term(), Reason::VoteTimeout, step));
     assert_eq!(group.state(0).replicators().count(), 0);
-    check_timers(&group);
+    assert_timers_match_roles(&group);
     group.settle();
     assert_eq!(group.state(1).last_log(), at(10, 1), "late responses must not start replication");
 }
@@ -113,7 +113,7 @@ fn heartbeats_continue_after_any_response() {
         assert_eq!(heartbeats.len(), 1);
         group.respond(heartbeats.remove(0), Ok(append_response(2, success, Some(11))));
         group.settle();
-        check_timers(&group);
+        assert_timers_match_roles(&group);
     }
 }
 

@@ -6,7 +6,7 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
-use super::convergence::check_timers;
+use super::convergence::assert_timers_match_roles;
 use super::disk::{Image, meta_with_vote};
 use super::messages::{append_response, vote_response};
 use super::support::{Group, at, log, peer};
@@ -33,7 +33,7 @@ fn campaign(group: &mut Group, i: usize) {
 #[track_caller]
 fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
     assert_eq!((group.state(i).role(), group.state(i).term().0), (role, term));
-    check_timers(group);
+    assert_timers_match_roles(group);
 }
 
 #[test]

@@ -172,12 +172,12 @@ impl Group {
     // Nodes.
 
     pub(super) fn start(&mut self, i: usize) {
-        self.recover(i);
+        self.recover_without_starting(i);
         self.act(i, NodeState::on_start);
     }
 
     /// Recovers node `i` from its disk without starting it.
-    pub(super) fn recover(&mut self, i: usize) {
+    pub(super) fn recover_without_starting(&mut self, i: usize) {
         let member = &mut self.members[i];
         let id = NodeId::new("g".parse().unwrap(), member.id.clone());
         let mut recovered = member.disk.durable.recovered();

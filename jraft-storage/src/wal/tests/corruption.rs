@@ -146,8 +146,8 @@ pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
             for offset in offsets_to_corrupt(disk, &path) {
                 let has_opened =
                     opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
-                // Zeroing an earlier segment from its first batch, or from its header, must be
-                // detected.
+                // In every segment but the last, zeroing that starts in the header or at the first
+                // batch must be detected.
                 assert!(
                     !has_opened || path >= segment(3) || offset > 4096,
                     "{} at {offset}",
@@ -302,6 +302,7 @@ fn ignores_batch_from_other_checksum_chain() {
     let end = append(&disk, &mut log, 3, 1);
     append(&forked_disk, &mut forked_log, 2, 2);
     append(&forked_disk, &mut forked_log, 3, 2);
+    // Replace the third batch of the first version with that of the second version.
     let stale = forked_disk.bytes(&segment(1))[batch_offset..end].to_vec();
     assert!(stale.starts_with(b"JRAFTGRP"));
     disk.edit(&segment(1), |bytes| bytes[batch_offset..end].copy_from_slice(&stale));
@@ -394,6 +395,7 @@ fn appends_after_torn_batch() {
     log.storage.append(&entries(1..=2, 1)).unwrap();
     log.sync().unwrap();
     log.storage.append(&[sized_entry(3, 1, 2000)]).unwrap();
+    // Fail the next fsync.
     disk.fail_after(0, |op| matches!(op, crate::testing::Op::Sync(_)));
     log.sync().unwrap_err();
     // Depending on the seed, the unsynced batch is torn or survives intact.
@@ -479,6 +481,7 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     // After a failed fsync, the kernel may mark the unwritten pages as clean ("fsyncgate"). A
     // restarted process can read them from the page cache, but a later fsync does not persist them.
     let mut runner = Runner::new();
+    // `Call::Append` takes the number of entries and the payload size of each.
     runner.run(&[Call::Append(2, 0), Call::Sync, Call::Append(2, 0)]).unwrap();
     runner.disk.fail_next_sync_and_drop_pages();
     assert!(runner.run(&[Call::Sync]).is_err());

@@ -1,4 +1,7 @@
 //! Tests for the cache of open segment files.
+//!
+//! The helpers take these arguments: `sized_entry(index, term, payload_bytes)` and
+//! `read(reader, first_index, max_entries)`.
 
 use std::ffi::OsString;
 use std::io;

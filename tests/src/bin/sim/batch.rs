@@ -139,9 +139,9 @@ impl Batch {
     }
 
     fn is_done(&self, summary: &Summary) -> bool {
-        let simulated =
+        let is_time_reached =
             matches!(self.until, Until::Simulated(time) if summary.simulated_ns >= time);
-        simulated || self.fail_fast && !summary.violations.is_empty()
+        is_time_reached || self.fail_fast && !summary.violations.is_empty()
     }
 
     /// Returns the completed fraction, from 0 to 1.

@@ -21,8 +21,11 @@ struct Fixture {
     inbox: WorkQueue<()>,
 }
 
+/// The capacity of the proposal queue, in tasks.
 const CAPACITY: usize = 1;
+/// The number of task completions that may wait for the FSM worker before it applies backpressure.
 const MAX_COMPLETIONS: usize = 1;
+/// The number of thread interleavings that each test explores.
 const SCHEDULES: usize = 1_000;
 
 /// What a caller does when the queue is full.

@@ -39,7 +39,8 @@ impl NodeState {
         leadership.reports.merge(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
-        // Recompute the cluster version and the group clock from the reports.
+        // Derive from the reports the cluster version (what all members support) and the group
+        // clock (the median of the voters' wall clocks).
         self.update_cluster_version_and_clock(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);
@@ -89,6 +90,7 @@ impl NodeState {
             self.send_timeout_now(successor, reason.cause(), step);
         }
         self.leadership = None;
+        // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version(step.now);
         // The next leader decides whether the tasks that are still uncommitted (orphans) commit.
         step.push(Effect::OrphanPending {

@@ -16,10 +16,12 @@ use after_persist::AfterPersist;
 pub(in crate::raft) struct PersistState {
     /// The IDs of the writes in flight, and the messages that wait until they are durable.
     pub(in crate::raft) writes: AfterPersist,
-    /// Whether `RaftMeta` changed in the current step. If so, a write ID is already allocated for
-    /// it, and outgoing messages are deferred until that write is durable.
+    /// Whether `RaftMeta` (the term, the vote and other persistent node state) changed in the
+    /// current step. If so, a write ID is already allocated for it, and outgoing messages are
+    /// deferred until that write is durable.
     pub(in crate::raft) meta_changed: bool,
-    /// Whether a committed entry changed the cluster ID or ended a forced configuration. This also
-    /// causes a write of `RaftMeta`, but no message waits for that write.
+    /// Whether a committed entry changed the cluster ID, or ended a forced configuration (one that
+    /// an operator set with `reset_peers`). Either change also causes a write of `RaftMeta`, but no
+    /// message waits for that write.
     pub(in crate::raft) membership_changed: bool,
 }

@@ -322,7 +322,7 @@ impl Replicator {
     }
 
     /// Marks a heartbeat as in flight. Returns `false` if one already is.
-    pub(crate) const fn start_heartbeat(&mut self) -> bool {
+    pub(crate) const fn try_start_heartbeat(&mut self) -> bool {
         let is_idle = !self.heartbeat_in_flight;
         self.heartbeat_in_flight = true;
         is_idle

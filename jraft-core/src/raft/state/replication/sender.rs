@@ -1,5 +1,9 @@
 //! Builds a leader's AppendEntries requests: heartbeats, probes and pipelined entries (Raft thesis
 //! 10.2.2).
+//!
+//! Each request is tagged with `Replicator::version`, a counter that changes whenever the peer's
+//! requests in flight are dropped, so that stale responses can be recognized. That counter is
+//! unrelated to the protocol and application versions in `Sender::versions`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +42,7 @@ pub(crate) struct Sender {
 
 impl Sender {
     pub(crate) fn new(setup: Arc<Setup>, term: Term) -> Self {
+        // A lease lasts one election timeout. Lease requests are numbered from 1 in each term.
         let ms = setup.options.election_timeout_ms;
         let uses_leases = setup.options.raft.read_only_options == ReadOnlyOption::LeaseBased;
         let lease = uses_leases.then_some(LeaseRequest { number: 1, ms });
@@ -138,7 +143,7 @@ impl Sender {
     /// Sends a heartbeat with the commit index, unless another heartbeat is in flight. Heartbeats
     /// never queue behind entries, either here or in the transport.
     pub(crate) fn send_heartbeat(&self, replicator: &mut Replicator, log: &Log, step: &mut Step) {
-        if !replicator.start_heartbeat() {
+        if !replicator.try_start_heartbeat() {
             return;
         }
         let request_kind = RequestKind::Heartbeat { version: replicator.version() };
