@@ -18,10 +18,10 @@ pub const MUTANT_ENV_VAR: &str = "JRAFT_MUTANT";
 /// file's crate, so mutated code can call the function anywhere.
 const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 
-/// The manifest that is edited to disable warnings. Mutated code causes many warnings, which would
-/// obscure errors.
-const LINTS_FILE: &str = "Cargo.toml";
-const LINTS_HEADER: &str = "[workspace.lints.rust]\n";
+/// The end of the header of each manifest's lint table. The copy disables warnings there, because
+/// mutated code causes many. The changed lints also give each package of the copy its own entry in
+/// the shared build directory. Otherwise Cargo would reuse the copy's build for the real sources.
+const LINTS_HEADER: &str = "lints.rust]\n";
 
 /// The programs built from the copy.
 #[derive(Debug)]
@@ -102,7 +102,7 @@ fn mutate(root: &Path, mutants: &[Mutant]) -> Result<BTreeMap<PathBuf, Vec<u8>>,
         if path == Path::new(SWITCH_FILE) {
             text.extend(switch_source(mutants).into_bytes());
         }
-        if path == Path::new(LINTS_FILE) {
+        if path.ends_with("Cargo.toml") {
             let relaxed_lints = format!("{LINTS_HEADER}warnings = \"allow\"\n");
             text =
                 String::from_utf8_lossy(&text).replace(LINTS_HEADER, &relaxed_lints).into_bytes();

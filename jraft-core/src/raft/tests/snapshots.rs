@@ -146,7 +146,7 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
 }
 
 /// Describes the effects that concern snapshots. For example, "reset 10" empties the log so that
-/// the next index is 10, "compact 3" keeps the entries from index 3, and "clearmarker" removes the
+/// the next index is 10, "compact 3" keeps the entries from index 3, and "clearinstallmarker" removes the
 /// on-disk marker of an unfinished install.
 fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
@@ -255,7 +255,7 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
         "the response must wait until the log reset is durable"
     );
     let mut sync_effects = node.mark_durable(1);
-    assert_eq!(snapshot_actions(&sync_effects), ["clearmarker"]);
+    assert_eq!(snapshot_actions(&sync_effects), ["clearinstallmarker"]);
     assert_eq!(responses(&mut sync_effects), [Ok(true)]);
 }
 
@@ -268,7 +268,7 @@ fn install_keeps_later_log_entries() {
     node.on_event(job_id, SnapshotEvent::Written(LogIndex(3)));
     let effects =
         node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(3, 3), bytes: 5 });
-    assert_eq!(snapshot_actions(&effects), ["clearmarker", "load"]);
+    assert_eq!(snapshot_actions(&effects), ["clearinstallmarker", "load"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(4, 3), LogIndex(3)));
     // A retry succeeds immediately.
     assert_eq!(responses(&mut node.install(3).0), [Ok(true)]);
@@ -363,14 +363,14 @@ fn interrupted_install_is_finished_at_startup() {
     [1, 3].iter().zip(1..).for_each(|(&term, index)| short_log.push(&data(index, term)));
     let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_meta(9, 3));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 10"]);
-    assert_eq!(snapshot_actions(&node.mark_durable(1)), ["clearmarker"]);
+    assert_eq!(snapshot_actions(&node.mark_durable(1)), ["clearinstallmarker"]);
     assert_eq!((node.state.last_log(), node.state.committed()), (at(9, 3), LogIndex(9)));
     // The log conflicts with the snapshot.
     let mut node = SingleNode::after_interrupted_install(short_log.clone(), snapshot_meta(2, 2));
     assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["reset 3"]);
     // The log already matches the snapshot.
     let mut node = SingleNode::after_interrupted_install(short_log, snapshot_meta(2, 3));
-    assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["clearmarker"]);
+    assert_eq!(snapshot_actions(&node.step(NodeState::on_start)), ["clearinstallmarker"]);
     assert_eq!(node.state.last_log(), at(2, 3));
 }
 
