@@ -44,8 +44,7 @@ impl App for Store {
     }
 }
 
-/// The axum extractor that gives a request handler access to the replicated store.
-type StoreHandle = State<AppHandle<Store>>;
+type StoreHandle = State<AppHandle<Store>>; // an axum extractor
 type Response = Result<String, (StatusCode, String)>;
 
 fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {

@@ -120,8 +120,7 @@ impl StartPlan {
             released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
-        let is_duplicate = !inner.manager.add(&node);
-        if is_duplicate {
+        if !inner.manager.add(&node) {
             node.shutdown().await;
             member.release_engine().await;
             return Err(StartError::Duplicate(format!("the node {id}")));

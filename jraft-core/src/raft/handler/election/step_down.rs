@@ -43,7 +43,7 @@ impl NodeState {
         self.resume_lease_requests_and_warn_if_no_lease(step);
     }
 
-    /// Logs a warning if the local disk has stalled, or a peer has become unresponsive.
+    /// Records an event if the local disk has stalled, or a peer has become unresponsive.
     fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
         if let Some(elapsed) = self.health.disk.detect_stall(limit, step.now) {

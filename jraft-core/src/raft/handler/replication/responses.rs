@@ -77,10 +77,8 @@ impl Leadership {
                             // a heartbeat that arrives before replication restores the entries. So
                             // pause replication and send a new heartbeat, since one that is
                             // already in flight may predate the peer's restart.
-                            replicator.pause(
-                                new_version,
-                                step.now + self.sender.setup.timing.heartbeat_interval,
-                            );
+                            let interval = self.sender.setup.timing.heartbeat_interval;
+                            replicator.pause(new_version, step.now + interval);
                             replicator.clear_heartbeat_in_flight();
                             self.sender.send_heartbeat(replicator, log, step);
                             return None;

@@ -1,5 +1,5 @@
 //! Tests the checker on histories as long as those of a simulated run. Some are linearizable, and
-//! others contain a planted violation.
+//! others contain an injected violation.
 
 use std::time::{Duration, Instant};
 
