@@ -47,8 +47,8 @@ impl ObservedAddrs {
     /// Returns an address to try in addition to those that the member's host name resolves to.
     ///
     /// If the member is behind NAT, the observed address belongs to another machine and connecting
-    /// to it is useless. The address is therefore returned only for [`TRIAL_PERIOD`] in each
-    /// [`TRIAL_INTERVAL`].
+    /// to it is useless. The address is therefore returned only for [`TRIAL_DURATION`] in each
+    /// [`MIN_TRIAL_INTERVAL`].
     pub(crate) fn address_to_try(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observations = self.0.lock();
         let observation = observations
@@ -56,8 +56,8 @@ impl ObservedAddrs {
             .filter(|entry| now.since(entry.observed_at) < OBSERVATION_TTL)?;
         let first_tried_at = observation
             .first_tried_at
-            .filter(|first_tried_at| now.since(*first_tried_at) < TRIAL_INTERVAL);
-        if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_PERIOD) {
+            .filter(|first_tried_at| now.since(*first_tried_at) < MIN_TRIAL_INTERVAL);
+        if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_DURATION) {
             return None;
         }
         observation.first_tried_at = Some(first_tried_at.unwrap_or(now));
@@ -76,9 +76,9 @@ const MAX_MEMBERS: usize = 256;
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
 /// How long an observed address is tried. A client has two connections to each member, and both
 /// must have time to reconnect.
-const TRIAL_PERIOD: Duration = Duration::from_secs(3);
+const TRIAL_DURATION: Duration = Duration::from_secs(3);
 /// Minimum time between the starts of two trial periods.
-const TRIAL_INTERVAL: Duration = Duration::from_secs(60);
+const MIN_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -19,6 +19,7 @@ const HOURS: f64 = 10.0;
 
 /// Coverage counters that may remain 0 after ten hours, each with the reason why it is rare.
 const RARE: [(&str, &str); 2] = [
+    // Leaders that were elected after a later term already had a leader.
     ("late_leaders", "a vote would have to be delayed for longer than a whole later election"),
     // Committed entries that a node never applied, because it installed a snapshot instead.
     (
@@ -181,7 +182,8 @@ fn ten_simulated_hours_pass_with_full_coverage() {
             "fault {kind:?} was never injected"
         );
     }
-    // Every crash point must have been reached.
+    // The simulator must have reached every crash point, which is a place in the library's code
+    // where it can crash a node.
     assert_eq!(summary["points_missed"], serde_json::json!([]));
 }
 
@@ -230,7 +232,7 @@ fn invalid_input_exits_with_status_2() {
 }
 
 /// Returns the text between `prefix` and the next quote, for each occurrence in the library.
-fn names_in_source(prefix: &str) -> BTreeSet<String> {
+fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
     let packages = ["jraft-core/src", "jraft-core/spi/src", "jraft-storage/src", "jraft-rpc/src"];
     let is_code = |path: &PathBuf| {
         let name = path.to_string_lossy();
@@ -252,13 +254,13 @@ fn names_in_source(prefix: &str) -> BTreeSet<String> {
 #[test]
 fn crash_points_match_source() {
     let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
-    let mut named = names_in_source("sim_point!(\"");
+    let mut named = string_suffixes_in_source("sim_point!(\"");
     // The points before and after each effect are named by `("before x", "after x")` pairs.
-    named.extend(names_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
-    let after = names_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
+    named.extend(string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
+    let after = string_suffixes_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // `Effect::DropUnexecuted` occurs only after an invariant violation, so no passing run reaches
-    // its points.
+    // The "abandoned" points belong to `Effect::DropUnexecuted`, which occurs only after an
+    // invariant violation, so no passing run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);
 }

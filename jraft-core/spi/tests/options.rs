@@ -88,6 +88,7 @@ fn java_options() -> Vec<(&'static str, &'static str)> {
             panic!("expected five columns in {line:?}")
         };
         let is_ported = ["NodeOptions", "RaftOptions", "RpcOptions"].contains(&class);
+        // Skip the field that holds the nested `RaftOptions`, and the static constants.
         if is_ported && name != "raftOptions" && !name.ends_with("(constant)") {
             options.insert((name, default));
         }

@@ -61,6 +61,7 @@ impl Task {
         self
     }
 
+    /// Like [`done`](Self::done), for a callback that is already wrapped in a [`Done`].
     pub(crate) fn with_done(mut self, done: Done) -> Self {
         self.done = Some(done);
         self

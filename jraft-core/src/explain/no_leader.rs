@@ -18,17 +18,17 @@ use super::{Diagnosis, order};
 pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let records = order::causal_order(records);
     let terms = known_terms(&records);
-    let last =
+    let last_leadership =
         terms.last().map(|old_term| TermEnd { records: &records, old_term, next_term: None });
-    if last.as_ref().is_some_and(|last| !last.has_ended()) {
+    if last_leadership.as_ref().is_some_and(|leadership| !leadership.has_ended()) {
         return None;
     }
-    let end = last.map(|last| last.ended_at());
+    let leaderless_since = last_leadership.map(|leadership| leadership.ended_at());
     let mut reports = BTreeMap::new();
-    for record in records.iter().filter(|record| record.at >= end.unwrap_or_default()) {
+    for record in records.iter().filter(|record| record.at >= leaderless_since.unwrap_or_default()) {
         match record.kind {
-            RecordKind::NoLeader { code } => {
-                reports.insert(&record.by, (rank(code), code, record));
+            RecordKind::NoLeader { code: cause } => {
+                reports.insert(&record.by, (rank(cause), cause, record));
             }
             // The member restarted, which may have fixed the problem that it reported.
             RecordKind::Started => {
@@ -44,17 +44,17 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     if reports.values().any(|(.., record)| record.at >= newest_start) {
         reports.retain(|_, (.., record)| record.at >= newest_start);
     }
-    let (_, code, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
-    let since_text = end.map_or_else(String::new, |end| format!(" since {}", Date(end)));
-    let text = format!("No leader{since_text}: {}.", describe(code, record));
+    let (_, cause, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
+    let since_text = leaderless_since.map_or_else(String::new, |at| format!(" since {}", Date(at)));
+    let text = format!("No leader{since_text}: {}.", describe(cause, record));
     let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
-    Some(Diagnosis { at: end.unwrap_or(record.at), code, text, facts })
+    Some(Diagnosis { at: leaderless_since.unwrap_or(record.at), code: cause, text, facts })
 }
 
 /// Returns the precedence of a cause when members report different ones; lower values come first.
 /// Local disk failures have the highest precedence, then the causes that an operator can best act
 /// on.
-fn rank(code: Cause) -> usize {
+fn rank(cause: Cause) -> usize {
     const ORDER: [Cause; 8] = [
         Cause::DiskHung,
         Cause::DiskFull,
@@ -65,12 +65,12 @@ fn rank(code: Cause) -> usize {
         Cause::WaitingForLease,
         Cause::SplitVote,
     ];
-    ORDER.iter().position(|cause| *cause == code).unwrap_or(ORDER.len())
+    ORDER.iter().position(|other| *other == cause).unwrap_or(ORDER.len())
 }
 
-fn describe(code: Cause, record: &Record) -> String {
+fn describe(cause: Cause, record: &Record) -> String {
     let member = &record.by;
-    match code {
+    match cause {
         Cause::DiskHung => format!("{member} cannot campaign because its disk is stalled"),
         Cause::DiskFull => format!("{member} cannot campaign because its disk is full"),
         Cause::NoQuorum => format!("{member} cannot reach a quorum"),

@@ -121,7 +121,7 @@ impl Connection {
     }
 
     /// Records that `leader` sends heartbeats on this connection.
-    pub(super) fn record_leader(&self, leader: &Endpoint) {
+    pub(super) fn record_heartbeat_sender(&self, leader: &Endpoint) {
         let leaders = &mut self.state.lock().leaders;
         if leaders.len() < MAX_LEADERS && !leaders.contains(leader) {
             leaders.insert(leader.clone());

@@ -80,8 +80,10 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
     }
     let is_ordered = match &message {
         RaftRequest::AppendEntries(append) => {
+            // If this connection closes later, the node is notified that this leader may have
+            // exited.
             if append.kind != AppendKind::Entries {
-                connection.record_leader(append.server.endpoint());
+                connection.record_heartbeat_sender(append.server.endpoint());
             }
             append.kind != AppendKind::Heartbeat
         }

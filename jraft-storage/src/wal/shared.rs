@@ -34,11 +34,11 @@ pub(super) struct Tail {
     offset: u64,
     /// The pending batch, including space for its header. Empty if nothing is pending.
     bytes: Vec<u8>,
-    records: u32,
+    record_count: u32,
     /// Checksum of the last record before the pending batch.
-    initial_chain: u32,
+    checksum_before_batch: u32,
     /// Checksum of the last record. The checksums form a chain: each depends on the previous one.
-    chain: u32,
+    last_checksum: u32,
     /// Offset and bytes of the batch that is being written to the file.
     in_flight: Option<(u64, Arc<Vec<u8>>)>,
 }
@@ -54,8 +54,8 @@ impl Shared {
 }
 
 impl State {
-    /// Encodes entries until the segment is full or `max_pending` bytes are pending. Returns how
-    /// many were encoded.
+    /// Encodes entries into the pending batch until the segment is full or `max_pending` bytes are
+    /// pending. Returns how many were encoded.
     pub(super) fn encode(
         &mut self,
         group: u32,
@@ -73,8 +73,8 @@ impl State {
                 return Ok(count);
             }
             tail.start_batch();
-            tail.chain = record::encode_entry(&mut tail.bytes, tail.chain, group, length, entry);
-            tail.records += 1;
+            tail.last_checksum = record::encode_entry(&mut tail.bytes, tail.last_checksum, group, length, entry);
+            tail.record_count += 1;
             index.push(&tail.segment, entry.id.index.0, offset, end);
         }
         Ok(entries.len())
@@ -83,10 +83,10 @@ impl State {
 
 impl Tail {
     /// Creates an empty tail at `offset` of `segment`. The first record's checksum is chained to
-    /// `chain`.
-    pub(super) fn new(segment: Arc<Segment>, offset: u64, chain: u32) -> Self {
+    /// `last_checksum`.
+    pub(super) fn new(segment: Arc<Segment>, offset: u64, last_checksum: u32) -> Self {
         let bytes = Vec::new();
-        Self { segment, offset, bytes, records: 0, initial_chain: chain, chain, in_flight: None }
+        Self { segment, offset, bytes, record_count: 0, checksum_before_batch: last_checksum, last_checksum, in_flight: None }
     }
 
     /// Returns the offset of the next record.
@@ -106,23 +106,21 @@ impl Tail {
             self.bytes.resize(BATCH_HEADER_BYTES, 0);
             // The rest of the header is filled in by `seal`, but its last field, the preceding
             // checksum, is set now: readers need it to verify the batch's first record.
-            self.bytes[BATCH_HEADER_BYTES - 4..].copy_from_slice(&self.chain.to_le_bytes());
-            (self.initial_chain, self.records) = (self.chain, 0);
+            self.bytes[BATCH_HEADER_BYTES - 4..].copy_from_slice(&self.last_checksum.to_le_bytes());
+            (self.checksum_before_batch, self.record_count) = (self.last_checksum, 0);
         }
     }
 
     /// Appends a control record, which is a record other than a log entry, to the pending batch.
-    /// `header` is the record's kind and group number, `numbers` is its index and term, and `rest`
-    /// is its extra bytes and payload.
     pub(super) fn push_control(
         &mut self,
-        header: (Kind, u32),
-        numbers: (u64, u64),
-        rest: (&[u8], &[u8]),
+        kind_and_group: (Kind, u32),
+        index_and_term: (u64, u64),
+        extra_and_payload: (&[u8], &[u8]),
     ) {
         self.start_batch();
-        self.chain = record::encode_control(&mut self.bytes, self.chain, header, numbers, rest);
-        self.records += 1;
+        self.last_checksum = record::encode_control(&mut self.bytes, self.last_checksum, kind_and_group, index_and_term, extra_and_payload);
+        self.record_count += 1;
     }
 
     /// Moves the tail to `offset` of `segment`. Returns the checksum of the last record in the
@@ -132,7 +130,7 @@ impl Tail {
         self.offset = offset;
         let seed = segment.checksum_seed;
         self.segment = segment;
-        std::mem::replace(&mut self.chain, seed)
+        std::mem::replace(&mut self.last_checksum, seed)
     }
 
     /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
@@ -143,15 +141,14 @@ impl Tail {
             return None;
         }
         let offset = self.offset;
-        let chain = self.initial_chain;
         let length =
             u32::try_from(self.bytes.len() - BATCH_HEADER_BYTES).expect("batch fits in a segment");
         let header = BatchHeader {
             offset,
             length,
-            record_count: self.records,
+            record_count: self.record_count,
             durable,
-            previous_checksum: chain,
+            previous_checksum: self.checksum_before_batch,
         };
         self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.checksum_seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);

@@ -252,10 +252,11 @@ mod tests {
         world.responds(0, &install(1, 3, (2, 3)), &install_response(3)).unwrap();
         assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
         let mut disk = world.facts.nodes[0].record.lock();
+        // A sealed snapshot is complete, but it is not durable until it has been published.
         disk.snapshot_sealed(id(3, 3));
         drop(disk);
         assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
-        world.facts.nodes[0].record.lock().snapshot_published(1);
+        world.facts.nodes[0].record.lock().snapshot_published(/* last disk operation */ 1);
         world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
         assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &install_response(4)), "I-12");
     }

@@ -42,8 +42,8 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
 }
 
 impl Votes {
-    /// Checks and records that `node` votes for the candidate in `request`. That candidate is
-    /// `node` itself if `node` sends the request.
+    /// Checks and records that `node` votes for the candidate, `request.server`. A node that sends
+    /// a vote request votes for itself.
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
         let mut record = facts.nodes[node].record.lock();

@@ -353,6 +353,8 @@ impl App for Pair {
 #[test]
 fn reads_never_block_or_see_partial_apply() {
     in_virtual_time(async {
+        // This runtime lets `Pair::apply` call `block`, which simulates a blocking wait on virtual
+        // time.
         let host = TestHost { runtime: blocking_runtime(), network: Network::new() };
         let service = host.builder("a:1", "a:1").start_app(Pair::default()).await.unwrap();
         let handle = service.handle().clone();

@@ -146,6 +146,7 @@ impl Groups {
         self.diagnoses.lock().insert(group, (self.runtime.env().clock.now(), refreshed));
     }
 
+    /// Returns the recent events in the flight recorders of the group's local nodes.
     fn local_records(&self, group: &GroupId) -> Vec<Record> {
         let nodes = self.runtime.node_manager().nodes_of(group);
         nodes.iter().flat_map(Node::recorder).collect()
@@ -161,6 +162,7 @@ impl Groups {
             let is_leader = |node: &&Node| node.is_leader();
             let report = match nodes.iter().find(is_leader).or_else(|| nodes.first()) {
                 Some(node) => Some(Box::new(node.report())),
+                // An overview contains the leader's report.
                 None => self.overview(&group).await.report,
             };
             let mut history = self.history.lock();

@@ -106,7 +106,7 @@ fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -
 }
 
 /// Truncates `text` to `MAX_TEXT_BYTES`.
-pub(super) fn shorten(mut text: String) -> String {
+pub(super) fn truncate_text(mut text: String) -> String {
     if text.len() > MAX_TEXT_BYTES {
         text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
         text.push('…');
@@ -144,7 +144,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
                     RecordKind::TransferStarted { term, cause: reason.cause() }
                 }
                 (old, _) if old.is_leader_like() => {
-                    RecordKind::SteppedDown(step_down(from.1.0, reason, peer_health.as_deref()))
+                    RecordKind::SteppedDown(step_down_details(from.1.0, reason, peer_health.as_deref()))
                 }
                 _ => RecordKind::Other,
             }
@@ -174,13 +174,13 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
             last_contact_ms: in_millis(*since_contact),
         },
         LogEvent::Halted(halted) => {
-            RecordKind::StateMachineFailed { reason: shorten(halted.reason.message().to_owned()) }
+            RecordKind::StateMachineFailed { reason: truncate_text(halted.reason.message().to_owned()) }
         }
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
         LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
         LogEvent::AdminRequest { by, step_down_cause, .. } => RecordKind::AdminRequest {
-            caller: shorten(by.clone()),
+            caller: truncate_text(by.clone()),
             step_down_cause: *step_down_cause,
         },
         LogEvent::SlowDisk(_) | LogEvent::DiskStalled(_) | LogEvent::SlowCall(..) => {
@@ -191,10 +191,10 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
     }
 }
 
-fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>) -> StepDown {
+fn step_down_details(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>) -> StepDown {
     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
     let last_contacts = peers.map(|peer| {
-        let error = peer.error.as_ref().map(|error| shorten(error.to_string()));
+        let error = peer.error.as_ref().map(|error| truncate_text(error.to_string()));
         (peer.peer.clone(), in_millis(peer.since_contact), error)
     });
     let unresponsive_peers = peer_health.iter().flat_map(|peer_health| peer_health.unresponsive());
@@ -204,10 +204,10 @@ fn step_down(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>
     StepDown {
         term,
         cause: reason.cause(),
-        reason: shorten(reason.to_string()),
+        reason: truncate_text(reason.to_string()),
         timeout_ms: peer_health.map_or(0, |peer_health| in_millis(peer_health.timeout)),
         peers: last_contacts.collect(),
-        certificate_error: certificate_error.map(|error| shorten(error.to_string())),
+        certificate_error: certificate_error.map(|error| truncate_text(error.to_string())),
     }
 }
 

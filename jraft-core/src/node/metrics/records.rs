@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
-use super::recorder::{MAX_EVENTS, event_text, record_kind, shorten};
+use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
 use crate::explain::{Date, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
@@ -22,13 +22,14 @@ const MAX_DUMP_BYTES: usize = 128 << 10;
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {
-    /// Returns the newest events and load samples, and all timer delays, sorted by time.
+    /// Returns the newest events and load samples, and a record for each time that the timers fired
+    /// late, sorted by time.
     pub(in crate::node) fn records(&self, max_events: usize, max_samples: usize) -> Vec<Record> {
         let now = self.env.clock.now();
         let wall_ms = self.env.wall_ms();
         let record = |time: MonoTime, text: String, kind: RecordKind| {
             let timestamp = wall_ms.saturating_sub(in_millis(now.since(time)));
-            Record { at: timestamp, by: self.id.peer.clone(), text: shorten(text), kind }
+            Record { at: timestamp, by: self.id.peer.clone(), text: truncate_text(text), kind }
         };
         let late_wakeup_record = |wakeup: LateWakeup| {
             let kind = RecordKind::TimersLate {
@@ -60,13 +61,13 @@ impl NodeImpl {
         let cause = dump_cause(&event);
         self.recorder.add(time, event);
         if let Some(cause) = cause {
-            self.save_records(time, cause);
+            self.request_dump(time, cause);
         }
     }
 
     /// Requests a dump file, unless the disk is full or the last dump is too recent. Formatting the
     /// file can be slow, so it is done on the snapshot worker.
-    fn save_records(self: &Arc<Self>, now: MonoTime, cause: Cause) {
+    fn request_dump(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.storage.snapshots else { return };
         if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {
             return;

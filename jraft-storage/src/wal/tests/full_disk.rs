@@ -1,7 +1,8 @@
 //! Tests for a full disk, and for resuming once space is available.
 //!
-//! `Crash::LoseUnsynced` is a power loss that drops all unsynced changes. `read(reader, 1, 99)` reads up to
-//! 99 entries, starting at index 1.
+//! `Crash::LoseUnsynced` is a power loss that drops all unsynced changes. `read(reader, 1, 99)`
+//! reads up to 99 entries, starting at index 1. `sized_entry` takes an index, a term and a payload
+//! size.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -105,8 +106,8 @@ fn script() -> Vec<Call> {
 }
 
 /// Runs [`script`] and makes disk operation number `op_index` fail because the disk is full, or
-/// because a quota is exceeded if `quota` is set. Returns whether that operation was reached, and
-/// whether the script completed.
+/// because a quota is exceeded if `is_quota_error` is set. Returns whether that operation was
+/// reached, and whether the script completed.
 fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();

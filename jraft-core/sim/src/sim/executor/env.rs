@@ -13,8 +13,8 @@ use crate::sim::rng::KeyedRng;
 
 /// Creates the environment of process `pid`.
 pub fn process_env(executor: &Arc<Executor>, pid: ProcessId, log: slog::Logger) -> Env {
-    // Each process gets its own seed. The constant is arbitrary; it separates this value from
-    // others that are derived from the run's seed.
+    // Each process gets its own seed: `pid.epoch` counts the starts of its node. The constant is
+    // arbitrary; it separates this seed from other values that are derived from the run's seed.
     let seed = KeyedRng::new(executor.seed, 0xe_17).with(pid.node as u64).with(pid.epoch).number();
     let process = ProcessEnv { executor: Arc::clone(executor), pid };
     Env::new(Arc::new(process.clone()), Arc::new(SeededRng::new(seed)), Arc::new(process), log)

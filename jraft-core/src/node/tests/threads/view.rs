@@ -30,11 +30,11 @@ fn new_view() -> Arc<ViewCell> {
     Arc::new(ViewCell::new(NodeStatus::new(id().group, id().peer), Arc::default()))
 }
 
-/// The status has two writers: the driver publishes the term, and the FSM worker sets the applied
-/// index.
+/// The status has two writers: the node's event loop task publishes the term, and the state machine
+/// worker sets the applied index.
 #[test]
 fn watch_sees_last_change_of_both_publishers() {
-    explore(2_000, || {
+    explore(/* schedules */ 2_000, || {
         let view = new_view();
         let watcher = || -> Call {
             let view = Arc::clone(&view);
@@ -68,7 +68,7 @@ fn watch_sees_last_change_of_both_publishers() {
 
 #[test]
 fn watch_reports_changes_since_its_creation() {
-    explore(2_000, || {
+    explore(/* schedules */ 2_000, || {
         let view = new_view();
         let mut watch = StatusWatch::new(Arc::clone(&view));
         let mut other = StatusWatch::new(Arc::clone(&view));

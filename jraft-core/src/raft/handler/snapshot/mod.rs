@@ -10,9 +10,10 @@
 //! | publish | fsync, and rename `temp/` to `snapshot_N` | the same, after writing a marker |
 //! | load | | reset the log if needed, load the state |
 //!
-//! **A saved snapshot is published only once the log is durable up to its last index.** Entries can
-//! be applied before they are durable locally, and a snapshot ahead of the log would leave a gap
-//! after a crash. Publishing therefore waits for the log write, just as a response does.
+//! **A saved snapshot is published only once the log is durable up to the snapshot's last index.**
+//! Entries can be applied before they are durable locally, and a snapshot ahead of the log would
+//! leave a gap after a crash. Publishing therefore waits for the log write, in the same way that an
+//! AppendEntries response does.
 //!
 //! An installed snapshot is expected to be ahead of the log, and a marker file records that the gap
 //! is legitimate. The marker is removed once the durable log follows the snapshot without a gap. If

@@ -75,26 +75,26 @@ pub(crate) struct BatchSizer {
     limit: BatchLimit,
     count: usize,
     bytes: usize,
-    frame: usize,
+    frame_bytes: usize,
 }
 
 impl BatchSizer {
     pub(crate) const fn new(limit: BatchLimit) -> Self {
-        Self { limit, count: 0, bytes: 0, frame: 0 }
+        Self { limit, count: 0, bytes: 0, frame_bytes: 0 }
     }
 
     /// Adds `entry` to the totals if it fits into the batch, and returns whether it did.
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
-        let frame = self.frame + entry.estimated_bytes();
+        let frame_bytes = self.frame_bytes + entry.estimated_bytes();
         let is_full =
-            self.count >= limit.entries || self.bytes >= limit.bytes || frame > limit.frame_bytes;
+            self.count >= limit.entries || self.bytes >= limit.bytes || frame_bytes > limit.frame_bytes;
         if self.count > 0 && is_full {
             return false;
         }
         self.count += 1;
         self.bytes += entry.data.len();
-        self.frame = frame;
+        self.frame_bytes = frame_bytes;
         true
     }
 }
