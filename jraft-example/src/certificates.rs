@@ -55,7 +55,7 @@ impl Certificates {
     }
 
     /// Returns a runtime builder that uses these certificates, if any.
-    pub fn runtime(&self) -> RuntimeBuilder {
+    pub fn runtime_builder(&self) -> RuntimeBuilder {
         self.runtime_builder_with_access(&AccessArgs::default())
     }
 

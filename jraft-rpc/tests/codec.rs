@@ -22,7 +22,7 @@ fn encode_frame(request: &RaftRequest) -> Bytes {
 
 #[test]
 fn decodes_frame_split_at_any_byte() {
-    let frame = encode_frame(&append(5, 3));
+    let frame = encode_frame(&append(/* first_index */ 5, /* count */ 3));
     let expected = decode(&frame).unwrap();
     assert!(expected.is_some() && frame.len() > 200);
     for offset in 1..frame.len() {
@@ -52,7 +52,7 @@ fn decodes_concatenated_frames() {
 
 #[test]
 fn flipped_bit_never_panics() {
-    for request in [append(5, 3), append(5, 0), vote("counter", 3), RaftRequest::Ping] {
+    for request in [append(5, 3), append(5, 0), vote("counter", /* term */ 3), RaftRequest::Ping] {
         let frame = encode_frame(&request);
         for bit in 0..frame.len() * 8 {
             let mut bytes = frame.to_vec();
@@ -127,7 +127,7 @@ fn declared_length_does_not_allocate() {
 
 #[test]
 fn rejects_unknown_response_status() {
-    let mut bytes = encode(success_frame(7, "", b""));
+    let mut bytes = encode(success_frame(/* id */ 7, /* class */ "", /* content */ b""));
     // Byte 11 is the low byte of the response status, and 0x20 is not a defined status.
     bytes[11] = 0x20;
     let result = crate::support::decode(Accepts::Responses, MAX_CONTENT, &bytes);

@@ -21,6 +21,9 @@ struct JavaResponse {
     last_log_index: Option<i64>,
 }
 
+const MAX_CONTENT: usize = 1000;
+
+/// The extension fields of a response, with a non-default value in each.
 const REPORT: MemberReport = MemberReport {
     versions: SupportedVersions { protocol_version: 2, app_version: 300 },
     wall_ms: 1_800_000_000_000,
@@ -33,10 +36,11 @@ fn round_trip_request(
     entry_count: u64,
     versions: SupportedVersions,
 ) -> (Vec<u8>, SupportedVersions) {
-    let RaftRequest::AppendEntries(mut request) = append(5, entry_count) else { unreachable!() };
+    let (first_index, wall_ms, id, timeout_ms) = (5, 0, 1, 1);
+    let RaftRequest::AppendEntries(mut request) = append(first_index, entry_count) else { unreachable!() };
     request.versions = versions;
-    let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
-    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, 1000, &bytes) else {
+    let bytes = encode_request(&RaftRequest::AppendEntries(request), wall_ms).to_frame(id, timeout_ms);
+    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes) else {
         panic!("expected a request")
     };
     let decoded = decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content);
@@ -55,8 +59,9 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
         report,
     };
     let mut bytes = Vec::new();
-    encode_response(&mut bytes, 3, 1, &RaftResponse::AppendEntries(response));
-    let Ok(Some(Frame::Response(frame))) = decode(Accepts::Responses, 1000, &bytes) else {
+    let (id, codec) = (3, 1);
+    encode_response(&mut bytes, id, codec, &RaftResponse::AppendEntries(response));
+    let Ok(Some(Frame::Response(frame))) = decode(Accepts::Responses, MAX_CONTENT, &bytes) else {
         panic!("expected a response")
     };
     match decode_response(Expected::AppendEntries, &frame) {
@@ -67,7 +72,7 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
 
 #[test]
 fn heartbeats_carry_supported_versions() {
-    let (default_content, decoded_default) = round_trip_request(0, SupportedVersions::MIN);
+    let (default_content, decoded_default) = round_trip_request(/* entry_count */ 0, SupportedVersions::MIN);
     let (content, decoded) = round_trip_request(0, REPORT.versions);
     assert_eq!((decoded_default, decoded), (SupportedVersions::MIN, REPORT.versions));
     // The versions are encoded as protobuf fields 103 (value 2) and 104 (value 300), after the

@@ -29,8 +29,8 @@ pub fn apply_standalone(
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
     // has none, so it starts at offset 0.
     let (offset, needs_reply) = (0, true);
-    let starts = [(offset, needs_reply)];
-    let commands = Commands { offsets: &starts, time: context.time, version: context.version };
+    let offsets = [(offset, needs_reply)];
+    let commands = Commands { offsets: &offsets, time: context.time, version: context.version };
     let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut on_commit, &is_past_shutdown_deadline)

@@ -11,7 +11,7 @@ use jraft_example::logging::print_error;
 #[tokio::main]
 async fn main() -> ExitCode {
     let args = ClientArgs::parse();
-    let runtime = match args.certificates.runtime().build() {
+    let runtime = match args.certificates.runtime_builder().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             print_error(error);

@@ -21,8 +21,8 @@ fn reloads_only_consistent_files() {
             (tls.reloads, tls.failed_reloads)
         };
 
-        // Replace the certificate but not its key, as when an operator has copied only one of the
-        // two files so far.
+        // Replace the server's certificate (`own.pem`) but not its key (`own.key`), as when an
+        // operator has copied only one of the two files so far.
         let [certificate, key] = fixture.authority.sign(&certificate_params(&["server"]));
         std::fs::write(path.join("own.pem"), &certificate).unwrap();
         wait_ms(3 * RELOAD_WAIT_MS).await;
@@ -77,8 +77,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         assert!(error.contains("does not trust the CA of our certificate"), "{error}");
         assert_eq!(port.listener.stats().connections.clients, 1);
 
-        // The new client's certificate is for `c`. It keeps its access while `c` is listed as a
-        // member, and loses it when only `d` is.
+        // Change the server's TLS settings. The new client's certificate is for `c`, so the client
+        // keeps its access while `c` is listed as a member, and loses it when only `d` is.
         net.change(files.clone().members(["c"])).unwrap();
         wait_ms(1).await;
         ping(&new_client, &port.endpoint).await.unwrap();
@@ -98,7 +98,7 @@ fn closes_connection_when_certificate_expires() {
         let files = fixture.issue_files(&["server"]);
         let mut wall_clock = None;
         let port = Port::open(|env| {
-            wall_clock = Some(FakeWallClock::install(env, 2030));
+            wall_clock = Some(FakeWallClock::install(env, /* year */ 2030));
             fixture.net(env, files)
         });
         let mut port = port.await;

@@ -4,12 +4,13 @@
 //! snapshot_<index>/  a published snapshot: its files, listed in __raft_snapshot_meta
 //! temp/              the draft that is being written
 //! fetched/           a resumable download from the leader
-//! installing         marker with the index of an installed snapshot; removed once the log matches
+//! installing         the index of a snapshot from the leader, until the log is adjusted to it
 //! damaged_<index>/   a quarantined corrupt snapshot
 //! ```
 //!
-//! A draft is fsynced completely and then published by an atomic rename, so a crash never leaves a
-//! partial `snapshot_<index>`.
+//! A draft is a snapshot that is not published yet. Once complete, it is *sealed* (fsynced with its
+//! file list) and then published by an atomic rename, so a crash never leaves a partial
+//! `snapshot_<index>`.
 
 mod draft;
 mod published;
@@ -53,7 +54,7 @@ pub struct FileSnapshotStorage {
     /// Published snapshots that may have readers. A snapshot is not removed while it has a reader.
     readers: BTreeMap<LogIndex, Weak<FileSnapshot>>,
     /// Directory of the current draft.
-    draft: PathBuf,
+    draft_dir: PathBuf,
     /// The metadata and file list of the current draft. The draft stores them here when it is
     /// sealed.
     sealed_table: Arc<OnceLock<SnapshotTable>>,
@@ -72,9 +73,9 @@ impl FileSnapshotStorage {
         let root = SnapshotRoot::new(disk, root.into());
         let max_snapshots = max_snapshots.max(1);
         let readers = BTreeMap::new();
-        let draft = root.draft_dir();
+        let draft_dir = root.draft_dir();
         let sealed_table = Arc::default();
-        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft, sealed_table }
+        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft_dir, sealed_table }
     }
 
     /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.
@@ -124,12 +125,12 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed_table) = (self.root.draft_dir(), Arc::default());
+        (self.draft_dir, self.sealed_table) = (self.root.draft_dir(), Arc::default());
         Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed_table))?))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        (self.draft, self.sealed_table) = (self.root.download_dir(), Arc::default());
+        (self.draft_dir, self.sealed_table) = (self.root.download_dir(), Arc::default());
         Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?))
     }
 
@@ -149,7 +150,7 @@ impl SnapshotStorage for FileSnapshotStorage {
             )));
         }
         self.update_install_marker(index, installed)?;
-        let from = &self.draft;
+        let from = &self.draft_dir;
         let to = self.root.dir(PUBLISHED_PREFIX, index);
         // The target exists if an earlier call failed after its rename.
         self.root.remove(&to)?;
@@ -170,6 +171,7 @@ impl SnapshotStorage for FileSnapshotStorage {
 
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
+        // The indexes are in descending order, so `skip` retains the newest snapshots.
         let published = self.root.indexes(PUBLISHED_PREFIX)?.into_iter();
         for index in published.filter(|index| *index <= self.newest).skip(self.max_snapshots) {
             if !self.readers.contains_key(&index) {

@@ -99,6 +99,7 @@ impl GroupReader {
             .max(1);
         let start = first_offset - RECORD_TRAILER_BYTES as u64;
         let end = run.entry_end(position_in_run + count - 1);
+        // `tail` is the write buffer at the end of the WAL.
         let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
             Location::InMemory(bytes) => (Some(bytes), end),
             Location::InFile(end) => (None, end),

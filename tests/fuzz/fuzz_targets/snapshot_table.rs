@@ -1,5 +1,5 @@
-//! Decodes a snapshot table: the list of a snapshot's files and its metadata. A follower downloads
-//! the table from the leader, and every node reads it from disk.
+//! Decodes a snapshot table, which holds a snapshot's metadata and the list of its files. A
+//! follower downloads the table from the leader, and every node reads it from disk.
 //!
 //! An accepted table must survive a round trip, and no file name in it may refer to a path outside
 //! the snapshot directory.
@@ -18,7 +18,7 @@ const MESSAGE_NAME: &[u8] = b"jraft.LocalSnapshotPbMeta";
 fuzz_target!(|message: &[u8]| {
     // First treat the input as the complete table file, to exercise the parsing of its length
     // prefixes. Below, the input is only the protobuf message inside that file.
-    open_from_disk(1, message);
+    open_from_disk(/* index */ 1, message);
 
     let Ok(table) = SnapshotTable::decode(message) else { return };
     assert_eq!(SnapshotTable::decode(&table.encode()).as_ref(), Ok(&table));
@@ -26,6 +26,7 @@ fuzz_target!(|message: &[u8]| {
         let mut components = Path::new(&file.name).components();
         assert!(components.all(|part| matches!(part, Component::Normal(_))), "{:?}", file.name);
     }
+    // Summing the file sizes must not overflow.
     let _ = table.bytes();
 
     let prefixed = |part: &[u8]| [&(part.len() as u32).to_be_bytes(), part].concat();
@@ -39,11 +40,11 @@ fuzz_target!(|message: &[u8]| {
 /// Stores `table_file` as the table of the snapshot at `index`, and opens the snapshot storage.
 /// Returns the table that the storage loaded, if any.
 fn open_from_disk(index: u64, table_file: &[u8]) -> Option<SnapshotTable> {
-    let disk = SimDisk::new(1);
+    let disk = SimDisk::new(/* seed */ 1);
     let dir = Path::new("/snapshot").join(format!("snapshot_{index}"));
     disk.create_dir_all(&dir).unwrap();
     disk.put_file(&dir.join(TABLE_NAME), table_file);
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let opened = FileSnapshotStorage::new(Arc::new(disk), "/snapshot", 1, logger).open().ok()?;
+    let opened = FileSnapshotStorage::new(Arc::new(disk), "/snapshot", /* max_snapshots */ 1, logger).open().ok()?;
     Some(opened.newest?.table().clone())
 }

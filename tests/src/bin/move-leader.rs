@@ -28,6 +28,6 @@ fn main() -> ExitCode {
 }
 
 fn transfer_leadership(args: &Args) -> Result<(), Box<dyn std::error::Error>> {
-    let cli = CliService::new(&args.certificates.runtime().build()?);
+    let cli = CliService::new(&args.certificates.runtime_builder().build()?);
     Ok(block_on(cli.transfer_leader(&args.group, &args.peers, Some(&args.target)))?)
 }

@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 fn find_leader(
     Args { group, peers, certificates }: &Args,
 ) -> Result<Option<PeerId>, Box<dyn Error>> {
-    let runtime = certificates.runtime().build()?;
+    let runtime = certificates.runtime_builder().build()?;
     let cli = CliService::new(&runtime);
     let mut count_by_leader = BTreeMap::<PeerId, usize>::new();
     for peer in peers.peers() {

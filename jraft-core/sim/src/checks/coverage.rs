@@ -252,6 +252,8 @@ impl CoverageTracker {
         let truncated_joint =
             previous_joint.filter(|id| id.index >= view.first_log_index() && is_removed(id));
         coverage.joint_changes_truncated += u64::from(truncated_joint.is_some());
+        // If the node has just appended a configuration as leader, `new` is that configuration and
+        // `old` is the preceding one in its log.
         let Some((new, old)) =
             appended_conf(view, facts).filter(|(new, _)| !is_first_in_term(new, view))
         else {
@@ -277,6 +279,8 @@ impl CoverageTracker {
             self.coverage.starts_from_snapshot += 1;
             return;
         }
+        // The snapshot skips the entries that the node had committed but not yet applied.
+        // `facts.committed` lists the group's committed entries, with index 1 at position 0.
         let skipped =
             node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
         let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
@@ -412,6 +416,7 @@ mod tests {
         World::new(CoverageTracker::default())
     }
 
+    /// Shows the tracker a node in the given state. `log` holds the term of each of its entries.
     fn inspect(
         world: &mut World<CoverageTracker>,
         node: usize,
@@ -470,6 +475,8 @@ mod tests {
         let leader = Some(super::super::support::peer(1));
         let follower = FakeNode { leader, ..FakeNode::new(Role::Follower, 3, &[1, 3]) };
         world.inspect(0, &follower).unwrap();
+        // The first argument of `responds` is the responding node. The arguments of `vote_response`
+        // are the term and whether the vote is granted.
         world.responds(0, &vote(2, 4, (2, 3), true), &vote_response(3, false)).unwrap();
         world.responds(0, &vote(2, 4, (1, 1), true), &vote_response(3, false)).unwrap();
         world.responds(0, &vote(2, 4, (2, 3), false), &vote_response(4, true)).unwrap();
@@ -485,7 +492,7 @@ mod tests {
         let mut world = world();
         world.start(0).unwrap();
         inspect(&mut world, 0, Role::Follower, 1, &[1]);
-        let appended = entries(1, &[1, 1]);
+        let appended = entries(/* prev_index */ 1, /* terms */ &[1, 1]);
         world
             .observe(&Observation::Appends { node: 0, prev_term: None, entries: &appended })
             .unwrap();
@@ -509,6 +516,7 @@ mod tests {
         let mut world = world();
         let leader =
             |term, conf, log: &[u64]| FakeNode { conf, ..FakeNode::new(Role::Leader, term, log) };
+        // The arguments of `conf` are the entry's index and term, the voters and the old voters.
         let mut with_learner = conf(1, 1, &[0, 1], &[]);
         with_learner.conf = jraft_core::members::Configuration::new(
             with_learner.conf.peers().to_vec(),
@@ -527,6 +535,9 @@ mod tests {
 
     #[test]
     fn counts_snapshots() {
+        // `last` is a snapshot's last entry, and `state` is a hash of its contents. The
+        // arguments of `install` are the leader, its term, and the `(index, term)` of that last
+        // entry.
         let (mut world, last) = (world(), ConfigurationEntry::default());
         world.start(0).unwrap();
         let loads = |applied| Observation::Loads { node: 0, last: id(applied, 1), state: 0 };

@@ -153,22 +153,21 @@ fn commands_apply_once_on_lossy_network() {
 }
 
 /// A fence is a request that invalidates the commands that its sender forwarded earlier (see
-/// `fences.rs`). `origin` identifies the sender, and each of its fences starts a new epoch. The
-/// last argument of `admit` is true for a fence and false for a command.
+/// `fences.rs`). `origin` identifies the sender, and each of its fences starts a new epoch.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the other caller needs a thread of its own")]
 fn no_command_is_admitted_after_its_fence() {
+    let sender = |origin, epoch| ForwardId { origin, number: epoch };
     let fences = Arc::new(Fences::default());
     let (admitted_tx, admitted_rx) = std::sync::mpsc::channel();
     let shared_fences = Arc::clone(&fences);
     let send_fence = move || {
         std::thread::spawn(move || {
-            drop(shared_fences.admit(Term(1), ForwardId { origin: 7, number: 1 }, true).unwrap());
+            drop(shared_fences.admit(Term(1), sender(7, 1), /* is_fence */ true).unwrap());
             admitted_tx.send(()).unwrap();
         })
     };
-    let sender = |origin, epoch| ForwardId { origin, number: epoch };
-    let permit = fences.admit(Term(1), sender(7, 0), false).unwrap();
+    let permit = fences.admit(Term(1), sender(7, 0), /* is_fence */ false).unwrap();
     let fence_thread = permit.run(|| {
         let fence_thread = send_fence();
         // The fence must wait until the admitted command has been queued.
@@ -176,7 +175,7 @@ fn no_command_is_admitted_after_its_fence() {
         fence_thread
     });
     fence_thread.join().unwrap();
-    let is_admitted = |term, sender| fences.admit(Term(term), sender, false).is_ok();
+    let is_admitted = |term, id| fences.admit(Term(term), id, /* is_fence */ false).is_ok();
     assert!(!is_admitted(1, sender(7, 0)), "a command of an earlier epoch must be rejected");
     assert!(
         is_admitted(1, sender(7, 1)) && is_admitted(1, sender(8, 0)),

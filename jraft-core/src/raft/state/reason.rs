@@ -67,6 +67,7 @@ pub(crate) enum Reason {
     SteppedDownBecause(Box<Self>),
     #[error("Majority of the group dies: {dead}/{total}")]
     QuorumLost { dead: usize, total: usize },
+    /// `full` holds the storage error if the disk stalled because it is full.
     #[error("disk completed no write for {} ms while followers made progress{}", stalled_for.as_millis(), error_suffix(full))]
     DiskStalled { stalled_for: Duration, full: Option<Status> },
     #[error("Raft leader is transferring leadership to {0}")]
@@ -146,6 +147,8 @@ pub(crate) enum Reason {
      was forced"
     )]
     ClusterIdMismatch(NodeId),
+    /// The incarnation is the ID of the data directory. The node changes it so that the leader
+    /// treats the node as a member that has lost data.
     #[error("the data directory is a stale copy; the node is renewing its incarnation")]
     RenewingIncarnation,
 
@@ -194,7 +197,7 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
-    const fn error(&self) -> RaftError {
+    const fn error_code(&self) -> RaftError {
         match self {
             Self::Started
             | Self::SingleVoter
@@ -302,7 +305,7 @@ impl Reason {
             Self::SnapshotFailed(status) | Self::LeaderRejected(status) | Self::Halted(status) => {
                 status.clone()
             }
-            other => Status::new(other.error(), other.to_string()),
+            other => Status::new(other.error_code(), other.to_string()),
         }
     }
 }
@@ -315,7 +318,7 @@ fn describe_divergence(divergence: &LogDivergence) -> String {
     format!(
         "log divergence: entry {index} is committed on this node, but leader {leader} has a \
          different one. Keep the data directories of all members, because each side may have \
-         data that the other lacks. This node stays inactive until you choose one. To \
+         data that the other lacks. This node stays inactive until you choose a side. To \
          discard its data, move its directory away, and the group will restore it. To keep \
          its data, see \"Log divergence\" in docs/operations.md. Likely causes: members were \
          started with different initial configurations, or a stale copy of a directory was \

@@ -1,4 +1,5 @@
-//! The admin RPCs that SOFAJRaft does not have: node reports, flight recorder data and clocks.
+//! The admin RPCs that SOFAJRaft does not have. They return a node's status report, its flight
+//! recorder data (a history of recent events) and its wall clock time.
 //!
 //! They are sent like application requests (`UserRequest`), which every transport supports.
 //! Requests and responses are MessagePack with named fields, so later versions can add fields. The

@@ -1,9 +1,9 @@
 //! Mutual TLS on top of any [`Net`](super::Net).
 //!
-//! [`TlsFiles`] specifies the certificate files, and lists the peers that are authorized as members
-//! or clients. [`TlsNet`] applies that configuration, reloads the files when they change, and
-//! closes connections that are no longer authorized. Each port's handshakes may use at most a fifth
-//! of the event loop's time, so that a flood of handshakes does not delay heartbeats.
+//! [`TlsFiles`] specifies the certificate files, and lists the certificate names of the members and
+//! the administrators. [`TlsNet`] applies that configuration, reloads the files when they change,
+//! and closes connections that are no longer authorized. Each port's handshakes may use at most a
+//! fifth of the event loop's time, so that a flood of handshakes does not delay heartbeats.
 
 mod acceptor;
 mod configs;

@@ -63,7 +63,7 @@ impl Scenario {
     }
 
     /// `until-converged`: waits until all nodes are up, have one leader, and have applied the same
-    /// log.
+    /// log. Prints `converged`, or the state of the nodes after a timeout.
     pub(super) fn until_converged(&mut self, words: &mut Words<'_>) -> CommandResult {
         let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         if self.wait(timeout, |scenario| is_converged(&scenario.world)) {

@@ -29,7 +29,7 @@ impl NodeState {
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
         let can_campaign = |successor: &Replicator| {
-            !leadership.is_lease_enabled() || successor.contact.can_campaign()
+            !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
         candidates
             .max_by_key(|(successor, priority)| {

@@ -39,7 +39,8 @@ impl Leadership {
             .for_each(|replicator| replicator.contact.forget_lease_confirmation());
     }
 
-    /// Releases the lease, so that a successor need not wait for it to expire.
+    /// Releases the lease, so that a successor need not wait for it to expire. Does nothing if
+    /// reads do not use leases, in which case `sender.lease` is `None`.
     pub(in crate::raft::handler) fn release_lease(&mut self, log: &Log, step: &mut Step) {
         if self.sender.lease.is_none() {
             return;
@@ -75,7 +76,9 @@ impl Leadership {
         self.sender.lease.is_none() || successor_confirmed() && quorum_confirmed()
     }
 
-    pub(in crate::raft::handler) fn is_lease_enabled(&self) -> bool {
+    /// Returns whether the leader's messages currently request a lease. A duration of 0 releases
+    /// it.
+    pub(in crate::raft::handler) fn is_requesting_lease(&self) -> bool {
         self.sender.lease.is_some_and(|lease| lease.ms > 0)
     }
 
@@ -86,7 +89,7 @@ impl Leadership {
                 replicator.contact.lease_confirmed_at()
             })
         };
-        self.is_lease_enabled()
+        self.is_requesting_lease()
             && granted_at().is_some_and(|granted_at| {
                 now.since(granted_at) < self.sender.setup.timing.leader_lease
             })
@@ -106,14 +109,14 @@ impl NodeState {
     /// this leader but grants no lease.
     pub(in crate::raft::handler) fn resume_lease_requests_and_warn_if_no_lease(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
-        let is_wanted = leadership.is_lease_enabled();
-        if !is_wanted
+        let was_requesting = leadership.is_requesting_lease();
+        if !was_requesting
             && leadership.transfer.is_none()
             && leadership.earliest_lease_request_at <= step.now
         {
             leadership.set_lease_wanted(true);
         }
-        if !is_wanted
+        if !was_requesting
             || !leadership.is_first_entry_committed()
             || leadership.has_lease(&self.conf, step.now)
         {

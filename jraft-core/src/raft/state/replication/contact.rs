@@ -117,8 +117,8 @@ impl Contact {
 
     /// Returns whether the peer could campaign once this leader releases its lease. A recently
     /// restarted peer cannot campaign until any lease that it may have granted before the restart
-    /// has expired. The leader detects this case because the peer's latest response does not
-    /// confirm the lease number.
+    /// has expired. Until then, its responses confirm the leadership but not the lease number, so
+    /// the lease confirmation is older than the leadership confirmation.
     pub(crate) fn can_campaign(&self) -> bool {
         self.lease_released_at() >= self.leadership_confirmed_at
     }

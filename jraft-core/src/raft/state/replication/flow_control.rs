@@ -80,8 +80,9 @@ impl FlowControl {
     }
 
     /// Returns the target size of a request: the bytes that the peer acknowledges in about 2 ms.
-    /// Small requests let the peer write one while it receives the next. The size is rounded up to
-    /// a power of two, so that peers of similar speed get the same size and can share batches.
+    /// With small requests, the peer can write one request to disk while it receives the next. The
+    /// size is rounded up to a power of two, so that peers of similar speed get the same size and
+    /// the leader can send them the same batch of entries.
     pub(crate) fn request_bytes(&self) -> usize {
         let bytes = usize::try_from(self.rate.best().unwrap_or(0) / 512).unwrap_or(MAX_WINDOW);
         bytes.min(MAX_WINDOW).next_power_of_two().max(MIN_REQUEST_BYTES)

@@ -67,7 +67,7 @@ async fn start(
     log: &Logger,
 ) -> Result<RaftGroupService, Box<dyn Error>> {
     let options = args.options()?;
-    let runtime = args.certificates.runtime().logger(log.clone()).build()?;
+    let runtime = args.certificates.runtime_builder().logger(log.clone()).build()?;
     let builder = RaftGroupService::builder(args.group.clone(), args.me.clone())
         .runtime(&runtime)
         .initial_conf(args.peers.clone())
