@@ -28,7 +28,8 @@ fn main() {
 fn bench_codec() {
     for (count, size) in [(1_u64, 16), (64, 16), (1024, 16), (64, 1024)] {
         let payloads: Vec<Bytes> = (0..count).map(|_| Bytes::from(vec![7; size])).collect();
-        let RaftRequest::AppendEntries(mut request) = append_with_payloads(1_000_000, payloads)
+        let first_index = 1_000_000;
+        let RaftRequest::AppendEntries(mut request) = append_with_payloads(first_index, payloads)
         else {
             unreachable!()
         };
@@ -55,7 +56,7 @@ fn bench_codec() {
         let frame_time = started.elapsed();
         let started = Instant::now();
         for _ in 0..rounds {
-            let decoded = decode(Accepts::Requests, 64 << 20, &frame);
+            let decoded = decode(Accepts::Requests, /* max_content */ 64 << 20, &frame);
             let Ok(Some(Frame::Request(frame))) = decoded else { unreachable!() };
             let class = Class::find(&frame.class).unwrap();
             std::hint::black_box(decode_request(class, &frame.header, &frame.content).unwrap());

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 /// Returns the frame of a ping with request ID `id` and a timeout of 1000 ms.
 fn ping_frame(id: i32) -> Vec<u8> {
-    encode_request(&RaftRequest::Ping, 1).to_frame(id, 1000).to_vec()
+    encode_request(&RaftRequest::Ping, /* wall_ms */ 1).to_frame(id, 1000).to_vec()
 }
 
 #[test]
@@ -54,7 +54,8 @@ fn connection_awaiting_responses_is_not_idle() {
             Server::start(Arc::new(PipeNet::new()), FakeNode::holding_append_responses(), options)
                 .await;
         let mut raw_client = server.connect_raw().await;
-        raw_client.send(&encode_request(&append(1, 1), 1).to_frame(1, 300_000)).await;
+        let request = encode_request(&append(/* first_index */ 1, /* count */ 1), /* wall_ms */ 1);
+        raw_client.send(&request.to_frame(/* id */ 1, /* timeout_ms */ 300_000)).await;
         raw_client.send(&ping_frame(2)).await;
         wait_ms(120_000).await;
         // Respond to the AppendEntries request, whose first entry has index 1.
@@ -114,7 +115,7 @@ fn limits_memory_across_connections() {
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let content_len = 1 << 20;
         let large_frame = encode_user_request(UserMessage::new("test.Echo", vec![0; content_len]));
-        let large_frame = large_frame.to_frame(7, 1);
+        let large_frame = large_frame.to_frame(/* id */ 7, /* timeout_ms */ 1);
         let frame_header = large_frame.slice(..large_frame.len() - content_len);
         let written_bytes = Arc::new(Mutex::new(0));
         let started = Instant::test_now();
@@ -204,8 +205,9 @@ impl Accept for FailingAccept {
 #[test]
 fn aborted_connection_does_not_delay_accept() {
     run_paused(async {
-        // Error 24 is EMFILE (too many open files). After each of the three errors, the server
-        // pauses for 100 ms before it calls `accept` again.
+        // Error 24 is EMFILE (too many open files). After each of three such errors, the server
+        // pauses for 100 ms before it calls `accept` again. After an aborted connection, it does
+        // not pause.
         let descriptor_error = || io::Error::from_raw_os_error(24);
         let aborted_error = || io::Error::from(io::ErrorKind::ConnectionAborted);
         for (error, pause_ms) in [(aborted_error as fn() -> io::Error, 0), (descriptor_error, 300)]

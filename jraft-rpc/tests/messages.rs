@@ -60,7 +60,8 @@ impl ProtoBuilder {
         self.bytes(1, "counter").bytes(2, "a:1").bytes(3, "b:2")
     }
     /// Builds an `AppendEntriesRequest` of term 1 whose `prev_log_index` is `prev`. Fields 4 to 9
-    /// are `term`, `prev_log_term`, `prev_log_index`, `entries`, `committed_index` and `data`.
+    /// are `term`, `prev_log_term`, `prev_log_index`, `entries`, `committed_index` and `data`. Each
+    /// of `metas` describes one entry, and `data` holds the concatenated payloads of all entries.
     fn append(self, prev: u64, metas: &[Self], data: Option<&[u8]>) -> Self {
         let mut message = self.ids().number(4, 1).number(5, 1).number(6, prev);
         for meta in metas {
@@ -111,6 +112,7 @@ fn rejects_invalid_entries() {
         ),
         (try_decode(&[meta(2, MINUS_ONE)], data), "data_len is negative: -1"),
         (try_decode(&[meta(0, 5)], data), "entry has type UNKNOWN"),
+        // No entry type has the number 4, and protobuf treats an unknown enum value as absent.
         (
             try_decode(&[meta(4, 5)], data),
             "unparsable: AppendEntriesRequest: missing required field entry type",
@@ -329,7 +331,7 @@ fn server_exception_means_missing_processor_only_if_empty() {
         error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b""),
         RaftError::EINTERNAL
     );
-    let busy_status = ResponseStatus::from_number(4).unwrap();
+    let busy_status = ResponseStatus::from_number(/* SERVER_THREADPOOL_BUSY */ 4).unwrap();
     assert_eq!(error_code(busy_status, b"", b""), RaftError::EINTERNAL);
 }
 
@@ -340,7 +342,7 @@ fn error_responses_reach_caller() {
     let busy_status = Status::new(RaftError::EBUSY, "later");
     let error_frame = |status: &Status| {
         let mut bytes = Vec::new();
-        encode_error(&mut bytes, 1, 1, status);
+        encode_error(&mut bytes, /* id */ 1, /* codec */ 1, status);
         decode_response_frame(&bytes)
     };
     let error = error_frame(&busy_status);
@@ -444,7 +446,7 @@ proptest! {
             RaftResponse::TimeoutNow(TimeoutNowResponse { term, success: is_success }),
         ] {
             let mut bytes = Vec::new();
-            encode_response(&mut bytes, 3, 1, &response);
+            encode_response(&mut bytes, /* id */ 3, /* codec */ 1, &response);
             let frame = decode_response_frame(&bytes);
             prop_assert!(!frame.content.is_empty());
             let expected = match response {

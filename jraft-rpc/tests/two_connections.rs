@@ -39,13 +39,13 @@ fn heartbeats_and_votes_bypass_entries() {
         let call = |request| fixture.client.call(&fixture.endpoint, request, TIMEOUT);
         // The server does not read this request yet, so it fills the bulk connection.
         let large_call = call(append_with_payloads(1, vec![Bytes::from(vec![7; 8 << 20])]));
-        let RaftRequest::AppendEntries(mut probe) = append(3, 0) else { unreachable!() };
+        let RaftRequest::AppendEntries(mut probe) = append(3, /* count */ 0) else { unreachable!() };
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
         let user_call =
             fixture.client.invoke(&fixture.endpoint, UserMessage::new("x", ""), TIMEOUT);
         let started = Instant::test_now();
-        let heartbeat = append(9, 0);
+        let heartbeat = append(9, /* count */ 0);
         let get_leader = GetLeaderRequest { group: "counter".parse().unwrap(), peer: None };
         for request in [heartbeat, vote("counter", 7), RaftRequest::GetLeader(get_leader)] {
             let name = request.name();
@@ -111,8 +111,8 @@ fn silent_connection_triggers_heartbeat_on_sibling() {
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert_eq!(started.elapsed().as_millis(), 4000);
             wait_ms(1).await;
-            // Only the stalled connection has reconnected. The other one is idle, so if it was
-            // closed, it reconnects on its next call.
+            // Only the stalled connection has reconnected. The other one is idle: if it was closed,
+            // it reconnects only when the next call needs it.
             assert_eq!(fixture.connect_attempt_times_ms(), [0, 0, 4000]);
             if is_other_dead {
                 assert_eq!(other_connection.frame().await, None);
@@ -184,7 +184,8 @@ fn partition_closes_both_connections_despite_data_in_flight() {
 fn response_on_one_connection_ends_backoff_of_sibling() {
     run_paused(async {
         let fixture = ClientFixture::new();
-        // Let both connections reach a long backoff.
+        // Nothing is listening yet, so both connections keep failing until their reconnect backoff
+        // is long.
         assert!(fixture.send(CallKind::Entries, TIMEOUT).await.is_err());
         wait_ms(500).await;
         assert!(fixture.send(CallKind::Ping, TIMEOUT).await.is_err());

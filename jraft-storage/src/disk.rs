@@ -156,7 +156,7 @@ pub trait DiskLock: Send + Sync {
 #[derive(Debug, Default)]
 pub struct RealDisk {
     random: RandomState,
-    count: AtomicU64,
+    id_counter: AtomicU64,
 }
 
 impl RealDisk {
@@ -245,7 +245,7 @@ impl Disk for RealDisk {
     }
 
     fn unique_id(&self) -> u64 {
-        self.random.hash_one(self.count.fetch_add(1, Ordering::Relaxed))
+        self.random.hash_one(self.id_counter.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -280,8 +280,9 @@ impl DiskFile for File {
     }
 }
 
-/// An `flock` lock. It belongs to the open file description, so it also excludes other engines in
-/// the same process. The operating system releases it when the process exits or is killed.
+/// An `flock` lock. It belongs to the open file description, so it also excludes other users of the
+/// directory in the same process. The operating system releases it when the process exits or is
+/// killed.
 struct RealLock {
     file: File,
     path: PathBuf,
@@ -398,9 +399,9 @@ fn is_full(error: &io::Error) -> bool {
 
 /// Creates a directory and any missing parents, and persists their entries.
 ///
-/// Each level is persisted before the next is created. If the process is killed, only the deepest
-/// existing directory may not be durable yet. Every call therefore starts by fsyncing the parent of
-/// the deepest existing directory.
+/// Each level is persisted before the next is created. If the process is killed midway, every
+/// directory on the path is therefore durable, except possibly the deepest one that exists. To
+/// cover that one, every call starts by fsyncing its parent.
 pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {

@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[test]
 fn access_control_matches_security_md() {
     run(|world| async move {
-        let (_node, transport) = world.start_member(0, 1).await;
+        let (_node, transport) = world.start_member(/* index */ 0, /* group size */ 1).await;
         let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));
         let mut requests: BTreeMap<_, _> =
             classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
@@ -45,10 +45,10 @@ fn access_control_matches_security_md() {
         assert_eq!(Vec::from_iter(requests.keys()), Vec::from_iter(table.keys()));
 
         let other_ca = Authority::new("foreign");
-        let (pair, trusted) =
+        let (certificate_and_key, other_ca_pem) =
             (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
         let foreign =
-            write_tls_files(&world.directory("foreign"), &pair, &(trusted + &world.ca.pem()));
+            write_tls_files(&world.directory("foreign"), &certificate_and_key, &(other_ca_pem + &world.ca.pem()));
         // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
         // is "other certificate", and 3 is "no valid certificate".
         let senders: [(&str, TlsFiles, &[usize]); 8] = [
@@ -111,7 +111,8 @@ fn client_certificate_cannot_forward_commands() {
         let (node, _) = world.start_member(0, 1).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         // The forwarded command: encoding version 1, no flags, and 100 in MessagePack.
-        let add_100 = || forward_request(0, node.node().status().term.0, 0, &[1, 0, 100]);
+        let add_100 =
+            || forward_request(0, node.node().status().term.0, /* epoch */ 0, &[1, 0, 100]);
         let client = world.transport(world.certificate(&["client.corp.test"])).client();
         let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 5);
@@ -198,7 +199,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().start_paused(true).build().unwrap().block_on(async {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let env = tokio_env::tokio_env(1, SystemTime::now(), log);
+        let env = tokio_env::tokio_env(/* seed */ 1, SystemTime::now(), log);
         let dir = tempfile::tempdir().unwrap();
         let world = World { env, pipes: PipeNet::new(), ca: Authority::new("corp"), dir };
         tokio::time::timeout(Duration::from_secs(600), test(world)).await.unwrap();

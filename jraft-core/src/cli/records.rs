@@ -67,6 +67,8 @@ impl CliService {
         results
     }
 
+    /// Measures the clock offset of `peer`, then downloads its records and converts their
+    /// timestamps. `deadline` limits only the measurement.
     async fn request_records(
         &self,
         group: &GroupId,
@@ -76,7 +78,8 @@ impl CliService {
         let mut best_sample = (Duration::MAX, 0);
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
-            // Stop sampling when the deadline is near, which happens on a slow link.
+            // Take no further samples once half of the time for sampling has passed, which happens
+            // on a slow link.
             if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }

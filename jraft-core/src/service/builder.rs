@@ -425,7 +425,7 @@ impl RaftGroupBuilder {
             timer,
             processors: self.processors,
             #[cfg(feature = "wal")]
-            recovery: self.data_dir.zip(self.recover_from),
+            snapshot_recovery: self.data_dir.zip(self.recover_from),
         })
     }
 }

@@ -39,7 +39,7 @@ struct StopOnDrop(Arc<Member>);
 pub(super) struct Member {
     pub(super) node: Node,
     pub(super) runtime: Runtime,
-    /// Keeps the log workers alive until the group is closed.
+    /// Keeps the workers that write and read the log alive until this node has stopped.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
     pub(super) listener: Mutex<Option<ListenerRegistration>>,
     /// Whether the resources have been released. The lock is held throughout the release, so
@@ -154,7 +154,7 @@ impl Member {
     pub(super) async fn release_engine(&self) {
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {
-            self.node.inner().await_shutdown_step("the disk", engine.release()).await;
+            self.node.inner().await_shutdown_step(/* component */ "the disk", engine.release()).await;
         }
     }
 

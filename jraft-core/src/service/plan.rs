@@ -50,6 +50,7 @@ pub(super) struct StartPlan {
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
+    /// Extracts the application's command from a log entry's payload, if the payload wraps it.
     pub(super) extract_command: Option<ExtractCommand>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,
@@ -63,7 +64,7 @@ pub(super) struct StartPlan {
     /// The path of the data directory, and the path of a copied snapshot from which the directory
     /// is initialized if it is new.
     #[cfg(feature = "wal")]
-    pub(super) recovery: Option<(PathBuf, PathBuf)>,
+    pub(super) snapshot_recovery: Option<(PathBuf, PathBuf)>,
 }
 
 impl StartPlan {
@@ -72,7 +73,7 @@ impl StartPlan {
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
         #[cfg(feature = "wal")]
-        if let Some((path, snapshot_dir)) = self.recovery {
+        if let Some((path, snapshot_dir)) = self.snapshot_recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
             super::storages::Storages::recover(path, snapshot_dir, group, &self.env).await?;
         }

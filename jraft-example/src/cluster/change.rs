@@ -20,8 +20,8 @@ impl Cluster {
     /// membership.
     pub(super) async fn replace_server(&mut self, index: usize) -> io::Result<()> {
         assert!(!self.servers[index].is_running(), "cannot replace a running server");
-        let new_member = members::new_member(&self.dir)?;
-        self.servers[index] = self.new_server(new_member)?;
+        let peer = members::create_joining_node(&self.dir)?;
+        self.servers[index] = self.new_server(peer)?;
         self.save_members()?;
         self.servers[index].start().await
     }
@@ -31,10 +31,11 @@ impl Cluster {
     /// # Errors
     /// Returns an error if no port is free, or the server cannot be set up or started.
     pub async fn add_server(&mut self) -> io::Result<()> {
-        let new_member = members::new_member(&self.dir)?;
-        let server = self.new_server(new_member)?;
+        let peer = members::create_joining_node(&self.dir)?;
+        let server = self.new_server(peer)?;
         self.servers.push(server);
-        self.last_stats.push((None, 0));
+        let (stats, previous_fsyncs) = (None, 0);
+        self.last_stats.push((stats, previous_fsyncs));
         self.save_members()?;
         let last = self.servers.len() - 1;
         self.servers[last].start().await

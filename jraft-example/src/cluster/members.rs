@@ -60,7 +60,7 @@ fn bootstrap(dir: &Path, count: usize) -> io::Result<Vec<PeerId>> {
 }
 
 /// Creates the directory of a new node that waits to be added to the group.
-pub(super) fn new_member(dir: &Path) -> io::Result<PeerId> {
+pub(super) fn create_joining_node(dir: &Path) -> io::Result<PeerId> {
     let peer = local_peer(free_ports(1)?[0]);
     write_initial_conf(dir, &peer, EMPTY_CONF)?;
     Ok(peer)
@@ -144,7 +144,7 @@ mod tests {
         let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
         assert!(peers.iter().all(|peer| initial_conf(path, peer).unwrap() == conf));
 
-        peers[1] = new_member(path).unwrap();
+        peers[1] = create_joining_node(path).unwrap();
         save(path, &peers).unwrap();
         assert_eq!(load_or_create(path, 3).unwrap(), peers);
         assert_eq!(initial_conf(path, &peers[1]).unwrap(), "-");

@@ -18,6 +18,7 @@ const MAX_DETECTION_DELAY: u64 = 300_000_000;
 /// longer gap means that the simulator paused the node.
 const MAX_COUNTED_GAP: u64 = 50_000_000;
 
+/// What the check has observed about a node's current process, that is, since its last start.
 #[derive(Clone, Default)]
 struct Process {
     /// When the process was first observed in the error state.
@@ -28,9 +29,9 @@ struct Process {
 }
 
 /// Checks that a node stops acknowledging and committing after a disk failure (I-14).
-pub struct Failure(Vec<Process>);
+pub struct StopOnDiskFailure(Vec<Process>);
 
-impl Failure {
+impl StopOnDiskFailure {
     /// Creates the check for `nodes` nodes.
     pub fn new(nodes: usize) -> Self {
         Self(vec![Process::default(); nodes])
@@ -48,7 +49,7 @@ impl Failure {
                 ));
             }
             process.error_state_since.get_or_insert(facts.now);
-        } else if view.role().is_active() && facts.nodes[node].record.lock().failure_reported() {
+        } else if view.role().is_active() && facts.nodes[node].record.lock().has_received_disk_error() {
             if process.error_state_since.is_some() {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
@@ -75,7 +76,7 @@ impl Failure {
     }
 }
 
-impl Check for Failure {
+impl Check for StopOnDiskFailure {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Started { node, .. } => {
@@ -122,7 +123,7 @@ mod tests {
         FakeNode::new(Role::Error, 3, &[])
     }
 
-    fn break_disk(world: &World<Failure>) {
+    fn break_disk(world: &World<StopOnDiskFailure>) {
         let mut record = world.facts.nodes[0].record.lock();
         let error = Err(StorageError::Other("injected failure".into()));
         record.log_synced(1, &error);
@@ -131,7 +132,7 @@ mod tests {
 
     #[test]
     fn allows_responses_decided_before_failure() {
-        let (mut world, request) = (World::new(Failure::new(3)), append(1, 3, (0, 0), &[]));
+        let (mut world, request) = (World::new(StopOnDiskFailure::new(3)), append(1, 3, (0, 0), &[]));
         world.start(0).unwrap();
         world.receives(0, &request).unwrap();
         world.inspect(0, &failed_node()).unwrap();
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn detects_acknowledgements_after_failure() {
-        let mut world = World::new(Failure::new(3));
+        let mut world = World::new(StopOnDiskFailure::new(3));
         let pre_vote = false;
         let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), pre_vote));
         world.inspect(0, &failed_node()).unwrap();
@@ -151,7 +152,8 @@ mod tests {
         world.receives(0, &heartbeat).unwrap();
         world.receives(0, &vote_request).unwrap();
         assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "I-14");
-        assert_violates(&world.responds(0, &vote_request, &vote_response(4, true)), "I-14");
+        let granted_vote = vote_response(4, /* granted */ true);
+        assert_violates(&world.responds(0, &vote_request, &granted_vote), "I-14");
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), pre_vote)), "I-14");
         // A failed node may still reject a vote request.
         world.responds(0, &vote_request, &vote_response(4, false)).unwrap();
@@ -162,7 +164,7 @@ mod tests {
 
     #[test]
     fn detects_ignored_failure_excluding_pauses() {
-        let mut world = World::new(Failure::new(3));
+        let mut world = World::new(StopOnDiskFailure::new(3));
         world.start(0).unwrap();
         break_disk(&world);
         world.wait(60_000);
@@ -177,7 +179,7 @@ mod tests {
 
     #[test]
     fn detects_commit_after_failure() {
-        let mut world = World::new(Failure::new(3));
+        let mut world = World::new(StopOnDiskFailure::new(3));
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[3; 9]).committed(4)).unwrap();
         let failed_node = FakeNode::new(Role::Error, 3, &[3; 9]);
         world.inspect(0, &failed_node.clone().committed(5)).unwrap();
@@ -187,7 +189,7 @@ mod tests {
 
     #[test]
     fn detects_leaving_error_state() {
-        let mut world = World::new(Failure::new(3));
+        let mut world = World::new(StopOnDiskFailure::new(3));
         break_disk(&world);
         world.inspect(0, &failed_node()).unwrap();
         assert_violates(&world.inspect(0, &follower()), "I-14");

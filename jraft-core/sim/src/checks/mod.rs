@@ -257,7 +257,7 @@ impl Checker {
 fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),
-        Box::new(failure::Failure::new(nodes)),
+        Box::new(failure::StopOnDiskFailure::new(nodes)),
         Box::new(membership::Membership),
         Box::new(changes::Changes),
         Box::new(votes::Votes::default()),

@@ -50,7 +50,7 @@ mod tests {
     /// Returns a group in which node 0 has restarted and recovered its vote for itself in term 3.
     fn restarted_world() -> World<NewTerm> {
         let mut world = World::new(NewTerm);
-        world.persist_meta(0, 3, Some(0));
+        world.persist_meta(0, /* term */ 3, /* voted for */ Some(0));
         world.start(0).unwrap();
         let meta = RaftMeta::new(Term(3), Some(peer(0)));
         let disk_op_number = 2;
@@ -62,10 +62,9 @@ mod tests {
     fn allows_campaign_in_new_term() {
         let mut world = restarted_world();
         world.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
-        // The last argument of `vote` is `true` for a pre-vote.
-        world.sends(0, &vote(0, 4, (0, 0), true)).unwrap();
+        world.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ true)).unwrap();
         world.inspect(0, &FakeNode::new(Role::Candidate, 4, &[])).unwrap();
-        world.sends(0, &vote(0, 4, (0, 0), false)).unwrap();
+        world.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ false)).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
     }
 
@@ -74,6 +73,7 @@ mod tests {
         for role in [Role::Candidate, Role::Leader] {
             assert_violates(&restarted_world().inspect(0, &FakeNode::new(role, 3, &[])), "I-35");
         }
-        assert_violates(&restarted_world().sends(0, &vote(0, 3, (0, 0), false)), "I-35");
+        let request = vote(0, 3, (0, 0), /* pre_vote */ false);
+        assert_violates(&restarted_world().sends(0, &request), "I-35");
     }
 }

@@ -141,7 +141,7 @@ pub struct Record {
     /// the error yet.
     has_write_failed: bool,
     /// Whether a write or fsync error has been returned to the current process.
-    failure_reported: bool,
+    has_received_disk_error: bool,
     violation: Option<String>,
     /// Notified of each change when it becomes durable.
     listener: Option<Listener>,
@@ -164,7 +164,7 @@ impl Record {
             snapshot_may_be_corrupt: false,
             lost_writes_on_restart: false,
             has_write_failed: false,
-            failure_reported: false,
+            has_received_disk_error: false,
             violation: None,
             listener: None,
         }
@@ -191,12 +191,12 @@ impl Record {
     /// Records that the process exited. The next process uses the handle `disk`.
     pub fn process_exited(&mut self, disk: impl Durability + 'static) {
         self.disk = Box::new(disk);
-        (self.has_write_failed, self.failure_reported) = (false, false);
+        (self.has_write_failed, self.has_received_disk_error) = (false, false);
     }
 
     /// Records a process start, which clears the previous process's failures.
     pub const fn process_started(&mut self) {
-        (self.has_write_failed, self.failure_reported) = (false, false);
+        (self.has_write_failed, self.has_received_disk_error) = (false, false);
     }
 
     /// Returns the contents of a backup taken now.
@@ -238,14 +238,14 @@ impl Record {
     }
 
     /// Returns whether the current process has received a write or fsync error.
-    pub const fn failure_reported(&self) -> bool {
-        self.failure_reported
+    pub const fn has_received_disk_error(&self) -> bool {
+        self.has_received_disk_error
     }
 
     /// Records that the result of a write or fsync was returned to the node. Any error except a
-    /// full disk sets `failure_reported`.
+    /// full disk sets `has_received_disk_error`.
     pub fn note_result_returned_to_node(&mut self, result: &Result<(), StorageError>) {
-        self.failure_reported |= result.as_ref().is_err_and(|error| !error.is_full());
+        self.has_received_disk_error |= result.as_ref().is_err_and(|error| !error.is_full());
     }
 
     /// Returns whether the last start recovered less than had been written.

@@ -105,6 +105,7 @@ impl Clock for OsClock {
         Box::pin(async move { tokio::time::sleep(deadline.since(clock.now())).await })
     }
 
+    /// Returns the total time for which the system has been suspended since it booted.
     #[cfg(any(target_os = "linux", target_os = "android"))]
     fn suspended(&self) -> Duration {
         let awake_time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);

@@ -53,7 +53,7 @@ pub(super) fn identify(certificate: &CertificateDer<'_>, files: &TlsFiles) -> Id
 ///
 /// The server's responses count as votes and acknowledgements, so `members` applies to servers as
 /// well as to clients.
-pub(super) fn check_server(
+pub(super) fn check_server_is_member(
     certificate: &CertificateDer<'_>,
     files: &TlsFiles,
 ) -> Result<(), String> {

@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 use super::acceptor::TlsAcceptor;
 use super::describe::{certificate_error, translate_error};
 use super::files::{TlsError, TlsFiles};
-use super::names::{CertifiedHosts, check_server, server_name};
+use super::names::{CertifiedHosts, check_server_is_member, server_name};
 use super::revocable::PeerCredentials;
 use super::shared::Shared;
 use super::trust::Side;
@@ -67,9 +67,9 @@ impl TlsNet {
         !self.shared.active_config().files.members.is_empty()
     }
 
-    /// Returns the name that clients verify when they connect to `host`, if this process's
-    /// certificate lacks that name. Such clients cannot connect. Returns `None` if the certificate
-    /// has the name.
+    /// Checks that this process's certificate contains the name that clients verify when they
+    /// connect to `host`. Returns `None` if it does. Otherwise those clients cannot connect, and
+    /// the missing name is returned.
     pub fn missing_name(&self, host: &str) -> Option<String> {
         let current = self.shared.active_config();
         let name = current.files.server_name.as_deref().unwrap_or(host);
@@ -95,7 +95,7 @@ impl Net for TlsNet {
         let current = self.shared.active_config();
         if current.files.connect_plain {
             // A plaintext connection has no certificates and no identity, and never expires.
-            let peer = PeerCredentials::new(Vec::new(), Side::Server, None, u64::MAX);
+            let peer = PeerCredentials::new(Vec::new(), Side::Server, /* identity */ None, u64::MAX);
             return ready(Ok(self.shared.register_revocable(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);
@@ -110,7 +110,7 @@ impl Net for TlsNet {
             let stream = stream.map_err(|error| translate_error(io::ErrorKind::Other, &error))?;
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             let leaf = certificates.first().ok_or(io::ErrorKind::InvalidData)?;
-            check_server(leaf, &current.files).map_err(certificate_error)?;
+            check_server_is_member(leaf, &current.files).map_err(certificate_error)?;
             // The option `bind_names` requires the certificate to name the host. The handshake does
             // not guarantee that: if the option `server_name` is set, the handshake verifies that
             // name instead of the host.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::configs::TlsConfigs;
 use super::files::{PlainRule, TlsError, TlsFiles};
-use super::names::{check_names, check_server, identify};
+use super::names::{check_names, check_server_is_member, identify};
 use super::pem::PemFiles;
 use super::revocable::{PeerCredentials, RevocableStream};
 use super::trust::{Side, unix_time};
@@ -66,7 +66,7 @@ impl ActiveConfig {
             return Some(format!("peer certificate {reason}"));
         }
         if peer.side == Side::Server {
-            return check_server(certificate, &self.files).err();
+            return check_server_is_member(certificate, &self.files).err();
         }
         let identity = peer.identity.as_ref()?;
         let new_identity = identify(certificate, &self.files);

@@ -33,8 +33,8 @@ fn disk_with_snapshots(indexes: &[u64], max_snapshots: usize) -> SimDisk {
     let mut storage = storage_retaining(&disk, max_snapshots);
     storage.open().unwrap();
     for index in indexes {
-        let installed = false;
-        save(&mut storage, *index, installed).unwrap();
+        let is_from_leader = false;
+        save(&mut storage, *index, is_from_leader).unwrap();
     }
     disk
 }

@@ -23,9 +23,9 @@ pub(crate) enum Until {
     /// The batch ends at this seed, which is not run.
     Seed(u64),
     /// The batch ends when its runs add up to this much simulated time, in nanoseconds.
-    Simulated(u64),
+    SimulatedNanos(u64),
     /// The batch ends after this much real time.
-    Real(Duration),
+    RealTime(Duration),
 }
 
 /// A sequence of seeds to run.
@@ -126,7 +126,7 @@ impl Batch {
                     return summary;
                 }
             }
-            if matches!(self.until, Until::Real(limit) if stopwatch.elapsed() >= limit) {
+            if matches!(self.until, Until::RealTime(limit) if stopwatch.elapsed() >= limit) {
                 // Start no new runs, but wait for those in progress.
                 stop.store(true, Ordering::Relaxed);
             }
@@ -140,7 +140,7 @@ impl Batch {
 
     fn is_done(&self, summary: &Summary) -> bool {
         let is_time_reached =
-            matches!(self.until, Until::Simulated(time) if summary.simulated_ns >= time);
+            matches!(self.until, Until::SimulatedNanos(time) if summary.simulated_ns >= time);
         is_time_reached || self.fail_fast && !summary.violations.is_empty()
     }
 
@@ -148,8 +148,8 @@ impl Batch {
     fn completed_fraction(&self, summary: &Summary, stopwatch: &Stopwatch) -> f64 {
         match self.until {
             Until::Seed(end) => summary.runs as f64 / (end - self.first_seed) as f64,
-            Until::Simulated(time) => summary.simulated_ns as f64 / time as f64,
-            Until::Real(limit) => stopwatch.elapsed().as_secs_f64() / limit.as_secs_f64(),
+            Until::SimulatedNanos(time) => summary.simulated_ns as f64 / time as f64,
+            Until::RealTime(limit) => stopwatch.elapsed().as_secs_f64() / limit.as_secs_f64(),
         }
     }
 }

@@ -91,9 +91,10 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
     let RunArgs { seed, seeds, hours, common, trace } = args;
     let single_seed = seed.map(|seed| Seeds { first: seed, end: seed.saturating_add(1) });
     let seeds = single_seed.or(*seeds).unwrap_or(Seeds { first: 1, end: 101 });
+    let nanos_per_hour = 3600e9;
     let (first_seed, until) = match hours {
         None => (seeds.first, Until::Seed(seeds.end)),
-        Some(hours) => (1, Until::Simulated((hours * 3600e9) as u64)),
+        Some(hours) => (1, Until::SimulatedNanos((hours * nanos_per_hour) as u64)),
     };
     let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
     let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
@@ -117,7 +118,7 @@ fn thread_count(requested: Option<NonZeroUsize>) -> usize {
 fn soak(args: &SoakArgs) -> Result<bool, String> {
     let first_seed = args.from.unwrap_or_else(real_time::fresh_seed);
     eprintln!("starting at seed {first_seed}");
-    let until = Until::Real(Duration::from_secs(args.minutes * 60));
+    let until = Until::RealTime(Duration::from_secs(args.minutes * 60));
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
     run_batch(
@@ -223,8 +224,8 @@ fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
         }
         Err(RunError::Plan(_)) => None,
     };
-    let mut report = |line: &str| eprintln!("{line}");
-    let shrunk = shrink(&plan, args.budget, &mut run, &mut report);
+    let mut print_progress = |line: &str| eprintln!("{line}");
+    let shrunk = shrink(&plan, args.budget, &mut run, &mut print_progress);
     let shrunk = shrunk.map_err(|reason| format!("{}: {reason}", args.plan.display()))?;
     let path = args.out.clone().unwrap_or_else(|| shrunk_path(&args.plan));
     let result = fs::write(&path, shrunk.plan.to_string());

@@ -1,5 +1,7 @@
 //! The links between nodes: partitions, delay, loss and duplication. Each random decision is
 //! derived from the message's header, so it does not depend on unrelated messages.
+//!
+//! A *script* is a hand-written test scenario. It can add rules that hold or drop chosen messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -250,7 +252,7 @@ pub struct NetStats {
     /// The number of Raft requests sent, indexed by [`MessageKind`], whose first seven variants are
     /// the requests.
     pub requests: [u64; 7],
-    /// Bytes of entry data in those requests.
+    /// Bytes of entry data in all Raft requests sent.
     pub entry_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Minimizes a failing plan.
+//! Minimizes a failing plan. A plan describes one run: its settings, workload and fault events.
 //!
 //! Random decisions are independent of each other (see `rng.rs`), so removing part of a plan leaves
 //! the rest of the run similar. A simplified plan is kept if it violates the same invariant as the
@@ -89,8 +89,7 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 const SIMPLIFICATIONS: [Simplification; 26] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
-    // `survivors` is the number of members left after a final, permanent quorum loss. 0 skips it.
-    ("no survivors", |plan| plan.survivors = 0),
+    ("no permanent quorum loss", |plan| plan.survivors = 0),
     ("no per-node options", |plan| plan.node_overrides.clear()),
     ("no learners", |plan| plan.learners = 0),
     ("no non-members", |plan| plan.non_members = 0),
@@ -99,7 +98,7 @@ const SIMPLIFICATIONS: [Simplification; 26] = [
     ("one client", |plan| plan.load.clients = 1),
     ("half of the clients", |plan| plan.load.clients = plan.load.clients.div_ceil(2)),
     ("one key", |plan| plan.load.keys = 1),
-    ("no padding", |plan| plan.load.payload = 0),
+    ("no padding in commands", |plan| plan.load.payload = 0),
     ("default think time", |plan| plan.load.think_time = Plan::default().load.think_time),
     ("default client timeout", |plan| plan.load.timeout_ms = Plan::default().load.timeout_ms),
     ("reads through the log", |plan| plan.load.read_index = false),
@@ -261,7 +260,10 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     }
 }
 
-/// Returns simpler alternatives to `action`.
+/// Returns simpler alternatives to `action`. Among crashes, a process kill is simpler than a power
+/// failure, which is simpler than a power failure with torn writes (`Tear`). An immediate crash is
+/// simpler than one that waits until the node reaches a crash point (`CrashAt`) or a disk operation
+/// (`CrashAtOp`) for the `nth` time.
 fn simpler_actions(action: &Action) -> Vec<Action> {
     let simpler_modes = |mode: &CrashMode| match mode {
         CrashMode::Kill => vec![],

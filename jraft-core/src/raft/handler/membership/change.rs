@@ -27,7 +27,8 @@ use crate::raft::state::replication::replicator::Replicator;
 /// The number of election timeouts for which a new voter may be unresponsive before the change is
 /// aborted.
 const CATCH_UP_TIMEOUTS: u32 = 5;
-/// Maximum number of callers that may wait for the readmission of voters that lost their data.
+/// Maximum number of callers that may wait for voters that lost their data to be *readmitted*, that
+/// is, to count toward the quorum again.
 const MAX_READMISSION_WAITERS: usize = 64;
 
 impl Leadership {
@@ -76,7 +77,7 @@ impl NodeState {
         let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
         // `Configuration` equality ignores election priorities, so compare the string forms too. A
         // change that alters nothing succeeds as soon as all voters that lost their data are
-        // readmitted (count toward the quorum again).
+        // readmitted.
         if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
             return match leadership.awaiting_readmission.is_empty() {
                 true => respond_to_change(responder, Ok(new_conf), step),
@@ -130,8 +131,8 @@ impl NodeState {
     pub(crate) fn is_waiting_for_conf_commit(&self) -> bool {
         let is_busy =
             |leadership: &Leadership| leadership.change.is_some() || leadership.transfer.is_some();
-        let may_change = self.is_stable_conf_committed_in_term();
-        self.leadership.as_deref().is_some_and(|leadership| !may_change && !is_busy(leadership))
+        let is_committed = self.is_stable_conf_committed_in_term();
+        self.leadership.as_deref().is_some_and(|leadership| !is_committed && !is_busy(leadership))
     }
 
     /// Appends the new configuration once the new voters have caught up, or aborts the change.
@@ -170,6 +171,8 @@ impl NodeState {
         }
         let voters = change.new_conf.peers();
         let alive_count = voters.iter().filter(|peer| self.is_alive(peer, step.now)).count();
+        // The new voters must be able to form a quorum, unless the caller waived this check with
+        // `ConfigurationChange::force`.
         if alive_count < change.new_conf.quorum() && !change.forced {
             let errors = voters
                 .iter()
@@ -210,7 +213,8 @@ impl NodeState {
         }
     }
 
-    /// Appends a configuration entry, which takes effect immediately.
+    /// Appends a configuration entry, which takes effect immediately. `old_conf` is empty unless
+    /// the configuration is joint.
     pub(in crate::raft::handler) fn append_conf(
         &mut self,
         conf: Configuration,
@@ -257,7 +261,7 @@ impl NodeState {
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
             Some(successor) => {
                 let timeout = self.timing().election_timeout;
-                self.start_transfer(successor, timeout, Cause::Removed, None, step);
+                self.start_transfer(successor, timeout, Cause::Removed, /* responder */ None, step);
             }
             None => self.step_down(self.term, Reason::Removed, step),
         }
@@ -322,6 +326,9 @@ impl NodeState {
             // their data, and would not count toward the quorum of the configuration in the log.
             None => {}
         }
+        // A forced configuration also resolves any conflict between this node's committed log and a
+        // leader's log. The node then takes a new cluster ID, so that it rejects the former
+        // members.
         self.membership.divergence = None;
         self.force_conf(conf, step);
         self.fork_cluster_id(step);

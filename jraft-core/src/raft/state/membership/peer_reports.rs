@@ -99,6 +99,8 @@ impl PeerReports {
         // Name a member as limiting only once it has responded. Until then its versions are
         // assumed, and it may support higher ones.
         let limiting_member = lowest_member.filter(|(versions, has_responded, _)| {
+            // `min` is taken field by field, so this asks whether another member supports a higher
+            // protocol version or a higher application version.
             let is_limiting =
                 member_versions.iter().any(|(other, ..)| other.min(*versions) != *other);
             *has_responded && is_limiting
@@ -113,9 +115,9 @@ impl PeerReports {
     }
 
     /// Returns the group clock, which is the median of the voters' wall clocks. Returns `None`
-    /// unless this node and the voters that reported their clocks within `max_age` form a majority.
-    /// Requiring a majority keeps a new leader from relying on its own clock alone, which might be
-    /// wrong.
+    /// unless this node and the voters that reported their clocks within the last `max_age` form a
+    /// majority. Requiring a majority keeps a new leader from relying on its own clock alone, which
+    /// might be wrong.
     pub(crate) fn group_clock(
         &self,
         voters: &[PeerId],

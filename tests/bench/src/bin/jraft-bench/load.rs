@@ -29,6 +29,7 @@ pub(crate) struct Load {
 /// The JSON result that the leader prints.
 #[derive(Serialize)]
 pub(crate) struct LoadReport {
+    /// The name of the Raft implementation, which distinguishes this report from SOFAJRaft's.
     peer: &'static str,
     ops_per_s: u64,
     p50_us: u64,
@@ -130,6 +131,7 @@ fn submit(
         }
         // Start timing after acquiring the permit, as the SOFAJRaft benchmark does. Otherwise the
         // latency would include the wait for an earlier operation to complete.
+        // With a rate limit, `submitted` is the time at which the operation was due.
         let submitted = schedule.wait_for(number - 1);
         if measurements.needs_backoff.swap(false, Ordering::Relaxed) {
             thread::park_timeout(REJECTION_BACKOFF);
