@@ -140,7 +140,7 @@ fn reply_type_mismatch_reports_log_id() {
         let cluster = TestCluster::start(test_options()).await;
         let node = cluster.leader_node().await;
         let error = node.propose::<i64>(encode_number(TEXT)).await.unwrap_err();
-        // `Sum` replies to `TEXT` with a string, which is not the requested `i64`.
+        // The state machine replies to the command `TEXT` with a string, not the requested `i64`.
         let ProposeError::NoReply { at, .. } = error else { panic!("{error}") };
         assert_eq!(at.index, node.status().committed);
         node.propose::<()>(encode_number(TEXT)).await.unwrap();
@@ -150,6 +150,7 @@ fn reply_type_mismatch_reports_log_id() {
 
 #[test]
 fn state_machine_failure_halts_applying_but_node_stays_active() {
+    // These commands make the state machine return an error and panic, respectively.
     for command in [FAIL, PANIC] {
         in_virtual_time(async {
             let mut cluster = TestCluster::start(test_options()).await;

@@ -49,6 +49,7 @@ fn reads_committed_user_log() {
         let cluster = Cluster::start(|_| {}).await;
         let leader = cluster.node(0);
         let message = async |index| read(leader, index).await.unwrap_err().to_string();
+        // Commits the commands `hello0` to `hello9`, at indexes 2 to 11.
         cluster.commit(0..10).await;
         assert_eq!(
             read(leader, 1).await,
@@ -63,7 +64,7 @@ fn reads_committed_user_log() {
         assert_eq!(read(leader, 0).await, Err(UserLogError::InvalidIndex));
         assert_eq!(message(0).await, "Request index is invalid: 0");
 
-        cluster.compact(0).await;
+        cluster.compact(/* node */ 0).await;
         assert_eq!(read(leader, 11).await, Err(UserLogError::Compacted { index: LogIndex(11) }));
         assert_eq!(message(5).await, "User log is deleted at index: 5");
 
@@ -116,6 +117,7 @@ fn unpersisted_applied_entry_is_read_from_memory() {
     in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         let faults = &cluster.disks[0].faults;
+        // `Some` stalls fsyncs on node 0. The other two nodes form the quorum.
         *faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
         faults.fail_reads.store(true, Ordering::SeqCst);
         cluster.commit(0..2).await;
@@ -169,7 +171,7 @@ fn slow_read_blocks_neither_writes_nor_compaction() {
         let mut slow_read = pin!(read(cluster.node(0), 2));
         assert!(poll_once(slow_read.as_mut()).is_pending());
         cluster.commit(2..4).await;
-        cluster.compact(0).await;
+        cluster.compact(/* node */ 0).await;
         sleep_ms(10).await;
         faults.block_reads.send_replace(false);
         assert_eq!(slow_read.await, Err(UserLogError::Compacted { index: LogIndex(2) }));

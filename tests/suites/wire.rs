@@ -52,8 +52,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(group: &'static str) -> Self {
-        let mut cluster =
-            TestCluster::start_in(&World::with_virtual_time(), group, &cluster::options(2000));
+        let options = cluster::options(/* election_timeout_ms */ 2000);
+        let mut cluster = TestCluster::start_in(&World::with_virtual_time(), group, &options);
         cluster.commit_number(1);
         cluster.await_convergence();
         let terms = cluster.status().iter().map(|status| status.term).collect();
@@ -151,7 +151,7 @@ fn memory_kib() -> u64 {
 }
 
 /// Builds an AppendEntries request from an outsider that knows the group and peer IDs.
-fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> RaftRequest {
+fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> RaftRequest {
     let entry = |(index, data): (usize, &&'static [u8])| {
         let id = LogId::new(LogIndex(1001 + index as u64), Term(1));
         LogEntry::data(id, Bytes::from_static(data)).with_checksum()
@@ -171,7 +171,7 @@ fn append(group: &str, from: &str, to: &str, payloads: &[&'static [u8]]) -> Raft
     })
 }
 
-fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
+fn vote_request(group: &str, from: &str, to: &str) -> RaftRequest {
     RaftRequest::RequestVote(RequestVoteRequest {
         cluster_id: Default::default(),
         group: group.parse().unwrap(),
@@ -187,6 +187,7 @@ fn vote(group: &str, from: &str, to: &str) -> RaftRequest {
 #[test]
 fn invalid_framing_closes_only_that_connection() {
     let mut fixture = Fixture::new("unit");
+    // The arguments are the class name, the header and the content.
     let valid_frame = frame(b"x", b"", b"");
     // In a request frame, bytes 14..16 are the length of the class name, 16..18 that of the header,
     // and 18..22 that of the content.
@@ -255,7 +256,7 @@ fn invalid_requests_are_rejected_without_side_effects() {
 
     let with_data_len = |len: u8| {
         let mut bytes = request_frame(
-            &append(group, &other, &target, &[b"0123456789", b"0123456789"]),
+            &append_request(group, &other, &target, &[b"0123456789", b"0123456789"]),
             REQUEST_ID,
         );
         // `0x20` is the protobuf key of an entry's data length, which is 10 here.
@@ -276,7 +277,8 @@ fn invalid_requests_are_rejected_without_side_effects() {
         &with_data_len(9),
         &Expect::Error(RaftError::EINVAL, "longer than the sum"),
     );
-    let mut corrupt = request_frame(&append(group, &other, &target, &[b"0123456789"]), REQUEST_ID);
+    let mut corrupt =
+        request_frame(&append_request(group, &other, &target, &[b"0123456789"]), REQUEST_ID);
     *corrupt.last_mut().unwrap() ^= 1;
     // Only node 0, to which the request is addressed, verifies the checksum. The other nodes reject
     // the request earlier, because it is not addressed to them.
@@ -292,12 +294,13 @@ fn invalid_requests_are_rejected_without_side_effects() {
     fixture.assert_healthy("a corrupt entry");
 
     let without_header = {
-        let complete = request_frame(&append(group, &other, &target, &[b"x"]), REQUEST_ID);
+        let complete = request_frame(&append_request(group, &other, &target, &[b"x"]), REQUEST_ID);
         let header = u16::from_be_bytes([complete[16], complete[17]]) as usize;
         let content = &complete[22 + class(Class::AppendEntriesRequest).len() + header..];
         frame(class(Class::AppendEntriesRequest), b"", content)
     };
     fixture.assert_reaction("entries without a header", &without_header, &Expect::Ignored);
+    // 200,000 protobuf entries without data (field 7), followed by an empty data field (9).
     let oversized = [b"\x3a\x04\x08\x01\x10\x02".repeat(200_000), b"\x4a\x00".to_vec()].concat();
     let oversized = frame(class(Class::AppendEntriesRequest), b"h", &oversized);
     fixture.assert_reaction(
@@ -316,22 +319,22 @@ fn rejects_requests_for_other_group_or_peer() {
     let peer_not_found = || Expect::Error(RaftError::ENOENT, "Peer id not found");
     fixture.assert_reaction(
         "a vote request for another group",
-        &request_frame(&vote("other", outsider, &target), REQUEST_ID),
+        &request_frame(&vote_request("other", outsider, &target), REQUEST_ID),
         &peer_not_found(),
     );
     fixture.assert_reaction(
         "a vote request for another node",
-        &request_frame(&vote(group, &target, outsider), REQUEST_ID),
+        &request_frame(&vote_request(group, &target, outsider), REQUEST_ID),
         &peer_not_found(),
     );
     fixture.assert_reaction(
         "entries for another group",
-        &request_frame(&append("other", &target, &target, &[b"x"]), REQUEST_ID),
+        &request_frame(&append_request("other", &target, &target, &[b"x"]), REQUEST_ID),
         &peer_not_found(),
     );
     fixture.assert_reaction(
         "entries for another node",
-        &request_frame(&append(group, &target, outsider, &[b"x"]), REQUEST_ID),
+        &request_frame(&append_request(group, &target, outsider, &[b"x"]), REQUEST_ID),
         &peer_not_found(),
     );
     let timeout_now = RaftRequest::TimeoutNow(TimeoutNowRequest {
@@ -428,9 +431,10 @@ fn responses_match_sofajraft_recordings() {
         check_recorded(&mut connection, &format!("{version}/ping"));
         check_recorded(&mut connection, &format!("{version}/bolt.heartbeat"));
         check_recorded(&mut connection, &format!("{version}/error.unknown_group_vote"));
-        // SOFAJRaft would grant this pre-vote. This library rejects it, because the first election
-        // of a group needs the votes of all members, and a SOFAJRaft candidate does not follow that
-        // rule. The expected bytes encode `term = 0, granted = false`.
+        // SOFAJRaft would grant this pre-vote. This library rejects it, because it votes in the
+        // first election of a group only for a candidate that requires the votes of all members,
+        // which a SOFAJRaft candidate does not. The expected bytes encode
+        // `term = 0, granted = false`.
         connection.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(connection.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.probe"));

@@ -100,7 +100,7 @@ impl MemberStatus {
     }
 
     /// Returns whether the node belongs to a different group than `leader`, although the group
-    /// names match. A node of another group may even have the address of a member.
+    /// names match. This is possible even if the node's address is in the leader's configuration.
     pub(super) fn is_in_other_group(&self, leader: &Self) -> bool {
         if self.leader == leader.leader {
             return false;
@@ -110,7 +110,8 @@ impl MemberStatus {
         if let (Some(own_id), Some(leader_id)) = (cluster_id(self), cluster_id(leader)) {
             return own_id.conflicts_with(leader_id);
         }
-        // SOFAJRaft nodes have no cluster ID, so fall back to the configuration.
+        // SOFAJRaft nodes have no cluster ID. Assume another group if neither this node nor the
+        // leader that it reports is in the configuration of `leader`.
         let is_non_member = |peer: &PeerId| {
             leader.members.as_ref().is_some_and(|conf| all_members(conf).all(|other| other != peer))
         };

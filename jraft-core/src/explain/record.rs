@@ -47,7 +47,7 @@ impl fmt::Display for Record {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum RecordKind {
-    /// The node started. It has no earlier records.
+    /// The node started. Records from before the start are lost, because they were only in memory.
     #[serde(rename = "begins")]
     Started,
     /// The node became a candidate.

@@ -16,7 +16,7 @@ impl RaftGroupBuilder {
     /// Starts a node of a forwarding group: every member accepts commands as bytes, and forwards
     /// them to the leader.
     ///
-    /// As with an `App`, a command is applied at most once even if the leader fails, clients can
+    /// As with `start_app`, a command is applied at most once even if the leader fails, clients can
     /// retry safely with [`RawHandle::propose_once`], and the log carries the group time (a
     /// replicated clock).
     ///
@@ -30,8 +30,8 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // `required_version` validates a command and returns the application version that it requires.
-        // These commands are opaque bytes, so each one is valid and requires only version 1.
+        // `required_version` validates a command and returns the application version that it
+        // requires. These commands are opaque bytes, so each is valid and requires version 1.
         let app_info =
             AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
         self.start_forwarding_node(Box::new(machine), app_info).await

@@ -100,7 +100,7 @@ impl NodeImpl {
             reader: Arc::clone(&reader),
             read_thread: parts.reader,
             snapshots,
-            files: parts.files,
+            file_service: parts.files,
         };
         let has_snapshot = snapshot.last.id.index > LogIndex::ZERO;
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };

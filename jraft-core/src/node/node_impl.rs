@@ -52,7 +52,7 @@ pub(crate) struct NodeStorage {
     /// `None` if snapshots are disabled.
     pub(crate) snapshots: Option<Arc<SnapshotThread>>,
     /// Serves snapshots to peers.
-    pub(crate) files: Arc<FileService>,
+    pub(crate) file_service: Arc<FileService>,
 }
 
 /// The shared part of a node.

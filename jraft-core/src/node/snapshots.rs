@@ -61,13 +61,14 @@ impl NodeDriver {
             let status = Status::new(RaftError::ENOENT, "there is no snapshot");
             return node.inbox.send(Event::Response(sent, Err(RpcError::Remote(status))));
         };
-        // The table lists the snapshot's files, and describes the last log entry that it covers.
+        // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that
+        // the snapshot covers, and the configuration at that entry.
         let last = files.table().last.clone();
-        if let RequestKind::Snapshot { last: end, .. } = &mut sent.kind {
-            *end = last.id.index;
+        if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
+            *last_index = last.id.index;
         }
         let reader =
-            node.storage.files.open(files, Arc::clone(&node.storage.read_thread), &node.env);
+            node.storage.file_service.open(files, Arc::clone(&node.storage.read_thread), &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
         let request = InstallSnapshotRequest {
             group: node.id.group.clone(),
@@ -133,8 +134,8 @@ async fn install_with_retries(
 /// Resolves once the peer has downloaded nothing for `idle_timeout`.
 ///
 /// The caller then resends InstallSnapshot, because the peer may have restarted and lost the
-/// request. It must not resend while the download is progressing, because a SOFAJRaft peer blocks
-/// one thread for each such request until the download completes.
+/// request. The caller must not resend while the download is progressing, because a SOFAJRaft peer
+/// blocks one thread for each such request until the download completes.
 async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
     let sent_at = env.clock.now();
     loop {

@@ -57,7 +57,8 @@ impl Harness {
     }
 
     /// Compares the counter with the acknowledged writes. Call it after the workload has stopped.
-    /// `initial_value` is the value before the workload.
+    /// `initial_value` is the value before the workload. `unresolved` are the writes whose outcome
+    /// is unknown, which are retried first.
     ///
     /// # Errors
     /// Returns an error if a request fails, or the nodes do not converge on the value that was

@@ -1,5 +1,7 @@
 //! The state of an accepted connection: requests in flight, queued responses and backpressure.
 //! Corresponds to `Connection` in SOFABolt, the RPC library of SOFAJRaft.
+//!
+//! A listening port limits its client connections. A *slot* is one unit of that limit.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -43,6 +45,7 @@ pub(super) struct Connection {
 
 pub(super) struct State {
     pub(super) out_queue: OutQueue,
+    /// Holds back responses that must be sent in the order of their requests.
     pub(super) order: ResponseOrder<Response>,
     /// The leaders that send heartbeats on this connection. There is more than one only if the
     /// sending process has several addresses.
@@ -54,6 +57,7 @@ pub(super) struct State {
     last_active_at: MonoTime,
     /// The number of bytes received so far for a frame that is still incomplete.
     pub(super) buffered_bytes: usize,
+    /// How fast the incomplete frame is arriving, to detect a stalled sender.
     pub(super) progress: FrameProgress,
     /// Bytes that this connection has charged to the port's memory budget.
     pub(super) held_bytes: usize,
@@ -91,7 +95,7 @@ impl Connection {
         })
     }
 
-    /// Gives the connection a slot, which counts toward the port's connection limit.
+    /// Admits the connection to a slot, and records what is known about its peer.
     pub(super) fn admit(&self, kind: ConnectionKind) {
         let mut state = self.state.lock();
         state.kind = kind;
@@ -170,8 +174,8 @@ impl Connection {
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
     ///
-    /// Returns `None` for an application request if too many connections already have application
-    /// requests in flight.
+    /// Returns `None` for an application request if too many connections are *busy*, which means
+    /// that they have application requests in flight.
     pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
         // Set a deadline, so that a request that never gets a response does not count toward the
@@ -219,7 +223,8 @@ impl Connection {
             limits.remove_busy_connection();
         }
         state.last_active_at = env.clock.now();
-        // A response can reveal that the client is a group member, which is the highest kind.
+        // A response can reveal that the client is a group member. The kind is only ever upgraded:
+        // from unidentified to client to member.
         state.kind = state.kind.max(content.connection_kind());
         let mut put = |response: Response| {
             response.write_to(&mut state.out_queue, options.max_frame_bytes as usize)

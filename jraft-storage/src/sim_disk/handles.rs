@@ -1,4 +1,7 @@
 //! Implements [`Disk`], [`DiskFile`] and [`DiskLock`] for the simulated disk.
+//!
+//! `image` is the simulated file system. `lock_if_alive` locks the disk's state, and fails if the
+//! simulated process that owns the handle has crashed.
 
 use std::ffi::OsString;
 use std::io;
@@ -29,8 +32,8 @@ impl Disk for SimDisk {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let op = Op::Create(path.to_path_buf());
-        // Create the handle inside the closure. If a hook then fails the call, the handle is
-        // dropped, which closes the file.
+        // Create the handle inside the closure. If a fault injection hook then fails the call, the
+        // handle is dropped, which closes the file.
         let file = self.run_mutating_op(op, |image, _| {
             Ok(SimFile { disk: self.clone(), id: image.create(path)? })
         })?;

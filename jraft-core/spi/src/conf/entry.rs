@@ -19,7 +19,7 @@ pub struct ConfigurationEntry {
     pub old_conf: Configuration,
     /// The [incarnation](Self::incarnation) of each voter for which it is known.
     pub incarnations: BTreeMap<PeerId, u64>,
-    /// The cluster ID of the group.
+    /// The ID that distinguishes this group from others with the same name.
     pub cluster_id: ClusterId,
 }
 
@@ -39,7 +39,7 @@ impl ConfigurationEntry {
         let conf = Configuration::new(members.peers.clone(), members.learners.clone());
         let old_conf = Configuration::new(members.old_peers.clone(), members.old_learners.clone());
         let mut conf_entry = Self::new(entry.id, conf, old_conf);
-        conf_entry.decode_incarnations(&members.incarnations);
+        conf_entry.decode_incarnations_and_cluster_id(&members.incarnations);
         Some(conf_entry)
     }
 
@@ -50,7 +50,7 @@ impl ConfigurationEntry {
             old_peers: self.old_conf.peers().to_vec(),
             learners: self.conf.learners().to_vec(),
             old_learners: Vec::new(),
-            incarnations: self.encode_incarnations(),
+            incarnations: self.encode_incarnations_and_cluster_id(),
         }
     }
 
@@ -99,7 +99,7 @@ impl ConfigurationEntry {
     }
 
     /// Encodes the incarnations and the cluster ID for [`EntryPeers::incarnations`].
-    fn encode_incarnations(&self) -> Vec<u64> {
+    fn encode_incarnations_and_cluster_id(&self) -> Vec<u64> {
         if self.incarnations.is_empty() && self.cluster_id == ClusterId::UNKNOWN {
             return Vec::new();
         }
@@ -108,8 +108,8 @@ impl ConfigurationEntry {
         voters.iter().map(incarnation).chain(self.cluster_id.to_wire()).collect()
     }
 
-    /// Decodes the output of [`Self::encode_incarnations`].
-    pub(crate) fn decode_incarnations(&mut self, values: &[u64]) {
+    /// Decodes the output of [`Self::encode_incarnations_and_cluster_id`].
+    pub(crate) fn decode_incarnations_and_cluster_id(&mut self, values: &[u64]) {
         let voters = self.list_peers();
         for (peer, incarnation) in voters.iter().zip(values) {
             self.record_incarnation(peer, *incarnation);

@@ -198,7 +198,7 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
         conf(&meta.peers, &meta.learners)?,
         conf(&meta.old_peers, &meta.old_learners)?,
     );
-    last.decode_incarnations(&meta.incarnations);
+    last.decode_incarnations_and_cluster_id(&meta.incarnations);
     if last.is_valid() {
         Ok(last)
     } else {

@@ -428,7 +428,7 @@ impl Node {
         match request {
             RaftRequest::Ping => reply.send(Ok(RaftResponse::Ping)),
             RaftRequest::GetLeader(_) => reply.send(self.get_leader()),
-            RaftRequest::GetFile(request) => node.storage.files.get_file(request, reply),
+            RaftRequest::GetFile(request) => node.storage.file_service.get_file(request, reply),
             RaftRequest::Cli(request) => {
                 let response = self.clone().serve_cli(request.command, request.caller);
                 let task = async move { reply.send(response.await.map(RaftResponse::Cli)) };

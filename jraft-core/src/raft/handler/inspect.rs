@@ -91,7 +91,7 @@ impl Inspector<'_> {
             peer: &replicator.peer,
             matched: replicator.matched(),
             next: replicator.next_index(),
-            inflight: replicator.inflight(),
+            inflight: replicator.inflight_count(),
         })
     }
 }

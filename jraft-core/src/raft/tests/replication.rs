@@ -88,7 +88,7 @@ fn idle_replicator_sends_new_entries_in_one_request() {
     let mut group = group_with_probes_in_flight(2);
     let progress = |group: &Group| {
         let replicator = group.state(0).replicator(&peer(1));
-        (replicator.matched().0, replicator.next_index().0, replicator.inflight())
+        (replicator.matched().0, replicator.next_index().0, replicator.inflight_count())
         // Entry 11 is the first entry of the leader's term.
     };
     assert_eq!(progress(&group), (0, 11, 1));

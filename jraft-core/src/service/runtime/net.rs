@@ -59,7 +59,8 @@ impl SharedNet {
         if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
             slog::warn!(
                 log,
-                "`members` is not set: every certificate of the CA can write to the log"
+                "`TlsFiles::members` is not set: any client with a certificate signed by \
+                 the CA can write to the Raft log"
             );
         }
         // `missing_name` returns the name that peers expect, if the local certificate lacks it.

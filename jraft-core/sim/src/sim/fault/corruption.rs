@@ -26,7 +26,7 @@ impl World {
             return;
         }
         let (path, length) = &files[selector as usize % files.len()];
-        let key = KeyedRng::new(selector, 0xf11b);
+        let key = KeyedRng::new(selector, /* purpose */ 0xf11b);
         let bit = (key.with(1).number() % 8) as u8;
         self.nodes[node].disk.flip_bit(path, key.number() % length, bit);
         self.mark_corrupt(node, "bit flip");

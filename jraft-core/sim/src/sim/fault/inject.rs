@@ -224,9 +224,11 @@ impl World {
         let wall_time = self.executor.max_correct_wall_time().filter(|_| self.plan().forwarding);
         self.executor.with_clock(Some(node), |clock, now| {
             clock.set_drift(now, 0);
-            // Set this wall clock to the most advanced one. The group time (the replicated clock)
-            // is the median of the voters' wall clocks and never decreases, so it could otherwise
-            // stall until the lagging clocks have caught up.
+            // Set this wall clock to the most advanced correct one. The group time (a clock
+            // replicated through the log) follows the median of the voters' wall clocks but never
+            // decreases, so it could otherwise stall until the lagging clocks have caught up. Only
+            // groups that forward proposals have a group time, so `wall_time` is `None` for other
+            // plans.
             wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
         });
         self.executor.resume_disk(node);

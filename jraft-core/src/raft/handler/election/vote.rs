@@ -81,6 +81,7 @@ impl NodeState {
         if self.role.is_leader_like() || (self.leader.is_some() && self.is_leader_alive(now)) {
             return Some(VoteRejection::HasLeader);
         }
+        // A node that granted a leader a read lease must not vote until that lease expires.
         if self.read.lease.is_active(now) {
             return Some(VoteRejection::LeaseActive);
         }
@@ -99,9 +100,12 @@ impl NodeState {
         self.election.pre_vote = None;
     }
 
-    /// Returns whether this node recently granted a pre-vote to another candidate, or is
-    /// campaigning itself and takes precedence over the requester. It takes precedence if it has
-    /// already passed its pre-vote, or if the logs are equal and it has the smaller address.
+    /// Returns whether this node recently granted a pre-vote to a candidate other than the
+    /// requester.
+    ///
+    /// A campaigning node grants a pre-vote to itself. That grant counts only if this node takes
+    /// precedence over the requester: it has already passed its pre-vote, or the logs are equal and
+    /// it has the smaller address.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
         self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
@@ -111,11 +115,12 @@ impl NodeState {
         })
     }
 
-    /// Returns `None` if the candidate's log is at least as up to date as the local one.
+    /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
+    /// least as up to date as the local one. `NewerLog` means that the local log is newer.
     ///
     /// Electing a candidate with an empty log bootstraps a new group. Such a candidate gets a vote
     /// only if it declares that it needs the votes of all voters. A voter with data would reject
-    /// it, so a unanimous vote proves that the new group discards no data.
+    /// that candidate, so a unanimous vote proves that the new group discards no data.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
@@ -192,8 +197,8 @@ impl NodeState {
             return reject_timeout_now(reply, self.term, step);
         }
         // A node with an empty log must not campaign here, because winning would bootstrap a new
-        // group. It could win: a SOFAJRaft member that voted for it in the same term, before it
-        // lost its data, grants that vote again without checking the log.
+        // group. Such a node could win: if a SOFAJRaft member voted for it in the same term before
+        // the node lost its data, that member grants the vote again without checking the log.
         let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()

@@ -111,8 +111,9 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         Deferred::PublishSnapshot { job_id, .. } => {
             step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
         }
-        // These have no request to reject. An install marker that is not cleared is harmless: the
-        // next startup finds that the log follows the snapshot, and keeps the log.
+        // These have no request to reject. The install marker is an on-disk record of an unfinished
+        // snapshot install. Leaving it is harmless: the next startup finds that the log continues
+        // from the snapshot without a gap, and keeps the log.
         Deferred::ClearInstallMarker(_)
         | Deferred::RequestVotes { .. }
         | Deferred::FailOnDivergence(_) => {}

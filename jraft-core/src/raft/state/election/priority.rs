@@ -4,6 +4,9 @@
 //! members with at least that priority campaign. The first target is the highest priority, and each
 //! round moves to the next lower one in the configuration. Priority 0 comes last, after a long
 //! delay. Then the sequence repeats.
+//!
+//! Priority 0 is `PRIORITY_NEVER`. Despite that name, such a member campaigns as a last resort. A
+//! member with `PRIORITY_DISABLED` (-1) has no priority, and may campaign in every round.
 
 use jraft_spi::{ConfigurationEntry, PeerId};
 

@@ -23,8 +23,8 @@ pub(crate) enum ReplicatorState {
     Probe,
     /// The logs match, and requests are pipelined.
     Replicate,
-    /// The entries that the peer needs are compacted, or must not be replayed on it (see
-    /// `Sender::min_snapshot_index_for`).
+    /// The entries that the peer needs are compacted, or replaying them could make its state
+    /// machine halt or diverge (see `Sender::min_snapshot_index_for`).
     NeedsSnapshot,
     /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),
@@ -58,9 +58,9 @@ enum Loss {
 pub(crate) struct Replicator {
     pub(crate) peer: PeerId,
     state: ReplicatorState,
-    /// Changes whenever the requests in flight are dropped. Each request records the version, so
-    /// that a stale response can be recognized. Methods that take a `version` set it as the new
-    /// one, unless they are documented otherwise.
+    /// A generation number, which changes whenever the requests in flight are dropped. Each request
+    /// records the version, so that a stale response can be recognized. A method that takes a
+    /// `version` and modifies the replicator stores it here when it drops those requests.
     version: Version,
     next_seq: u64,
     next_index: LogIndex,
@@ -144,9 +144,9 @@ impl Replicator {
     /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
     /// log. This covers peers whose incarnation is not recorded, such as learners.
     ///
-    /// The snapshot for such a peer only has to include `committed`, and not the whole log. The
-    /// peer may still count toward the quorum, so later entries might be unable to commit without
-    /// it.
+    /// The snapshot for such a peer must reach the commit index `committed`, rather than the end of
+    /// the leader's log. The peer may still count toward the quorum, so the uncommitted entries
+    /// might be unable to commit, and thus to enter a snapshot, until the peer has caught up.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
             self.max_applied_before_loss = committed;
@@ -185,7 +185,7 @@ impl Replicator {
 
     /// Returns the number of requests in flight.
     #[cfg(any(test, feature = "sim"))]
-    pub(crate) fn inflight(&self) -> usize {
+    pub(crate) fn inflight_count(&self) -> usize {
         self.inflights.len()
     }
 
