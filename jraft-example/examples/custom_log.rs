@@ -29,6 +29,7 @@ impl LogEngine for KvEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let log = KvLog { kv: Arc::clone(&self.0), group: group.clone() };
         let (first, last) = self.0.bounds(group);
+        // Reads the stored entries to build the summary of the log that a node needs at startup.
         let recovered = Recovered::scan(&log, first, last)?;
         Ok(OpenedLog::new(Box::new(log.clone()), Arc::new(log), recovered))
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Parser;
 use jraft_core::Runtime;
 use jraft_core::admin::CliService;
-use jraft_example::cluster::free_ports;
+use jraft_example::cluster::reserve_ports;
 use jraft_example::real_time;
 use jraft_example::server::ServerArgs;
 use serde::Deserialize;
@@ -43,7 +43,7 @@ struct Pod {
 
 impl Pod {
     fn start(container: &Value, me: &str, initial_conf: &str, data: &Path) -> Self {
-        let status_address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let status_address = format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0]);
         let mut script = text(&container["args"][0]).to_owned();
         for (name, local_value) in [
             ("$HOSTNAME.orders:8081", me),
@@ -90,7 +90,7 @@ async fn three_pods_bootstrap_and_fourth_waits_to_be_added() {
     let container = &stateful_set["spec"]["template"]["spec"]["containers"][0];
     let [live, ready] = [&container["livenessProbe"], &container["readinessProbe"]];
     let addresses: Vec<String> =
-        free_ports(4).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        reserve_ports(4).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let mut initial_conf = text(&container["env"][0]["value"]).to_owned();
     for (number, address) in addresses[..3].iter().enumerate() {
         initial_conf = initial_conf.replace(&format!("orders-{number}.orders:8081"), address);

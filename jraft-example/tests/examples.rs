@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use jraft_example::{cluster::free_ports, real_time};
+use jraft_example::{cluster::reserve_ports, real_time};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -128,7 +128,7 @@ impl ConsoleMember {
 
 /// Returns three free addresses.
 fn three_addresses() -> Vec<String> {
-    free_ports(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect()
+    reserve_ports(3).unwrap().iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
 #[tokio::test]
@@ -336,7 +336,7 @@ fn port_of(address: &str) -> &str {
 }
 
 fn free_address() -> String {
-    format!("127.0.0.1:{}", free_ports(1).unwrap()[0])
+    format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0])
 }
 
 #[tokio::test]

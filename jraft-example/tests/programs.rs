@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, wait_until};
 use jraft_core::Runtime;
 use jraft_example::client::new_request_id;
-use jraft_example::cluster::{Cluster, find_leader, free_ports};
+use jraft_example::cluster::{Cluster, find_leader, reserve_ports};
 use jraft_example::counter::Stats;
 use jraft_example::real_time;
 use jraft_example::settings::Settings;
@@ -234,7 +234,7 @@ async fn server_prints_options_and_exits_on_eof() {
     let file = dir.path().join("node.toml");
     std::fs::write(&file, "[raft]\napply_batch = 7\n").unwrap();
     let [data, file] = [dir.path().join("data"), file].map(|path| path.display().to_string());
-    let port = free_ports(1).unwrap()[0];
+    let port = reserve_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
     // The server's stdin is empty, so `--exit-on-eof` makes it exit right after startup.
     let set = "step_down_when_vote_timedout=false";
@@ -252,7 +252,7 @@ async fn server_prints_options_and_exits_on_eof() {
 async fn sigterm_shuts_server_down_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").display().to_string();
-    let port = free_ports(1).unwrap()[0];
+    let port = reserve_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
     let child = processes::start(SERVER, &[&data, "counter", &me, &me]);
     let is_listening = || std::net::TcpStream::connect(&me).is_ok();
@@ -287,7 +287,7 @@ fn writes_each_line_atomically() {
     let (receiver, sender) = UnixDatagram::pair().unwrap();
     receiver.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let me = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let me = format!("127.0.0.1:{}", reserve_ports(1).unwrap()[0]);
     let start = || {
         let output = || Stdio::from(OwnedFd::from(sender.try_clone().unwrap()));
         let mut server = std::process::Command::new(SERVER);

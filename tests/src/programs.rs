@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use jraft_example::cluster::free_ports;
+use jraft_example::cluster::reserve_ports;
 
 use crate::until;
 
@@ -96,7 +96,7 @@ pub fn run(name: &str, arguments: &[&str]) -> Output {
 
 /// Returns `127.0.0.1:PORT` addresses whose ports are reserved for this process.
 pub fn free_addresses<const N: usize>() -> [String; N] {
-    let ports: [u16; N] = free_ports(N).unwrap().try_into().unwrap();
+    let ports: [u16; N] = reserve_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))
 }
 

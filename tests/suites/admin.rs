@@ -1,4 +1,6 @@
-//! Runs the `jraft-admin` binary against nodes that use TCP and file storage.
+//! Runs the `jraft-admin` binary against nodes that use TCP and file storage. Its exit code is 0 on
+//! success, 1 for a rejection or an unhealthy group, 2 for invalid arguments, and 3 if the outcome
+//! (for `why`, the cause) is unknown.
 //!
 //! The nodes run in a [`World`], whose clock stops while their thread is stalled. A slow machine
 //! therefore causes no elections, and leadership moves only when a test causes it.
@@ -61,7 +63,7 @@ impl Admin {
 
 /// Starts a node that waits to be added to a group.
 fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroupService {
-    cluster::start(world, "unit", me, "", &dir.path().join("new"), &cluster::options(1000))
+    cluster::start(world, "unit", me, /* peers */ "", &dir.path().join("new"), &cluster::options(1000))
         .unwrap()
         .0
 }
@@ -69,7 +71,7 @@ fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroup
 #[test]
 #[ignore = "builds jraft-admin"]
 fn commands_change_members_and_leadership() {
-    let mut cluster = TestCluster::start("unit", &cluster::options(1000));
+    let mut cluster = TestCluster::start("unit", &cluster::options(/* election_timeout_ms */ 1000));
     cluster.commit_number(1);
     let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned());
     let admin = Admin { peers: peers.join(",") };
@@ -269,6 +271,7 @@ fn failed_commands_report_reason_and_exit_code() {
     admin.run_ok(&[&reset[..], &["--yes"]].concat());
     assert_eq!(cluster.await_leader(), 0);
     assert_eq!(admin.run_ok(&["peers"]), [&survivor[..]]);
+    // Repeating the command succeeds without confirmation, because it changes nothing.
     admin.run_ok(&reset);
     cluster.shutdown();
 }

@@ -5,7 +5,7 @@ use jraft_spi::{RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shape::{ShapeError, check_shape};
+use super::shape::{ShapeError, check_depth_and_length};
 
 /// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
@@ -26,9 +26,9 @@ pub(super) enum CodecError {
     Body(#[from] rmp_serde::decode::Error),
 }
 
-/// Decodes a command or a reply.
+/// Decodes a command or a reply. Rejects trailing bytes and values that are nested too deeply.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    check_shape(bytes)?;
+    check_depth_and_length(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)
 }
 

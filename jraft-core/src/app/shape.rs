@@ -17,8 +17,8 @@ pub(super) enum ShapeError {
 ///
 /// rmp-serde's own checks are not sufficient. Its depth limit is 1,024 and does not count nested
 /// enums. It also ignores trailing bytes, so it could decode the first byte of unrelated data as a
-/// number. Other malformed input passes `check_shape`, and is left for the decoder to reject.
-pub(super) fn check_shape(mut bytes: &[u8]) -> Result<(), ShapeError> {
+/// number. Other malformed input passes this check, and is left for the decoder to reject.
+pub(super) fn check_depth_and_length(mut bytes: &[u8]) -> Result<(), ShapeError> {
     // The number of values remaining at each nesting level.
     let mut pending = vec![1u64];
     while let Some(remaining) = pending.last_mut() {
@@ -89,10 +89,10 @@ mod tests {
 
     #[test]
     fn enforces_depth_limit() {
-        assert_eq!(check_shape(&nested_lists(MAX_DEPTH)), Ok(()));
-        assert_eq!(check_shape(&nested_lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
+        assert_eq!(check_depth_and_length(&nested_lists(MAX_DEPTH)), Ok(()));
+        assert_eq!(check_depth_and_length(&nested_lists(MAX_DEPTH + 1)), Err(ShapeError::TooDeep));
         assert_eq!(
-            check_shape(&nested_lists(1_000_000)),
+            check_depth_and_length(&nested_lists(1_000_000)),
             Err(ShapeError::TooDeep),
             "the check must not recurse"
         );
@@ -134,9 +134,9 @@ mod tests {
         raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
         bytes.push(7);
         let ending_with = |last: &[u8]| [&bytes, last].concat();
-        assert_eq!(check_shape(&ending_with(&nested_lists(MAX_DEPTH - 1))), Ok(()));
+        assert_eq!(check_depth_and_length(&ending_with(&nested_lists(MAX_DEPTH - 1))), Ok(()));
         assert_eq!(
-            check_shape(&ending_with(&nested_lists(MAX_DEPTH))),
+            check_depth_and_length(&ending_with(&nested_lists(MAX_DEPTH))),
             Err(ShapeError::TooDeep),
             "the tuple must count as one level"
         );
@@ -145,14 +145,14 @@ mod tests {
     #[test]
     fn rejects_trailing_bytes() {
         // A raw big-endian integer, not MessagePack. Its first byte alone would decode as a number.
-        assert_eq!(check_shape(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
-        assert_eq!(check_shape(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
+        assert_eq!(check_depth_and_length(&[0, 0, 0, 5]), Err(ShapeError::TrailingBytes(3)));
+        assert_eq!(check_depth_and_length(&[0x92, 1, 2, 3]), Err(ShapeError::TrailingBytes(1)));
     }
 
     #[test]
     fn leaves_truncated_input_to_decoder() {
         for bytes in [&[][..], &[0x92], &[0xdd, 0xff], &[0xc6, 0xff, 0xff, 0xff, 0xff], &[0xa5]] {
-            assert_eq!(check_shape(bytes), Ok(()), "{bytes:?}");
+            assert_eq!(check_depth_and_length(bytes), Ok(()), "{bytes:?}");
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Forwarding groups, in which every member accepts commands and forwards them to the leader.
 //!
-//! Each command in the log is wrapped in an [`envelope`]. The envelope lets the sender find its
-//! command in the log ([`tracker`], [`fences`]), identifies client retries ([`dedup`]) and carries
-//! the group time, a timestamp on which all members agree ([`clock`]). The application's state
-//! machine sees only the command inside. Every [`App`](crate::App) runs in a forwarding group.
-//! SOFAJRaft has no equivalent.
+//! Each command in the log is wrapped in an [`envelope`]. The envelope lets the *sender*, the
+//! member that accepted the command, find that command in the log ([`tracker`], [`fences`]). It
+//! also identifies client retries ([`dedup`]) and carries the group time, a timestamp on which all
+//! members agree ([`clock`]). The application's state machine sees only the command inside. Every
+//! [`App`](crate::App) runs in a forwarding group. SOFAJRaft has no equivalent.
 //!
 //! # Exactly-once forwarding
 //!

@@ -198,7 +198,7 @@ impl NodeDriver {
                 let inbox = Arc::clone(&self.node.inbox);
                 let reader = Arc::clone(&storage.reader);
                 let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
-                storage.read_thread.push(Job::Entries(job));
+                storage.read_thread.push(Job::Replication(job));
             }
             Effect::Send { to, request, timeout, sent } => {
                 self.send_request(&to, request, timeout, sent);

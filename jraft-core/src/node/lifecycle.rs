@@ -293,7 +293,7 @@ impl FsmHost for NodeImpl {
         let now = self.env.clock.now();
         let call = method.map(|method| (method, now));
         let previous_call = std::mem::replace(&mut *self.lifecycle.running_fsm_call.lock(), call);
-        self.metrics.fsm.record_call_change(method, previous_call, now);
+        self.metrics.fsm.record_call_start_or_end(method, previous_call, now);
         let slow_threshold = Duration::from_millis(self.options.election_timeout_ms / 10);
         if let Some((method, since)) =
             previous_call.filter(|(_, since)| now.since(*since) > slow_threshold)

@@ -145,7 +145,7 @@ impl NodeImpl {
             Ok(true) => self.inbox.send(Event::Tasks),
             Ok(false) => {}
             Err(rejected) => {
-                self.metrics.callers.busy.add(1);
+                self.metrics.callers.busy_rejections.add(1);
                 return Err(rejected);
             }
         }

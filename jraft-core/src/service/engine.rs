@@ -54,8 +54,9 @@ impl SharedLogEngine {
                 engine = Box::new(EventLoopEngine { engine, _runtime: runtime.clone() });
             }
             let log = LogThread::start(env, name, engine);
-            let log_to_yield_to = may_block.then(|| Arc::clone(&log));
-            let read = reader::start(env, name, log_to_yield_to);
+            // If the engine blocks, reads are throttled while the log worker is busy.
+            let throttling_log_worker = may_block.then(|| Arc::clone(&log));
+            let read = reader::start(env, name, throttling_log_worker);
             Workers { log, read }
         });
         workers.clone()

@@ -13,7 +13,7 @@ use fs_err as fs;
 use jraft_core::PeerId;
 use jraft_core::members::{Configuration, Endpoint};
 
-use super::ports::{free_ports, reserve_saved_port};
+use super::ports::{reserve_ports, reserve_saved_port};
 
 /// File name of the member list. Its content can be passed to `counter-client` as the list of
 /// peers.
@@ -52,7 +52,7 @@ pub(super) fn load_or_create(dir: &Path, count: usize) -> io::Result<Vec<PeerId>
 
 /// Creates the initial members of a new group.
 fn bootstrap(dir: &Path, count: usize) -> io::Result<Vec<PeerId>> {
-    let peers: Vec<PeerId> = free_ports(count)?.into_iter().map(local_peer).collect();
+    let peers: Vec<PeerId> = reserve_ports(count)?.into_iter().map(local_peer).collect();
     let conf = Configuration::new(peers.clone(), Vec::new()).to_string();
     peers.iter().try_for_each(|peer| write_initial_conf(dir, peer, &conf))?;
     save(dir, &peers)?;
@@ -61,7 +61,7 @@ fn bootstrap(dir: &Path, count: usize) -> io::Result<Vec<PeerId>> {
 
 /// Creates the directory of a new node that waits to be added to the group.
 pub(super) fn create_joining_node(dir: &Path) -> io::Result<PeerId> {
-    let peer = local_peer(free_ports(1)?[0]);
+    let peer = local_peer(reserve_ports(1)?[0]);
     write_initial_conf(dir, &peer, EMPTY_CONF)?;
     Ok(peer)
 }

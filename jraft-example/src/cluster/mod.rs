@@ -30,7 +30,7 @@ use crate::settings::Settings;
 use screen::NodeView;
 
 pub use harness::{Harness, Restart};
-pub use ports::free_ports;
+pub use ports::reserve_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
 pub use text::{format_count, format_duration};

@@ -29,7 +29,7 @@ const BLOCK_SIZE: u16 = 20;
 ///
 /// # Errors
 /// Returns an error if all ports from 20000 to 31999 are in use or reserved.
-pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
+pub fn reserve_ports(count: usize) -> io::Result<Vec<u16>> {
     // Start at a random block, so that the ports of a stopped cluster, which it needs again when it
     // restarts, are unlikely to be taken by another process.
     let first_block = (real_time::random() % u64::from(BLOCKS)) as u16;
@@ -40,7 +40,7 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Reserves a port that an earlier process got from [`free_ports`]. If another process has locked
+/// Reserves a port that an earlier process got from [`reserve_ports`]. If another process has locked
 /// the port's block since, only checks that the port is unused.
 ///
 /// # Errors
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn skips_port_in_use() {
-        let [used, unused] = free_ports(2).unwrap().try_into().unwrap();
+        let [used, unused] = reserve_ports(2).unwrap().try_into().unwrap();
         let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, used)).unwrap();
         let mut process = Reservations { locks: Vec::new(), unused: used..used + 1 };
         assert_ne!(process.next_port(0).unwrap(), used);

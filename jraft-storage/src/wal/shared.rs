@@ -56,7 +56,7 @@ impl Shared {
 impl State {
     /// Encodes entries into the pending batch until the segment is full or `max_pending` bytes are
     /// pending. Returns how many were encoded.
-    pub(super) fn encode(
+    pub(super) fn buffer_entries(
         &mut self,
         group: u32,
         entries: &[LogEntry],

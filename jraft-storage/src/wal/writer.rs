@@ -2,6 +2,7 @@
 //!
 //! Records are buffered in the `tail` of the shared state. A record that is not a log entry is a
 //! *control record*: it has a kind, a group number, two numeric fields, extra bytes and a payload.
+//! `push_control` takes these six values as three pairs, in that order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::disk::Context;
 
 /// The single writer of a log.
 pub(super) struct Writer {
+    /// Supplies empty segment files, and takes back those that are no longer needed.
     pool: Arc<Pool>,
     shared: Arc<Shared>,
     /// Segments in use, oldest first. The last one is active.
@@ -84,7 +86,7 @@ impl Writer {
             if this.buffer_preamble_if_needed() {
                 return Ok(()); // The segment's first records already register every group.
             }
-            this.reserve(control_length(0, name.len()))?;
+            this.ensure_segment_space(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
             state.tail.push_control((Kind::State, number), (1, 1), (&[], name.as_bytes()));
             Ok(())
@@ -102,13 +104,13 @@ impl Writer {
                 let length = entry_length(first)?;
                 let (count, pending_bytes) = {
                     let mut state = this.shared.lock();
-                    (state.encode(group, rest, MAX_PENDING_BYTES)?, state.tail.pending_bytes())
+                    (state.buffer_entries(group, rest, MAX_PENDING_BYTES)?, state.tail.pending_bytes())
                 };
                 rest = &rest[count..];
                 if pending_bytes >= MAX_PENDING_BYTES {
                     this.write_batch()?;
                 } else if count == 0 {
-                    this.reserve(length)
+                    this.ensure_segment_space(length)
                         .map_err(|error| with_appended_count(entries.len() - rest.len(), error))?;
                 }
             }
@@ -127,7 +129,7 @@ impl Writer {
         self.run_unless_failed(|this| {
             this.buffer_preamble_if_needed();
             // The record has no extra bytes and no payload.
-            this.reserve(control_length(0, 0))?;
+            this.ensure_segment_space(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
             let group_index = state.groups.get_mut(&group).expect("writer's group is registered");
             let (changed, kind, number) = match change {
@@ -280,7 +282,7 @@ impl Writer {
     }
 
     /// Rolls over to the next segment until a record of `length` bytes fits.
-    fn reserve(&mut self, length: usize) -> Result<(), StorageError> {
+    fn ensure_segment_space(&mut self, length: usize) -> Result<(), StorageError> {
         loop {
             let end = self.shared.lock().tail.end() + length as u64;
             let current = Arc::clone(self.segments.back().expect("the log has an active segment"));

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use jraft_example::cluster::free_ports;
+use jraft_example::cluster::reserve_ports;
 use serde_json::Value;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_jraft-bench");
 
 fn free_addresses<const N: usize>() -> [String; N] {
-    let ports: [u16; N] = free_ports(N).unwrap().try_into().unwrap();
+    let ports: [u16; N] = reserve_ports(N).unwrap().try_into().unwrap();
     ports.map(|port| format!("127.0.0.1:{port}"))
 }
 

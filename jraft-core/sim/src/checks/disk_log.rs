@@ -4,9 +4,10 @@ use std::fmt;
 
 use jraft_core::storage::LogIndex;
 
-use super::record::{Durable, Fingerprint};
+use super::record::{DurableChange, Fingerprint};
 
-/// The entries of a log, starting at index `first`. Earlier entries are in a snapshot.
+/// The entries of a log, starting at index `first`. Earlier entries are in a snapshot. Each entry
+/// is represented by its fingerprint: its ID and a hash of its contents.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiskLog {
     first: LogIndex,
@@ -125,18 +126,18 @@ impl Change {
     }
 
     /// Reports the effect of this change to `listener`. `log` is the durable log before the change.
-    pub(super) fn notify(&self, log: &DiskLog, listener: &mut dyn FnMut(Durable<'_>)) {
+    pub(super) fn notify(&self, log: &DiskLog, listener: &mut dyn FnMut(DurableChange<'_>)) {
         let log = log.as_slice();
         match self {
-            Self::Append(fingerprints) => listener(Durable::LogAdded(fingerprints)),
+            Self::Append(fingerprints) => listener(DurableChange::LogAdded(fingerprints)),
             Self::TruncateAfter(last_kept) if *last_kept < log.last() => {
-                listener(Durable::LogTruncated(*last_kept));
+                listener(DurableChange::LogTruncated(*last_kept));
             }
             Self::CompactBefore(first_kept) if *first_kept > log.first => {
-                listener(Durable::LogCompacted(*first_kept));
+                listener(DurableChange::LogCompacted(*first_kept));
             }
             Self::TruncateAfter(_) | Self::CompactBefore(_) => {}
-            Self::Reset(next) => listener(Durable::LogReset(*next)),
+            Self::Reset(next) => listener(DurableChange::LogReset(*next)),
             Self::Recovered(recovered) => notify_recovered(log, recovered.as_slice(), listener),
         }
     }
@@ -145,17 +146,17 @@ impl Change {
 fn notify_recovered(
     log: LogSlice<'_>,
     recovered: LogSlice<'_>,
-    listener: &mut dyn FnMut(Durable<'_>),
+    listener: &mut dyn FnMut(DurableChange<'_>),
 ) {
     let last_common = log.last_common_index(recovered);
     let is_contiguous = recovered.first >= log.first && recovered.first <= log.last().next();
     if !is_contiguous {
-        listener(Durable::LogReset(recovered.first));
+        listener(DurableChange::LogReset(recovered.first));
     } else if recovered.first > log.first {
-        listener(Durable::LogCompacted(recovered.first));
+        listener(DurableChange::LogCompacted(recovered.first));
     }
     if is_contiguous && last_common < log.last() {
-        listener(Durable::LogTruncated(last_common));
+        listener(DurableChange::LogTruncated(last_common));
     }
     let added = if is_contiguous {
         recovered.range(last_common.next(), recovered.last())
@@ -163,7 +164,7 @@ fn notify_recovered(
         recovered
     };
     if !added.fingerprints.is_empty() {
-        listener(Durable::LogAdded(added.fingerprints));
+        listener(DurableChange::LogAdded(added.fingerprints));
     }
 }
 
@@ -232,10 +233,10 @@ mod tests {
             let mut replayed = before.clone();
             Change::Recovered(recovered.clone()).notify(before, &mut |change| {
                 let change = match change {
-                    Durable::LogAdded(fingerprints) => Change::Append(fingerprints.to_vec()),
-                    Durable::LogTruncated(last_kept) => Change::TruncateAfter(last_kept),
-                    Durable::LogCompacted(first_kept) => Change::CompactBefore(first_kept),
-                    Durable::LogReset(next) => Change::Reset(next),
+                    DurableChange::LogAdded(fingerprints) => Change::Append(fingerprints.to_vec()),
+                    DurableChange::LogTruncated(last_kept) => Change::TruncateAfter(last_kept),
+                    DurableChange::LogCompacted(first_kept) => Change::CompactBefore(first_kept),
+                    DurableChange::LogReset(next) => Change::Reset(next),
                     other => panic!("{other:?}"),
                 };
                 change.apply(&mut replayed);

@@ -51,7 +51,7 @@ pub struct CommittedEntry {
     pub id: LogId,
     /// The lowest term in which it was observed to be committed.
     pub commit_term: Term,
-    /// Its fingerprint, once a state machine has applied it.
+    /// Its fingerprint (its ID and a hash of its contents), once a state machine has applied it.
     pub fingerprint: Option<Fingerprint>,
     /// The state hash reported by the first state machine that applied it.
     pub state_hash: u64,
@@ -76,7 +76,7 @@ pub struct Facts {
     /// The time at which the last message sent during the fault phase arrives. Until then, the
     /// network is not fully healthy: a delayed message also delays later ones on its connection.
     pub last_delayed_arrival: u64,
-    /// Whether a configuration was forced, bypassing the log.
+    /// Whether a configuration was forced on a node without consensus, as `reset_peers` does.
     pub was_conf_forced: bool,
 }
 
@@ -172,8 +172,8 @@ impl Facts {
         }
     }
 
-    /// Returns the state hash after `index`, or `None` if no user entry at or before `index` has
-    /// been applied.
+    /// Returns the hash of the state machine's state after the entry at `index`, or `None` if no
+    /// user entry at or before `index` has been applied.
     pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
         let prefix_len = self.committed.len().min(index.0 as usize);
         let newest =
@@ -188,11 +188,12 @@ impl Facts {
 
     /// Returns the newest configuration up to `index` in a node's log.
     pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
-        self.confs.newest(index, |id| match view.term_at(id.index) {
+        let is_in_node_log = |id: LogId| match view.term_at(id.index) {
             // The entry was compacted, so it was in this node's log only if it is committed.
             None if id.index < view.first_log_index() => self.is_committed(id),
             term => term == Some(id.term),
-        })
+        };
+        self.confs.newest(index, is_in_node_log)
     }
 
     /// Returns the configuration whose quorum commits the entry at `index` in a node's log.
@@ -229,13 +230,14 @@ impl Facts {
             Observation::Wiped { node } => self.wipe(*node),
             Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
-            Observation::Applies { node, fingerprint, state } => {
+            Observation::Applies { node, fingerprint, state: state_hash } => {
                 self.nodes[*node].applied = fingerprint.id.index;
                 let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
                 if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {
-                    (entry.fingerprint, entry.state_hash) = (Some(*fingerprint), *state);
+                    (entry.fingerprint, entry.state_hash) = (Some(*fingerprint), *state_hash);
                 }
             }
+            // The state machine has loaded a snapshot, whose last included entry is `last`.
             Observation::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
             Observation::ClockJumps { node } => self.nodes[*node].clock_jumped_at = Some(self.now),
             Observation::Appends { entries, .. } => {

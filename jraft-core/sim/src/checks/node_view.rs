@@ -32,7 +32,7 @@ pub trait NodeView {
     /// Returns the estimated size of the entries in memory, in bytes.
     fn bytes_in_memory(&self) -> usize;
     /// Returns the number of messages waiting for an fsync.
-    fn deferred_messages(&self) -> usize;
+    fn deferred_message_count(&self) -> usize;
     /// Calls `visit` for each peer that a leader replicates to, in a stable order.
     fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>));
 }
@@ -82,8 +82,8 @@ impl NodeView for Inspector<'_> {
         Inspector::bytes_in_memory(self)
     }
 
-    fn deferred_messages(&self) -> usize {
-        Inspector::deferred_messages(self)
+    fn deferred_message_count(&self) -> usize {
+        Inspector::deferred_message_count(self)
     }
 
     fn for_each_peer(&self, visit: &mut dyn FnMut(PeerProgress<'_>)) {

@@ -67,7 +67,7 @@ impl Durability for SimDisk {
 
 /// A disk change that has become durable.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Durable<'a> {
+pub enum DurableChange<'a> {
     /// These entries were appended.
     LogAdded(&'a [Fingerprint]),
     /// The entries after this index were truncated.
@@ -82,7 +82,7 @@ pub enum Durable<'a> {
     Snapshot(LogId),
 }
 
-type Listener = Box<dyn FnMut(Durable<'_>) + Send>;
+type Listener = Box<dyn FnMut(DurableChange<'_>) + Send>;
 
 /// A change that is not known to be durable yet, and the number of the disk operation that
 /// completed it. The number is `None` while the change is incomplete.
@@ -171,7 +171,7 @@ impl Record {
     }
 
     /// Notifies `listener` of each future change, in order, as soon as it is durable.
-    pub fn listen(&mut self, listener: impl FnMut(Durable<'_>) + Send + 'static) {
+    pub fn listen(&mut self, listener: impl FnMut(DurableChange<'_>) + Send + 'static) {
         self.listener = Some(Box::new(listener));
     }
 
@@ -420,7 +420,7 @@ impl Record {
             }
             if self.meta.as_ref() != Some(meta) {
                 if let Some(listener) = &mut self.listener {
-                    listener(Durable::Meta(meta));
+                    listener(DurableChange::Meta(meta));
                 }
                 self.meta_history.push(meta.clone());
             }
@@ -494,7 +494,7 @@ impl Record {
         // Earlier snapshots were either incomplete or are superseded.
         self.snapshots_pending.drain(..=newest);
         if let Some(listener) = self.listener.as_mut().filter(|_| last != self.snapshot) {
-            listener(Durable::Snapshot(last));
+            listener(DurableChange::Snapshot(last));
         }
         self.snapshot = last;
     }

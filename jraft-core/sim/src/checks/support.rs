@@ -152,7 +152,7 @@ impl NodeView for FakeNode {
         self.bytes
     }
 
-    fn deferred_messages(&self) -> usize {
+    fn deferred_message_count(&self) -> usize {
         self.deferred
     }
 

@@ -11,11 +11,11 @@ impl Check for WriteOrder {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Appends { node, entries, .. } = observation else { return Ok(()) };
         let Some(last) = entries.last() else { return Ok(()) };
-        let (id, durable) = (last.id, facts.durable_meta_term(*node));
-        if id.term <= durable {
+        let (id, durable_term) = (last.id, facts.durable_meta_term(*node));
+        if id.term <= durable_term {
             return Ok(());
         }
-        Err(format!("I-15: node {node} wrote {id}, but its durable term is {durable}"))
+        Err(format!("I-15: node {node} wrote {id}, but its durable term is {durable_term}"))
     }
 }
 

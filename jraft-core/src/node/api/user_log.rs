@@ -153,7 +153,7 @@ impl NodeImpl {
         let permit = Box::new(permit.map_err(|_| shutdown_error())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.storage.reader);
-        self.storage.read_thread.push(Job::Entry(AppReadJob {
+        self.storage.read_thread.push(Job::App(AppReadJob {
             reader,
             index,
             reply,

@@ -63,11 +63,11 @@ pub(in crate::node) struct FsmMetrics {
 #[derive(Default)]
 pub(in crate::node) struct CallerMetrics {
     /// Proposals rejected because the proposal queue was full.
-    pub(in crate::node) busy: Counter,
+    pub(in crate::node) busy_rejections: Counter,
     pub(in crate::node) leased_reads: Counter,
     /// Reads that succeeded through ReadIndex. This counter and the next are also written by the
     /// node driver, which completes reads.
-    pub(in crate::node) reads: Counter,
+    pub(in crate::node) read_index_reads: Counter,
     pub(in crate::node) failed_reads: Counter,
 }
 
@@ -93,21 +93,21 @@ struct ProposedBatch {
     last: LogIndex,
     count: u64,
     queued_at: MonoTime,
-    accepted_at: MonoTime,
+    appended_at: MonoTime,
 }
 
 impl ProposalTracker {
-    /// Records that `count` commands were appended, up to index `last`. The first of them was
-    /// proposed at `queued_at`.
+    /// Records that `count` commands were appended at `appended_at`, up to index `last`. The first
+    /// of them was proposed at `queued_at`.
     pub(in crate::node) fn record_appended(
         &mut self,
         last: LogIndex,
         count: u64,
-        (queued_at, accepted_at): (MonoTime, MonoTime),
+        (queued_at, appended_at): (MonoTime, MonoTime),
         metrics: &IterationMetrics,
     ) {
-        metrics.queue_latency.record(accepted_at.since(queued_at), count);
-        self.batches.push_back(ProposedBatch { last, count, queued_at, accepted_at });
+        metrics.queue_latency.record(appended_at.since(queued_at), count);
+        self.batches.push_back(ProposedBatch { last, count, queued_at, appended_at });
     }
 
     /// Records that all entries up to `last_index` are committed and passed to the state machine.
@@ -119,8 +119,8 @@ impl ProposalTracker {
     ) {
         let mut committed = metrics.fsm.committed_batches.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= last_index) {
-            let ProposedBatch { last, count: local_count, queued_at, accepted_at } = batch;
-            metrics.iteration.commit_latency.record(now.since(accepted_at), local_count);
+            let ProposedBatch { last, count: local_count, queued_at, appended_at } = batch;
+            metrics.iteration.commit_latency.record(now.since(appended_at), local_count);
             committed.push_back(CommittedBatch {
                 last_index: last,
                 committed_at: now,
@@ -158,7 +158,7 @@ impl FsmMetrics {
     /// Records that the worker starts or finishes a call to the state machine. `method` names the
     /// state machine method that is called now, if any. `previous_call` holds the name and start
     /// time of the call that has just returned, if any.
-    pub(in crate::node) fn record_call_change(
+    pub(in crate::node) fn record_call_start_or_end(
         &self,
         method: Option<&'static str>,
         previous_call: Option<(&'static str, MonoTime)>,
@@ -212,6 +212,7 @@ impl IterationMetrics {
     /// Updates the election, step-down and snapshot counters from a log event.
     pub(in crate::node) fn record_event(&self, event: &LogEvent) {
         match event {
+            // `from` and `to` are the node's role and term before and after the change.
             LogEvent::Role { from: (_, _), to: (Role::Leader, _), .. } => self.elections_won.add(1),
             LogEvent::Role { from: (Role::Candidate, _), .. } => self.elections_lost.add(1),
             LogEvent::Role { from, to, reason, .. }
@@ -259,7 +260,7 @@ impl NodeMetrics {
     pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
         let Self { iteration, fsm, callers, .. } = self;
         self.add_proposals(&mut report.proposals);
-        report.reads.by_index = callers.reads.get();
+        report.reads.by_index = callers.read_index_reads.get();
         report.reads.by_lease = callers.leased_reads.get();
         report.reads.failed = callers.failed_reads.get();
         report.elections.won = iteration.elections_won.get();
@@ -281,7 +282,7 @@ impl NodeMetrics {
         let Self { iteration, fsm, callers, .. } = self;
         report.committed = fsm.applied_proposals.get();
         report.rejected = copy_counts(&iteration.rejected);
-        report.rejected.insert("busy".to_owned(), callers.busy.get());
+        report.rejected.insert("busy".to_owned(), callers.busy_rejections.get());
         report.queue = iteration.queue_latency.snapshot();
         report.commit = iteration.commit_latency.snapshot();
         report.apply_wait = fsm.apply_wait.snapshot();
@@ -311,8 +312,8 @@ mod tests {
         tracker.record_appended(LogIndex(10), 10, (at_ms(1), at_ms(2)), &metrics.iteration);
         tracker.record_appended(LogIndex(12), 2, (at_ms(3), at_ms(5)), &metrics.iteration);
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
-        metrics.fsm.record_call_change(Some(ON_APPLY), None, at_ms(14));
-        metrics.fsm.record_call_change(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
+        metrics.fsm.record_call_start_or_end(Some(ON_APPLY), None, at_ms(14));
+        metrics.fsm.record_call_start_or_end(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.record_applied(LogIndex(11), || at_ms(17));
         let mut report = NodeReport::for_test("a:1");
@@ -322,7 +323,7 @@ mod tests {
         assert_eq!(committed, 10, "a partly committed batch must not be counted");
         let millis = Duration::from_millis;
         // Each sum is a batch's latency times its number of commands. The first batch has 10
-        // commands, which took 1 ms to be accepted, 8 ms more to commit, and 16 ms in total.
+        // commands, which took 1 ms to be appended, 8 ms more to commit, and 16 ms in total.
         assert_eq!((queue.count(), queue.sum()), (12, millis(10 + 2 * 2)));
         assert_eq!((commit.count(), commit.sum()), (10, millis(80)));
         assert_eq!((apply_wait.count(), apply_wait.sum()), (1, millis(4)));

@@ -80,7 +80,7 @@ impl Inspector<'_> {
     }
 
     /// Returns the number of messages that are waiting for a write to become durable.
-    pub fn deferred_messages(&self) -> usize {
+    pub fn deferred_message_count(&self) -> usize {
         self.0.persist.writes.queue_len()
     }
 

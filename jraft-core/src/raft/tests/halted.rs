@@ -33,7 +33,7 @@ impl Group {
 fn three_node_group() -> Group {
     let mut group = Group::new(3);
     group.elect(0);
-    group.propose(0, 3);
+    group.propose(0, /* count */ 3);
     group.settle();
     group
 }
@@ -103,7 +103,7 @@ fn transfer_skips_members_known_to_be_halted() {
         group.halt(halted, 3);
         group.fire(0, TimerKind::Heartbeat);
         group.settle();
-        group.transfer(0, None);
+        group.transfer(0, /* target */ None);
         group.settle();
         assert_eq!(group.leader(), Some(3 - halted));
     }
@@ -158,8 +158,8 @@ impl Group {
     fn add_snapshot(&mut self, last_index: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
             let (bytes, max_snapshots) = (5, 1);
-            state.snapshots.push(at(last_index, 1), bytes, max_snapshots);
-            state.on_iteration_end(LogIndex::ZERO, step);
+            state.snapshots.push(at(last_index, /* term */ 1), bytes, max_snapshots);
+            state.on_iteration_end(/* applied */ LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {
             Effect::SendSnapshot { sent, .. } => Some(sent),
@@ -185,9 +185,9 @@ fn diverged_member_is_repaired_by_snapshot_past_divergence() {
             .leadership
             .as_ref()
             .and_then(|leadership| leadership.log_hash_check.describe_mismatches())
-        // Make the member report a different hash of the applied entries than the leader has.
-        // Installing the snapshot must clear that difference.
     };
+    // Make the member report a hash of the applied entries that differs from the leader's.
+    // Installing the snapshot must clear that difference.
     group.step(0, |state, _| {
         state.health.applied_hashes.add(applied_hash(1));
         let leadership = state.leadership.as_mut().unwrap();

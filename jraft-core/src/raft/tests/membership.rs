@@ -58,7 +58,7 @@ pub(super) fn error_code(response: ResponseReceiver) -> RaftError {
 fn added_peer_counts_toward_quorum() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
     group.elect(0);
-    group.propose(0, 5);
+    group.propose(0, /* count */ 5);
     group.settle();
     assert_eq!(group.complete_change(0, &Change::add_peers([peer(3)])), conf(&[0, 1, 2, 3]));
     assert_eq!(group.state(3).last_log(), group.state(0).last_log());

@@ -77,7 +77,8 @@ impl<T: Serialize + 'static> UserProcessor for QueryProcessor<T> {
     }
 }
 
-/// Returns the newest records that fit into a response.
+/// Returns the newest records of the node's flight recorder, omitting older ones until the rest fit
+/// into a response.
 fn newest_records(node: &Node) -> Vec<Record> {
     let mut records = node.recorder();
     while encode(RECORDS_RPC, &records).is_ok_and(|response| response.body.len() > MAX_BODY_BYTES) {

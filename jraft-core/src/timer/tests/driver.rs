@@ -198,6 +198,7 @@ fn job_panic_does_not_stop_driver() {
     let runs = Runs::new(&test_env);
     timer.schedule(Duration::from_millis(1), Box::new(|| panic!("injected panic"))).unwrap();
     timer.schedule(Duration::from_millis(1), runs.job(0)).unwrap();
+    // A formatted message makes the panic payload a `String` instead of a `&str`.
     timer.schedule(Duration::from_millis(2), Box::new(|| panic!("{}", "formatted"))).unwrap();
     timer.schedule(Duration::from_millis(3), runs.job(1)).unwrap();
     test_env.advance_ms(3);

@@ -37,12 +37,13 @@ impl Fixture {
         Self { clock, driver, timer, calls }
     }
 
+    /// Returns a thread body, for `run_concurrently`, that runs `call` on the repeated timer.
     fn timer_call(&self, call: impl FnOnce(&RepeatedTimer) + Send + 'static) -> Call {
         let timer = self.timer.clone();
         Box::new(move || call(&timer))
     }
 
-    /// Returns a call that advances the clock by `times` periods, one period at a time.
+    /// Returns a thread body that advances the clock by `times` periods, one period at a time.
     fn advance_clock_call(&self, times: u32) -> Call {
         let clock = Arc::clone(&self.clock);
         Box::new(move || (0..times).for_each(|_| clock.advance(PERIOD + TICK_MARGIN)))
@@ -64,7 +65,7 @@ impl Fixture {
 
 #[test]
 fn at_most_one_callback_runs_after_stop() {
-    explore(1_000, || {
+    explore(/* schedules */ 1_000, || {
         let fixture = Fixture::new();
         fixture.timer.restart();
         let (calls, calls_at_stop) = (fixture.calls.clone(), SharedCounter::default());

@@ -27,7 +27,8 @@ pub(crate) struct ReplicationReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) peer: PeerId,
-    /// The version of the peer's replicator, returned with the entries.
+    /// The version of the peer's replicator. It is returned with the entries, so that the
+    /// replicator can ignore the result of an outdated read.
     pub(crate) version: Version,
     pub(crate) from: LogIndex,
     pub(crate) limit: ReadLimit,
@@ -53,20 +54,21 @@ pub(crate) struct FileJob {
 
 /// A job for the read worker.
 pub(crate) enum Job {
-    Entries(ReplicationReadJob),
-    Entry(AppReadJob),
+    Replication(ReplicationReadJob),
+    App(AppReadJob),
     File(FileJob),
 }
 
 /// A handle to the read worker. There is one per log engine.
 pub(crate) type ReadThread = WorkerThread<Job>;
 
-/// Starts the read worker. If `log` is given, the worker runs on a thread and is throttled while
-/// that log is busy. Otherwise it runs on the event loop, and reads must not block.
-pub(crate) fn start(env: &Env, name: &str, log: Option<Arc<LogThread>>) -> Arc<ReadThread> {
+/// Starts the read worker. If `log_worker` is given, the read worker runs on a thread and is
+/// throttled while the log worker is busy. Otherwise it runs on the event loop, and reads must not
+/// block.
+pub(crate) fn start(env: &Env, name: &str, log_worker: Option<Arc<LogThread>>) -> Arc<ReadThread> {
     let spawn_target =
-        if log.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
-    let throttle = log.map(|log| Throttle::for_reads(Arc::clone(&env.clock), log));
+        if log_worker.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
+    let throttle = log_worker.map(|worker| Throttle::for_reads(Arc::clone(&env.clock), worker));
     let handle = Arc::<ReadThread>::default();
     handle.start(env, "log reader", &spawn_target, Reader(throttle));
     handle
@@ -79,8 +81,8 @@ impl Worker for Reader {
 
     async fn execute(&mut self, job: Job) {
         let bytes = match job {
-            Job::Entries(job) => job.run(),
-            Job::Entry(job) => job.run(),
+            Job::Replication(job) => job.run(),
+            Job::App(job) => job.run(),
             Job::File(job) => job.run(),
         };
         if let Some(throttle) = &mut self.0 {
@@ -95,12 +97,12 @@ impl Worker for Reader {
 impl Work for Job {
     fn abandon(self) {
         match self {
-            Self::Entries(job) => {
+            Self::Replication(job) => {
                 let text = "the read worker has stopped or failed to start";
                 job.notify(Err(StorageError::Other(text.into())));
             }
             // Dropping the job closes its reply channel, which the caller interprets as a shutdown.
-            Self::Entry(_) => {}
+            Self::App(_) => {}
             Self::File(job) => {
                 let status = Status::new(RaftError::EHOSTDOWN, "the node is shutting down");
                 job.reply.send(Err(status));
@@ -163,6 +165,7 @@ impl ReplicationReadJob {
 impl AppReadJob {
     /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
+        // A read returns its first entry regardless of the byte limit.
         let (result, bytes) =
             read_log(&*self.reader, self.index, ReadLimit { entries: 1, bytes: 0 });
         // The caller may have cancelled the read.

@@ -243,7 +243,7 @@ impl Runner {
         self.log = None;
     }
 
-    /// Crashes and reopens the log.
+    /// Simulates a crash, and then reopens the log.
     pub(super) fn crash(&mut self, mode: Crash) -> Result<(), StorageError> {
         self.stop();
         self.disk = self.disk.crash(mode);

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use jraft_core::{App, AppHandle, PeerId, ProposeError, RaftGroupService, Runtime, block_on};
-use jraft_example::cluster::free_ports;
+use jraft_example::cluster::reserve_ports;
 use jraft_example::logging::to_stderr;
 use serde::{Deserialize, Serialize};
 
@@ -157,7 +157,7 @@ fn run(args: &Args) -> Result<ExitCode, Box<dyn Error>> {
     let dir = tempfile::tempdir()?;
     let dir = dir.path().display().to_string();
     let addresses: Vec<String> =
-        free_ports(3)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        reserve_ports(3)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
     let (peers, runtime) = (addresses.join(","), Runtime::new()?);
     let mut victim = Victim::start(&dir, &addresses[0], &peers, args.log)?;
     let mut members = Vec::new();

@@ -400,6 +400,8 @@ impl Plan {
                 self.non_members, self.nodes
             ));
         }
+        // `survivors` is the number of members that remain after a permanent loss of the quorum at
+        // the end of the run. Zero means that the run has no such phase.
         if self.survivors > 0 && 2 * self.survivors >= self.nodes - self.learners {
             return Err(format!("{} survivors are not a minority of the voters", self.survivors));
         }

@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::checks::Observation;
 use crate::checks::disk_log::LogSlice;
 use crate::checks::node_view::NodeView;
-use crate::checks::record::{Durable, Fingerprint, Record};
+use crate::checks::record::{DurableChange, Fingerprint, Record};
 
 /// A trace writer, which may be disabled. Clones write to the same output.
 #[derive(Clone, Default)]
@@ -172,19 +172,19 @@ impl Trace {
         }
     }
 
-    fn write_durable(&self, now: u64, node: usize, change: Durable<'_>) {
+    fn write_durable(&self, now: u64, node: usize, change: DurableChange<'_>) {
         self.write(now, Some(node), || match change {
-            Durable::LogAdded(fingerprints) => {
+            DurableChange::LogAdded(fingerprints) => {
                 let first = fingerprints.first().map_or(0, |fingerprint| fingerprint.id.index.0);
                 Event::LogAppended { first, terms: terms(fingerprints) }
             }
-            Durable::LogTruncated(last) => Event::LogTruncated { last: last.0 },
-            Durable::LogCompacted(first) => Event::LogCompacted { first: first.0 },
-            Durable::LogReset(next) => Event::LogReset { next: next.0 },
-            Durable::Snapshot(last) => {
+            DurableChange::LogTruncated(last) => Event::LogTruncated { last: last.0 },
+            DurableChange::LogCompacted(first) => Event::LogCompacted { first: first.0 },
+            DurableChange::LogReset(next) => Event::LogReset { next: next.0 },
+            DurableChange::Snapshot(last) => {
                 Event::SnapshotSaved { index: last.index.0, term: last.term.0 }
             }
-            Durable::Meta(meta) => {
+            DurableChange::Meta(meta) => {
                 let (term, vote) = term_and_vote(Some(meta));
                 Event::VoteSaved { term, vote }
             }

@@ -62,11 +62,13 @@ impl NodeState {
         // `check_cluster_id` returns `None` if it has rejected the request.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
-            return self.reject_append(request, reply, None, step);
+            return self.reject_append(request, reply, /* last_log_index */ None, step);
         }
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
+        // The node reports itself ready once it has applied the first commit index that it receives
+        // after startup.
         self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
             self.record_announced_cluster_version(request, step.now);
@@ -82,7 +84,7 @@ impl NodeState {
             return self.reject_append(request, reply, Some(last), step);
         }
         match request.kind {
-            AppendKind::Heartbeat | AppendKind::Probe => self.accept_empty(request, reply, step),
+            AppendKind::Heartbeat | AppendKind::Probe => self.accept_heartbeat_or_probe(request, reply, step),
             AppendKind::Entries => self.accept_entries(request, reply, step),
         }
     }
@@ -135,7 +137,7 @@ impl NodeState {
 
     /// Accepts a heartbeat or a probe. The response confirms that the log matches at
     /// `request.prev`, but acknowledges no entries.
-    fn accept_empty(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
+    fn accept_heartbeat_or_probe(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
         let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(request.prev.index),
@@ -205,9 +207,10 @@ impl NodeState {
             let last = self.log.last();
             let leader = leader.clone();
             step.record(LogEvent::LogTruncated { first, last, leader });
-            self.log.truncate_suffix(first_new.prev());
-            let change = LogChange::TruncateSuffix(first_new.prev());
-            self.persist_log_change(Write::Log(change), first_new.prev(), step);
+            let last_kept = first_new.prev();
+            self.log.truncate_suffix(last_kept);
+            let change = LogChange::TruncateSuffix(last_kept);
+            self.persist_log_change(Write::Log(change), last_kept, step);
         }
         if let Some(new_entries) = entries.between(first_new, entries.last()) {
             self.log.append(new_entries);
