@@ -31,7 +31,7 @@ fn records_caller_of_leadership_transfer() {
         let request = RaftRequest::Cli(CliRequest {
             group: "test".parse().unwrap(),
             peer: Some(node.id().clone()),
-            command: CliCommand::TransferLeader(None),
+            command: CliCommand::TransferLeader(/* target */ None),
             caller: "10.0.0.7 (alice)".to_owned(),
         });
         cluster.runtime.node_manager().handle_async(request).await.unwrap();

@@ -198,7 +198,7 @@ load_field() { grep -o "\"$1\":[0-9]*" "$work_dir/load.out" | cut -d: -f2; } # N
 local_value() { # MEMBER: prints its local counter value
   client "${host[$1]}" --timeout-ms 1000 watch --every-ms 10 | head -1 | grep -o 'counter [0-9]*' | cut -d' ' -f2
 }
-has_value() { [ "$(local_value "$1")" -ge "$2" ] 2>/dev/null; } # MEMBER VALUE
+has_caught_up_to() { [ "$(local_value "$1")" -ge "$2" ] 2>/dev/null; } # MEMBER VALUE
 check_counter() {
   local value
   value=$(client "$peers" get) || { check "the counter can be read" 0; return; }
@@ -221,7 +221,7 @@ run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remov
   target=$(client "$others" get)
   start=$EPOCHREALTIME
   remove_fault "$victim"
-  retry_for 15 has_value "$victim" "${target:-1}" && catch_up_time=$(seconds_since "$start")
+  retry_for 15 has_caught_up_to "$victim" "${target:-1}" && catch_up_time=$(seconds_since "$start")
   wait "$load_pid"
   record_load_results
   log "  old leader: member $victim; failover time: $elapsed s; catch-up time: $catch_up_time s"

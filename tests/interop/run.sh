@@ -43,6 +43,8 @@ esac
 
 ports=(19081 19082 19083)
 peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
+# Each part sets `kinds`, the implementation (java or rust) of each process, and `data`, the group's
+# directory. Bit N of `killed_mask` is set once the process with index N has been killed.
 declare -A pid
 data="" key_dir=""
 
@@ -89,7 +91,7 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 
-reported_leader() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of them reports
+reported_leader() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of PEERS reports
 leader() { # prints the index of the leader
   local address i
   for _ in $(seq 1 300); do
@@ -204,6 +206,7 @@ test_commands() { # changes the membership of a Rust group with Java's CliServic
   log "SOFAJRaft $version: CliService administers a Rust group"
   for i in "${!all_ports[@]}"; do
     self=127.0.0.1:${all_ports[$i]}
+    # The last two processes start outside the group: `-` is an empty initial configuration.
     "$programs/counter-server" "$data/$i" commands "$self" "$([ "$i" -lt 3 ] && echo "$peers" || echo -)" "${certificates[@]}" >"$data/$i.out" 2>&1 &
     pid[$i]=$!
   done
@@ -228,7 +231,7 @@ check_reads() { # LEADER_KIND: checks that every process completes reads
 }
 reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
 applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
-last_snapshot() { # INDEX: prints the approximate index of its last loaded snapshot, or 0
+last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 

@@ -42,14 +42,14 @@ pub(crate) fn app_spec<A: App>(
     invariants: Vec<Invariant<A>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
-    let (generate, run) = match clients {
+    let (generate, client_fn) = match clients {
         Clients::Generate(generate) => (Some(generate), None),
-        Clients::Run(run) => (None, Some(run)),
+        Clients::Run(client_fn) => (None, Some(client_fn)),
     };
     AppSpec {
         init: Box::new(move || {
             let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
-            Box::new(AppAdapter { app, invariants, run: run.clone(), found_hash_set: false })
+            Box::new(AppAdapter { app, invariants, client_fn: client_fn.clone(), found_hash_set: false })
         }),
         command_generator: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {
@@ -68,8 +68,8 @@ pub(crate) fn app_spec<A: App>(
 struct AppAdapter<A: App> {
     app: StandaloneApp<A>,
     invariants: Arc<Vec<Invariant<A>>>,
-    run: Option<Arc<ClientFn<A>>>,
-    /// Whether an earlier call of `has_sets` found a hash set in the state.
+    client_fn: Option<Arc<ClientFn<A>>>,
+    /// Whether an earlier call of `has_hash_sets` found a hash set in the state.
     found_hash_set: bool,
 }
 
@@ -96,8 +96,8 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
     /// Returns the function that each simulated client runs, or `None` if the clients only propose
     /// generated commands.
     fn session(&self) -> Option<Session> {
-        let (run, handle) = (self.run.clone()?, self.app.handle_factory());
-        Some(Arc::new(move |member, rng| run(handle(member), rng)))
+        let (client_fn, handle) = (self.client_fn.clone()?, self.app.handle_factory());
+        Some(Arc::new(move |member, rng| client_fn(handle(member), rng)))
     }
 
     fn check_state(&mut self) -> Result<AppHash, String> {
@@ -108,14 +108,14 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         Ok(AppHash { exact: value.digest(), without_order: value.with_sorted_lists().digest() })
     }
 
-    fn value(&mut self) -> Option<Value> {
+    fn state_value(&mut self) -> Option<Value> {
         Value::decode(&self.encode().ok()?).ok()
     }
 
     /// Returns whether the state contains a hash set. To find out, decodes and re-encodes the state
     /// many times: each decoded copy of a hash set has its own iteration order, so the encodings
     /// differ.
-    fn has_sets(&mut self) -> bool {
+    fn has_hash_sets(&mut self) -> bool {
         const COPIES: usize = 200;
         if self.found_hash_set {
             return true;
@@ -135,7 +135,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
 /// Builds the simulator's description of a `StateMachine`.
 pub(crate) fn machine_spec<M: ForwardingStateMachine>(
     init: impl Fn() -> M + Send + Sync + 'static,
-    command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
+    generate_command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     invariants: Vec<Invariant<M>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
@@ -143,7 +143,7 @@ pub(crate) fn machine_spec<M: ForwardingStateMachine>(
         init: Box::new(move || {
             Box::new(MachineAdapter { machine: init(), invariants: Arc::clone(&invariants) })
         }),
-        command_generator: Some(Box::new(move |rng| command(rng).into())),
+        command_generator: Some(Box::new(move |rng| generate_command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
         version: 1,
     }

@@ -20,7 +20,7 @@ use leader_terms::{TermEnd, known_terms};
 pub use no_leader::explain_no_leader;
 pub use record::Record;
 pub(crate) use record::{RecordKind, StepDown};
-pub(crate) use text::Date;
+pub(crate) use text::DateTime;
 use text::{Millis, TimeOfDay};
 
 /// The cause of a leader change, or of a group having no leader.
@@ -86,7 +86,7 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
         "{} was leader in term {} until {}: {reason}.",
         old.leader,
         old.term,
-        Date(end_time)
+        DateTime(end_time)
     );
     text += &match term_end.next_term {
         Some(next) => {

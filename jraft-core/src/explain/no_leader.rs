@@ -7,7 +7,7 @@ use jraft_spi::Cause;
 
 use super::leader_terms::{TermEnd, known_terms};
 use super::record::{Record, RecordKind};
-use super::text::Date;
+use super::text::DateTime;
 use super::{Diagnosis, order};
 
 /// Returns why the group currently has no leader.
@@ -45,7 +45,7 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
         reports.retain(|_, (.., record)| record.at >= newest_start);
     }
     let (_, cause, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
-    let since_text = leaderless_since.map_or_else(String::new, |at| format!(" since {}", Date(at)));
+    let since_text = leaderless_since.map_or_else(String::new, |at| format!(" since {}", DateTime(at)));
     let text = format!("No leader{since_text}: {}.", describe(cause, record));
     let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis { at: leaderless_since.unwrap_or(record.at), code: cause, text, facts })

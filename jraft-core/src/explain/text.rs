@@ -26,16 +26,16 @@ impl fmt::Display for TimeOfDay {
 }
 
 /// Displays a Unix timestamp in milliseconds with its date: `2026-12-22 12:00:03.412 UTC`.
-pub(crate) struct Date(pub(crate) u64);
+pub(crate) struct DateTime(pub(crate) u64);
 
-impl Date {
+impl DateTime {
     /// Returns the timestamp in a form that is valid in file names and sorts chronologically.
     pub(crate) fn to_file_name_part(&self) -> String {
         self.to_string().trim_end_matches(" UTC").replace(' ', "T").replace(':', "-")
     }
 }
 
-impl fmt::Display for Date {
+impl fmt::Display for DateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (date, time) = date_and_time(self.0);
         write!(f, "{date} {time} UTC")
@@ -78,9 +78,9 @@ mod tests {
             (4_107_542_400_000, "2100-03-01 00:00:00.000 UTC"),
             (u64::MAX, "9999-12-31 23:59:59.999 UTC"),
         ] {
-            assert_eq!(Date(millis).to_string(), text);
+            assert_eq!(DateTime(millis).to_string(), text);
         }
-        assert_eq!(Date(0).to_file_name_part(), "1970-01-01T00-00-00.000");
+        assert_eq!(DateTime(0).to_file_name_part(), "1970-01-01T00-00-00.000");
         let durations = [930, 5_230, 72_000].map(|millis| Millis(millis).to_string());
         assert_eq!(durations, ["930 ms", "5.2 s", "72 s"]);
     }

@@ -1,7 +1,8 @@
 //! The network abstraction: byte streams over TCP, TLS or in-memory pipes.
 //!
-//! Clients and servers use only the [`Net`] trait, so they are independent of TLS. A port may have
-//! an [`Acceptor`], which authenticates each new connection and returns its [`PeerIdentity`].
+//! Clients and servers use only the [`Net`] trait, so they are independent of TLS. A listening port
+//! ([`Accept`]) may have an [`Acceptor`], which authenticates each new connection and returns the
+//! client's [`PeerIdentity`].
 
 mod pending;
 mod pipe;
@@ -144,7 +145,7 @@ pub trait Acceptor: Send + Sync {
     fn stats(&self) -> TlsStats;
 }
 
-/// A connection that an [`Acceptor`] has accepted.
+/// A connection that has completed the [`Acceptor`]'s handshake.
 pub struct Authenticated {
     /// The byte stream, ready for frames.
     pub stream: Box<dyn Stream>,

@@ -1,5 +1,6 @@
 //! Selects the connection to evict when a port has reached its connection limit. Each admitted
-//! connection occupies one *slot*.
+//! connection occupies one *slot*, but only the slots of clients count towards `max_connections`.
+//! Group members are exempt from that limit.
 
 use jraft_spi::env::MonoTime;
 use std::time::Duration;

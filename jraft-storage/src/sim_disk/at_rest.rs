@@ -108,7 +108,7 @@ impl SimDisk {
     pub fn clear(&self) {
         let image = &mut self.state.lock().image;
         let old_image = std::mem::take(image);
-        (image.capacity, image.last_op) = (old_image.capacity, old_image.last_op);
+        (image.capacity, image.last_op_number) = (old_image.capacity, old_image.last_op_number);
     }
 
     /// Replaces all files and directories with those of `backup`.
@@ -116,9 +116,9 @@ impl SimDisk {
         let backup_image = backup.state.lock().image.clone();
         let image = &mut self.state.lock().image;
         let capacity = image.capacity;
-        let last_op = image.last_op;
+        let last_op_number = image.last_op_number;
         *image = backup_image;
-        (image.capacity, image.last_op) = (capacity, last_op);
+        (image.capacity, image.last_op_number) = (capacity, last_op_number);
     }
 
     /// Creates or overwrites a file durably.

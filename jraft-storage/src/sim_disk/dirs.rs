@@ -1,5 +1,5 @@
 //! Directory operations on the contents of a simulated disk (`Image`), and their rollback in a
-//! power loss. Mutating operations have sequence numbers, of which `last_op` is the latest.
+//! power loss. Mutating operations have sequence numbers, of which `last_op_number` is the latest.
 
 use std::io;
 use std::path::Path;
@@ -53,11 +53,11 @@ impl Image {
         }
         // The directory's files may reappear after a power loss. Moving them to an unreachable
         // tombstone path keeps them out of a new directory with the same name.
-        let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op));
+        let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op_number));
         // A power loss that undoes the directory's removal can also undo the unsynced operations
         // inside the directory, such as file removals. The removal therefore takes over the
         // sequence number of the oldest of those operations.
-        let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op);
+        let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op_number);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);
         let old_path = Some(dir.to_path_buf());
@@ -75,7 +75,7 @@ impl Image {
     fn record_dir_change(&mut self, old_path: Option<&Path>, path: &Path) {
         let old_path = old_path.map(Path::to_path_buf);
         let path = path.to_path_buf();
-        let op_number = self.last_op;
+        let op_number = self.last_op_number;
         self.dir_changes.push(DirChange {
             op_number,
             old_path,

@@ -30,7 +30,7 @@ pub(super) struct Image {
     /// The sequence numbers of the unsynced operations on files, by directory.
     pub(super) unsynced_ops: UnsyncedOps,
     /// The sequence number of the last mutating operation.
-    pub(super) last_op: u64,
+    pub(super) last_op_number: u64,
     /// Maximum total size of all files in bytes.
     pub(super) capacity: Option<u64>,
 }
@@ -104,8 +104,8 @@ impl Image {
 
     fn change_names(&mut self, change: NameChange) {
         change.apply(&mut self.file_ids);
-        self.unsynced_ops.insert(change.dir(), self.last_op);
-        self.name_changes.push((self.last_op, change));
+        self.unsynced_ops.insert(change.dir(), self.last_op_number);
+        self.name_changes.push((self.last_op_number, change));
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) {
@@ -125,7 +125,7 @@ impl Image {
     /// of bytes written.
     pub(super) fn write(&mut self, id: u64, offset: u64, bytes: &[u8], limit: usize) -> usize {
         let fitting_len = self.max_len(id).saturating_sub(offset).min(bytes.len() as u64) as usize;
-        let op_number = self.last_op;
+        let op_number = self.last_op_number;
         let len = fitting_len.min(limit);
         self.modify_file(id, |file| file.write(op_number, offset, &bytes[..len]));
         len
@@ -135,7 +135,7 @@ impl Image {
         if len > self.max_len(id) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let op_number = self.last_op;
+        let op_number = self.last_op_number;
         self.modify_file(id, |file| file.set_len(op_number, len));
         Ok(())
     }

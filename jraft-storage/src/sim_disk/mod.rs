@@ -116,8 +116,8 @@ impl SimDisk {
     ///
     /// Operations are numbered consecutively, and a crash does not reset the numbering. Syncs are
     /// counted; rejected operations are not.
-    pub fn last_op(&self) -> u64 {
-        self.state.lock().image.last_op
+    pub fn last_op_number(&self) -> u64 {
+        self.state.lock().image.last_op_number
     }
 
     /// Returns the number of the oldest operation under `dir` that a power loss could undo, or
@@ -248,7 +248,7 @@ impl State {
         action: HookAction,
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.image.last_op += 1;
+        self.image.last_op_number += 1;
         if let Some(recorded_ops) = &mut self.recorded_ops {
             recorded_ops.push(op.clone());
         }

@@ -6,8 +6,9 @@
 //! segment. That segment is then *prepared*; it becomes the *active* segment when the writer takes
 //! it and starts to append to it.
 //!
-//! [`Pool::run_step`] does this work in small steps, on any thread, so the writer normally finds a
-//! prepared segment. If there is none, the writer prepares one itself.
+//! [`Pool::run_step`] does this work in small steps, usually on a background thread (the *file
+//! worker*), so the writer normally finds a prepared segment. If there is none, the writer prepares
+//! one itself.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -25,13 +26,13 @@ use crate::disk::{Context, Disk, DiskFile};
 /// Supplies one log with segments.
 pub(super) struct Pool {
     disk: Arc<dyn Disk>,
-    files: Arc<FileCache>,
+    file_cache: Arc<FileCache>,
     dir: PathBuf,
     options: WalOptions,
     /// Locked only briefly, never during I/O.
     ready: Mutex<ReadySegments>,
     /// Locked while files are created, renamed or removed. The writer locks it only if no segment
-    /// is ready.
+    /// is prepared.
     spare_files: Mutex<SpareFiles>,
 }
 
@@ -80,7 +81,7 @@ struct PartialFile {
 impl Pool {
     /// Creates a pool from the segments and spares that recovery found.
     pub(super) fn new(
-        files: Arc<FileCache>,
+        file_cache: Arc<FileCache>,
         dir: PathBuf,
         options: WalOptions,
         segments: &VecDeque<Arc<Segment>>,
@@ -98,10 +99,10 @@ impl Pool {
         let next_number = next_spare_number(&spares);
         let spares = spares.into_iter().map(|path| Spare { path, zeroed: false }).collect();
         let spare_files = SpareFiles { spares, partial: None, next_number, closed: false };
-        let disk = Arc::clone(&files.disk);
+        let disk = Arc::clone(&file_cache.disk);
         Self {
             disk,
-            files,
+            file_cache,
             dir,
             options,
             ready: Mutex::new(ready),
@@ -113,19 +114,19 @@ impl Pool {
     /// was already prepared is returned even if it is smaller. The caller must then call again to
     /// get one that is large enough.
     pub(super) fn take_next_segment(&self, min_bytes: u64) -> Result<Arc<Segment>, StorageError> {
-        if let Some(next) = self.take_ready() {
+        if let Some(next) = self.take_prepared() {
             return Ok(next);
         }
-        // Waits for the worker's current step, which may activate a segment.
+        // Taking this lock waits for the file worker's current step, which may prepare a segment.
         let spare_files = &mut *self.spare_files.lock();
-        if let Some(next) = self.take_ready() {
+        if let Some(next) = self.take_prepared() {
             return Ok(next);
         }
         self.prepare_next(spare_files, min_bytes)?;
-        Ok(self.take_ready().expect("next segment was just prepared"))
+        Ok(self.take_prepared().expect("next segment was just prepared"))
     }
 
-    fn take_ready(&self) -> Option<Arc<Segment>> {
+    fn take_prepared(&self) -> Option<Arc<Segment>> {
         self.ready.lock().take()
     }
 
@@ -196,12 +197,12 @@ impl Pool {
     fn run_next_job(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
         match self.next_job(spare_files) {
             None => return Ok(false),
-            Some(Job::Activate) => self.prepare_next(spare_files, 0)?,
+            Some(Job::Activate) => self.prepare_next(spare_files, /* min_bytes */ 0)?,
             Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
             Some(Job::Fill) => {
                 let filled_bytes =
                     spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
-                let is_late = self.compute_progress(spare_files, true).urgency == Urgency::Late;
+                let is_late = self.compute_progress(spare_files, /* is_filling */ true).urgency == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
                 self.fill(spare_files, (filled_bytes + chunk).min(self.options.segment_bytes))?;
                 let is_complete =
@@ -295,7 +296,7 @@ impl Pool {
         let path = self.dir.join(Segment::file_name(sequence));
         self.disk.rename(spare_path, &path).context_or_disk_full("rename", spare_path)?;
         self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
-        let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.files));
+        let segment = Arc::new(Segment::new(header, path, Arc::clone(file), &self.file_cache));
         let mut ready = self.ready.lock();
         ready.segment_file_bytes += bytes;
         ready.next = Some(segment);
@@ -308,14 +309,14 @@ impl Pool {
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.file_size;
         let segment_bytes = self.options.segment_bytes;
-        let files = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
-        let total_bytes = self.ready.lock().segment_file_bytes + files as u64 * segment_bytes;
+        let spare_count = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
+        let total_bytes = self.ready.lock().segment_file_bytes + spare_count as u64 * segment_bytes;
         if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
             let path = self.new_spare_path(spare_files);
-            retire_segment(&self.files, &self.dir, segment, Some(&path))?;
+            retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
             spare_files.spares.push(Spare { path, zeroed: false });
         } else {
-            retire_segment(&self.files, &self.dir, segment, None)?;
+            retire_segment(&self.file_cache, &self.dir, segment, /* spare */ None)?;
         }
         let mut ready = self.ready.lock();
         ready.released_segments.pop_front();
@@ -406,19 +407,19 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
 /// The directory is fsynced after each removal. Otherwise a crash could undo an earlier removal
 /// while keeping a later one, which would leave a gap in the sequence of segments.
 pub(super) fn retire_segment(
-    files: &FileCache,
+    file_cache: &FileCache,
     dir: &Path,
     segment: &Segment,
     spare: Option<&Path>,
 ) -> Result<(), StorageError> {
     match spare {
         Some(spare) => {
-            files.disk.rename(&segment.path, spare).context_or_disk_full("rename", &segment.path)?
+            file_cache.disk.rename(&segment.path, spare).context_or_disk_full("rename", &segment.path)?
         }
-        None => files.disk.remove(&segment.path).context("remove", &segment.path)?,
+        None => file_cache.disk.remove(&segment.path).context("remove", &segment.path)?,
     }
-    segment.retire();
-    files.disk.sync_dir(dir).context("fsync", dir)
+    segment.mark_retired();
+    file_cache.disk.sync_dir(dir).context("fsync", dir)
 }
 
 /// Returns a path for a spare that does not collide with `spares`.

@@ -110,7 +110,7 @@ impl Segment {
     }
 
     /// Marks the segment as no longer part of the log, and drops its cached file.
-    pub(super) fn retire(&self) {
+    pub(super) fn mark_retired(&self) {
         self.is_retired.store(true, Ordering::SeqCst);
         self.file_cache.evict(self.sequence());
     }

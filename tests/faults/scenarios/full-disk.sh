@@ -46,7 +46,7 @@ fill_leader_disk() {
   check_cause counter disk_full
   rm "$work_dir/data$victim/ballast"
   start=$EPOCHREALTIME
-  retry_for 15 has_value "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
+  retry_for 15 has_caught_up_to "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
   log "  space freed; catch-up time: $catch_up_time s"
   check "the old leader catches up within 15 s after space is freed" "\"$catch_up_time\" != \"never\""
 }

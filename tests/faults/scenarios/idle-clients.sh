@@ -27,7 +27,7 @@ kill -KILL "${pid[$victim]}"; wait "${pid[$victim]}" 2>/dev/null
 retry_for 5 add "$peers" 500 && failover_time=$(seconds_since "$start")
 start=$EPOCHREALTIME
 start_server "$victim"
-retry_for 15 has_value "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
+retry_for 15 has_caught_up_to "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
 log "  response time of a new client: $response_time s; failover time: $failover_time s; catch-up time: $catch_up_time s"
 check "a new client is served within 5 s" "\"$response_time\" != \"never\""
 check "a new client is served within 5 s after the leader was killed" "\"$failover_time\" != \"never\""

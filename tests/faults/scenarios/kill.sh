@@ -4,8 +4,9 @@
 # leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
 # `jraft-admin why` reports `killed` as the cause of the leader change.
 
+# `run_failover` calls these two functions with the leader's member number.
 inject_fault() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
 remove_fault() { start_server "$1"; }
 begin_case "killed leader"
 set_up_one_host
-run_failover killed
+run_failover killed # the expected cause

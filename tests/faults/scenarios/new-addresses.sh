@@ -45,7 +45,7 @@ check_write() { # PEERS: checks that one of these peers acknowledges a write wit
 check_catch_up() { # MEMBER: checks that it catches up within 15 s
   local start=$EPOCHREALTIME elapsed=never target
   target=$(client "$peers" get) # the current value of the counter
-  retry_for 15 has_value "$1" "${target:-1}" && elapsed=$(seconds_since "$start")
+  retry_for 15 has_caught_up_to "$1" "${target:-1}" && elapsed=$(seconds_since "$start")
   log "  catch-up time of member $1 at ${address[$1]}: $elapsed s"
   check "member $1 catches up within 15 s" "\"$elapsed\" != \"never\""
 }

@@ -158,9 +158,10 @@ mod tests {
         let heartbeat = append(/* leader */ 1, /* term */ 3, /* prev */ (0, 0), &[]);
         world.wait(5_000);
         let follower = FakeNode { leader: Some(peer(1)), ..FakeNode::new(Role::Follower, 3, &[]) };
+        // `inspect` shows the node's current state to the check.
         world.inspect(0, &follower).unwrap();
         world.receives(0, &heartbeat).unwrap();
-        world.responds(0, &heartbeat, &append_response(3)).unwrap();
+        world.responds(0, &heartbeat, &append_response(/* term */ 3)).unwrap();
         world.wait(100);
         world
     }

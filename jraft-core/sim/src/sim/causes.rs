@@ -80,9 +80,9 @@ pub struct CauseResult {
     pub expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// `[expected, reported]`: the reason why the group has no leader during the fault. `None`
-    /// means that the group has a leader.
-    pub no_leader: [Option<Cause>; 2],
+    /// The cause of the lack of a leader during the fault, as `[expected, reported]`. `None` means
+    /// that the group has a leader.
+    pub no_leader_causes: [Option<Cause>; 2],
 }
 
 impl CauseResult {
@@ -90,7 +90,7 @@ impl CauseResult {
     /// change does not count as incorrect.
     pub fn is_misdiagnosed(&self) -> bool {
         let reported = self.reported.as_ref().map_or(self.expected, |diagnosis| diagnosis.code);
-        let [expected, reported_no_leader] = self.no_leader;
+        let [expected, reported_no_leader] = self.no_leader_causes;
         reported != self.expected && reported != Cause::Unknown || reported_no_leader != expected
     }
 
@@ -122,8 +122,8 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     match violation {
         Some(violation) => Err(violation),
         None => {
-            let (reported, no_leader) = diagnoses?;
-            Ok(CauseResult { fault, expected, reported, no_leader })
+            let (reported, no_leader_causes) = diagnoses?;
+            Ok(CauseResult { fault, expected, reported, no_leader_causes })
         }
     }
 }
@@ -134,6 +134,8 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
         Fault::HigherPriority => (0..nodes).map(|node| if node == 0 { 100 } else { 10 }).collect(),
         _ => Vec::new(),
     };
+    // Delays are in microseconds, and the loss rate is per mille. With `reports_loss`, a request to
+    // a node that is down fails with a connection error instead of timing out.
     let net = NetProfile {
         delay: rng.choose(&[(50, 200), (100, 1_000), (1_000, 10_000)]),
         loss: rng.choose(&[0, 0, 5]),
@@ -146,18 +148,20 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
         options.push(("raft.prefer_higher_priority".to_owned(), "true".to_owned()));
     }
     // A full disk has no effect on an idle group, so that fault needs client load.
-    let is_idle = fault != Fault::FillDisk && rng.chance(500);
+    let is_idle = fault != Fault::FillDisk && rng.chance(/* per_mille */ 500);
+    // The range of a client's pause between operations, in microseconds.
     let think_time = if is_idle { (300_000, 900_000) } else { (5_000, 20_000) };
     let load =
         Workload { clients: rng.choose(&[1, 3]), think_time, payload: 300, ..Plan::default().load };
+    // Each node's clock drifts by up to 1,000 ppm in either direction.
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
     // The real transport cannot establish a connection over a one-way link.
     // With it, blocking the leader's outbound messages would block its inbound messages too.
-    let real_transport = fault != Fault::BlockOutbound && rng.chance(250);
+    let real_transport = fault != Fault::BlockOutbound && rng.chance(/* per_mille */ 250);
     Plan { seed, nodes, priorities, real_transport, net, drifts, options, load, ..Plan::default() }
 }
 
-/// The diagnosis of the leader change, and [`CauseResult::no_leader`].
+/// The diagnosis of the leader change, and [`CauseResult::no_leader_causes`].
 type Diagnoses = (Option<Diagnosis>, [Option<Cause>; 2]);
 
 /// Elects a leader, injects `fault`, and returns the resulting diagnoses.

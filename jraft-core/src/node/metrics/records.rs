@@ -7,7 +7,7 @@ use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
 use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
-use crate::explain::{Date, Record, RecordKind};
+use crate::explain::{Record, RecordKind, DateTime};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
@@ -100,7 +100,7 @@ impl NodeImpl {
             .collect();
         lines.push(header.to_json());
         lines.reverse();
-        let name = format!("{}-{cause}.jsonl", Date(wall_ms).to_file_name_part());
+        let name = format!("{}-{cause}.jsonl", DateTime(wall_ms).to_file_name_part());
         (name, lines.join("\n") + "\n")
     }
 }

@@ -10,12 +10,12 @@ use crate::raft::state::ids::WriteId;
 
 /// The contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Image {
+pub(super) struct DiskImage {
     pub(super) meta: RaftMeta,
     pub(super) log: Vec<LogEntry>,
 }
 
-impl Image {
+impl DiskImage {
     /// Returns the result of recovering this log at startup.
     pub(super) fn recovered(&self) -> Recovered {
         let mut recovered = Recovered::empty();
@@ -70,9 +70,9 @@ impl Image {
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     /// The state that survives a power failure.
-    pub(super) durable: Image,
+    pub(super) durable: DiskImage,
     /// The state that readers see, and that survives a process crash.
-    pub(super) written: Image,
+    pub(super) written: DiskImage,
     /// Log changes that are written but not synced.
     unsynced: VecDeque<(Write, WriteId)>,
     /// Writes that the node has issued, but that the disk has not executed yet.
@@ -80,7 +80,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn from_image(image: Image) -> Self {
+    pub(super) fn from_image(image: DiskImage) -> Self {
         Self { durable: image.clone(), written: image, ..Self::default() }
     }
 
@@ -132,7 +132,7 @@ impl Disk {
     /// Returns the contents after a crash: the durable state plus the first `surviving_writes`
     /// unsynced writes. If `keeps_meta` is set and a metadata save is next, all unsynced writes and
     /// that save survive.
-    pub(super) fn crash(&mut self, surviving_writes: usize, keeps_meta: bool) -> Image {
+    pub(super) fn crash(&mut self, surviving_writes: usize, keeps_meta: bool) -> DiskImage {
         let keeps_meta = keeps_meta && self.is_next_write_meta();
         let surviving_writes = if keeps_meta { self.unsynced.len() } else { surviving_writes };
         let mut image = self.durable.clone();

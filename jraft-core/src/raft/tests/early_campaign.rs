@@ -4,7 +4,7 @@
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{NodeOptions, ReadOnlyOption};
 
-use super::disk::Image;
+use super::disk::DiskImage;
 use super::net::Payload;
 use super::support::{Group, peer, reply_to};
 use crate::node_status::Role;
@@ -176,7 +176,7 @@ fn campaigns_at_start_only_in_new_group_without_priorities() {
     assert!(group.early_campaigners.is_empty(), "a node with a log must wait for its timeout");
     // The first member has priority 9.
     let group =
-        Group::from_images(NodeOptions::default(), vec![Image::default(); 3], "a:1:0:9,b:1,c:1");
+        Group::from_images(NodeOptions::default(), vec![DiskImage::default(); 3], "a:1:0:9,b:1,c:1");
     assert!(
         group.early_campaigners.is_empty(),
         "with priorities configured, no member may campaign at startup"

@@ -1,9 +1,12 @@
 //! Campaigning: pre-votes, candidacies and their timers.
+//!
+//! `Group::step` runs one handler on a node. `Group::act` also executes the handler's effects,
+//! including its disk writes unless the disk is paused. `Group::settle` delivers all messages.
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
 use super::convergence::assert_timers_match_roles;
-use super::disk::Image;
+use super::disk::DiskImage;
 use super::messages::vote_response;
 use super::net::{Packet, Payload};
 use super::support::{Group, at, data, log, peer};
@@ -11,7 +14,7 @@ use crate::node_status::Role;
 use crate::raft::state::effect::{FsmNotice, TimerKind};
 use crate::raft::state::reason::Reason;
 
-fn without_step_down() -> NodeOptions {
+fn options_without_step_down() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.raft.step_down_when_vote_timedout = false;
     options
@@ -30,13 +33,13 @@ fn group_with_candidate(size: usize) -> (Group, Vec<Packet>) {
 
 /// Grants a vote request in `term`, and delivers the response to the candidate.
 fn grant_vote(group: &mut Group, request: &Packet, term: u64) {
-    group.respond(request.clone(), Ok(vote_response(term, true)));
+    group.respond(request.clone(), Ok(vote_response(term, /* granted */ true)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
 /// Rejects a vote request in `term`, and delivers the response to the candidate.
 fn reject_vote(group: &mut Group, request: &Packet, term: u64) {
-    group.respond(request.clone(), Ok(vote_response(term, false)));
+    group.respond(request.clone(), Ok(vote_response(term, /* granted */ false)));
     group.deliver_if(|packet| !packet.is_request());
 }
 
@@ -70,7 +73,7 @@ fn election_timeout_alone_does_not_change_term() {
         group.deliver_packet(Packet {
             from: 1,
             to: 0,
-            payload: Payload::Response(Ok(vote_response(0, true))),
+            payload: Payload::Response(Ok(vote_response(/* term */ 0, /* granted */ true))),
             ..packet.clone()
         });
     }
@@ -133,7 +136,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
 #[test]
 fn vote_timeout_steps_down_or_campaigns_again() {
     for (options, expected_term, request_kind) in
-        [(NodeOptions::default(), 1, "PreVote"), (without_step_down(), 21, "Vote")]
+        [(NodeOptions::default(), 1, "PreVote"), (options_without_step_down(), 21, "Vote")]
     {
         let mut group = Group::with_options(3, options);
         group.advance_ms(2000);
@@ -232,7 +235,7 @@ fn duplicate_grants_start_leadership_once() {
         grant_vote(&mut group, packet, 1);
     }
     assert_role(&group, 0, Role::Leader, 1);
-    assert_eq!(group.state(0).last_log(), at(2, 1), "the leader must append one initial entry");
+    assert_eq!(group.state(0).last_log(), at(/* index */ 2, /* term */ 1), "the leader must append one initial entry");
     assert_eq!(group.checker.stats.elections, 1);
 }
 
@@ -254,7 +257,7 @@ fn single_node_leads_immediately_and_after_restart() {
     let mut group = Group::new(1);
     assert_role(&group, 0, Role::Leader, 1);
     assert_eq!(group.state(0).committed().0, 1);
-    let task = group.propose(0, 3);
+    let task = group.propose(0, /* count */ 3);
     assert_eq!(group.outcome(task), "committed");
     group.restart(0);
     assert_role(&group, 0, Role::Leader, 2);
@@ -282,7 +285,7 @@ fn own_vote_counts_only_when_durable() {
 #[test]
 fn non_member_never_campaigns() {
     let options = NodeOptions::default();
-    let mut group = Group::from_images(options, vec![Image::default()], "b:1,c:1,d:1");
+    let mut group = Group::from_images(options, vec![DiskImage::default()], "b:1,c:1,d:1");
     for _ in 0..50 {
         group.advance_ms(2000);
         group.fire(0, TimerKind::Election);
@@ -316,7 +319,7 @@ fn five_nodes_tolerate_one_failure() {
     let mut group = Group::bootstrapped(5, NodeOptions::default());
     group.crash(4);
     group.elect(0);
-    let task = group.propose(0, 1);
+    let task = group.propose(0, /* count */ 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
 }
@@ -339,10 +342,10 @@ fn partitioned_leader_is_replaced_and_rejoins() {
     for size in [3, 5] {
         let mut group = Group::new(size);
         group.elect(0);
-        let committed_task = group.propose(0, 1);
+        let committed_task = group.propose(0, /* count */ 1);
         group.settle();
         group.isolate(0);
-        let lost_task = group.propose(0, 2);
+        let lost_task = group.propose(0, /* count */ 2);
         group.settle();
         group.elect(1);
         // The old leader steps down, and the outcome of its uncommitted tasks is unknown.
@@ -356,7 +359,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
         let stops = stops.filter(|notice| matches!(notice, FsmNotice::LeaderStop(_))).count();
         assert_eq!(stops, 1);
         group.heal();
-        let new_task = group.propose(1, 1);
+        let new_task = group.propose(1, /* count */ 1);
         group.settle();
         group.advance_ms(200);
         group.fire(1, TimerKind::Heartbeat);
@@ -370,7 +373,7 @@ fn partitioned_leader_is_replaced_and_rejoins() {
 
 #[test]
 fn split_vote_is_resolved_by_vote_timeout() {
-    let mut group = Group::bootstrapped(3, without_step_down());
+    let mut group = Group::bootstrapped(3, options_without_step_down());
     group.crash(2);
     group.advance_ms(2000);
     for i in [0, 1] {
@@ -389,7 +392,7 @@ fn split_vote_is_resolved_by_vote_timeout() {
 fn wiped_node_cannot_win_against_longer_log() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.propose(0, 2);
+    group.propose(0, /* count */ 2);
     group.settle();
     group.wipe(2);
     group.crash(0);
@@ -408,9 +411,9 @@ fn joint_election_needs_both_majorities() {
         old_peers: vec![peer(0), peer(1), peer(2)],
         ..EntryPeers::default()
     };
-    let entry = LogEntry::configuration(at(2, 1), peers).with_checksum();
-    let joint = [data(1, 1), entry];
-    let image = || Image { meta: super::disk::meta_with_vote(1, None), log: joint.to_vec() };
+    let entry = LogEntry::configuration(at(/* index */ 2, /* term */ 1), peers).with_checksum();
+    let joint = [data(/* index */ 1, /* term */ 1), entry];
+    let image = || DiskImage { meta: super::disk::meta_with_vote(1, None), log: joint.to_vec() };
     for (grants, role) in [
         (vec![1, 2], Role::Candidate),
         (vec![3, 4], Role::Candidate),
@@ -428,7 +431,7 @@ fn joint_election_needs_both_majorities() {
         }
         assert_eq!(group.state(0).role(), role, "{grants:?}");
     }
-    assert_eq!(log(&[1]), joint[..1]);
+    assert_eq!(log(/* terms */ &[1]), joint[..1]);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //!   `group.append(request)` delivers it.
 //! - `heartbeat(from, to, term)` sends a heartbeat.
 //! - `at(index, term)` is a log ID, and `data(index, term)` is a data entry.
-//! - `meta_with_vote(term, voted_for)` is a node's metadata. An `Image` is the content of its disk.
+//! - `meta_with_vote(term, voted_for)` is a node's metadata. A `DiskImage` is its disk content.
 //! - `group.step(node, handler)` runs a handler and leaves its effects in the node's outbox.
 //!   `group.act(node, handler)` also executes the effects.
 //!
@@ -14,7 +14,7 @@
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, NodeOptions, Term};
 
 use super::convergence::assert_timers_match_roles;
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::messages::append;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
@@ -26,7 +26,7 @@ use crate::raft::state::reason::Reason;
 /// Returns a group whose only running node, node 0, is a follower in `term` with log entries of the
 /// given `terms`.
 fn follower(term: u64, terms: &[u64]) -> Group {
-    let image = Image { meta: meta_with_vote(term, None), log: log(terms) };
+    let image = DiskImage { meta: meta_with_vote(term, None), log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
@@ -298,7 +298,7 @@ fn promoted_learner_campaigns() {
             EntryPeers { peers: list(voters), learners: list(learners), ..EntryPeers::default() };
         LogEntry::configuration(at(index, 1), peers).with_checksum()
     };
-    let image = vec![Image { meta: meta_with_vote(1, None), log: Vec::new() }];
+    let image = vec![DiskImage { meta: meta_with_vote(1, None), log: Vec::new() }];
     let mut group = Group::from_images(NodeOptions::default(), image, "b:1,c:1,a:1/learner");
     group.append(append((1, 0), 1, LogId::NONE, &[data(1, 1)], 0)).append_result();
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
@@ -340,7 +340,7 @@ fn start_following_and_stop_following_notices_alternate() {
 fn follower_rejects_entries_while_log_memory_is_full() {
     let mut options = NodeOptions::default();
     options.raft.max_logs_in_memory_bytes = 1000;
-    let mut group = Group::from_images(options, vec![Image::default()], "a:1,b:1,c:1");
+    let mut group = Group::from_images(options, vec![DiskImage::default()], "a:1,b:1,c:1");
     group.pause_disk(0);
     let entries = log(&[1; 6]);
     let mut first = group.append(append((1, 0), 1, LogId::NONE, &entries, 0));
@@ -360,7 +360,7 @@ fn follower_rejects_entries_while_log_memory_is_full() {
 
 #[test]
 fn append_succeeds_if_previous_entry_was_compacted() {
-    let images = vec![Image { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
+    let images = vec![DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1, 1, 1]) }; 3];
     let mut group = Group::from_images(NodeOptions::default(), images, "a:1,b:1,c:1");
     // The invariant checker must know that an earlier leader committed these entries.
     group.checker.committed = (1..=4).map(|index| (at(index, 1), Term(1))).collect();

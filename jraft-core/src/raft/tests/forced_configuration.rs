@@ -6,7 +6,7 @@ use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
 
 use super::convergence::{heal_and_converge, leader_with_highest_term};
-use super::disk::{Disk, Image, meta_with_vote};
+use super::disk::{Disk, DiskImage, meta_with_vote};
 use super::messages::append;
 use super::random::{
     ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action,
@@ -289,7 +289,7 @@ impl Group {
             let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
             self.members[i].disk =
-                Disk::from_image(Image { meta: meta_with_vote(term.0, None), log });
+                Disk::from_image(DiskImage { meta: meta_with_vote(term.0, None), log });
             self.start(i);
         }
     }

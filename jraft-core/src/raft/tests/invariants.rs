@@ -1,5 +1,6 @@
-//! Checks the safety invariants of the group after every step and whenever a message is sent.
-//! Labels such as I-1 refer to the invariants in `tests/sim/INVARIANTS.md`.
+//! Checks the safety invariants of the group after every *step* (one call of a node's event
+//! handler) and whenever a message is sent. Labels such as I-1 refer to the invariants in
+//! `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
 
@@ -163,9 +164,9 @@ impl InvariantChecker {
             let Some(other) = &member.state else { continue };
             let is_leased = other.lease_read_index(now).is_some();
             self.stats.steps_with_lease += u64::from(is_leased && j == i);
-            let is_old = other.term() < state.term();
+            let is_in_older_term = other.term() < state.term();
             assert!(
-                !is_leased || !is_old,
+                !is_leased || !is_in_older_term,
                 "I-25: {j} has a lease in term {} while {i} leads term {}",
                 other.term(),
                 state.term()
@@ -184,8 +185,8 @@ impl InvariantChecker {
                 state.log.term_at(index).expect("a committed entry must be in the log"),
             );
             match self.committed.get(index.0 as usize - 1) {
-                Some(&(known_id, _)) => {
-                    assert_eq!(known_id, id, "I-5: two entries are committed at one index")
+                Some(&(committed_id, _)) => {
+                    assert_eq!(committed_id, id, "I-5: two entries are committed at one index")
                 }
                 None => {
                     assert!(is_leader, "I-10: {id} was committed by a non-leader");
@@ -245,9 +246,9 @@ impl InvariantChecker {
 
     /// Checks that only committed entries are applied (I-5).
     pub(super) fn check_apply(&self, entry: &LogEntry) {
-        let known_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
-        let is_known = self.has_several_groups || known_id == Some(entry.id);
-        assert!(is_known, "I-5: an uncommitted entry was applied");
+        let committed_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
+        let is_committed = self.has_several_groups || committed_id == Some(entry.id);
+        assert!(is_committed, "I-5: an uncommitted entry was applied");
     }
 
     /// Checks that applied entries are never truncated (I-7).

@@ -12,7 +12,7 @@ use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{EntryPeers, LogEntry, LogIndex, NodeOptions};
 
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::messages::append_response;
 use super::net::{Packet, Payload};
 use super::support::{Group, LogRead, at, data, log, peer};
@@ -21,11 +21,11 @@ use crate::raft::state::effect::{RequestKind, TimerKind};
 use crate::raft::state::reason::Reason;
 
 /// Returns a disk with the current term `term` and one log entry for each term in `terms`.
-fn image(term: u64, terms: &[u64]) -> Image {
-    Image { meta: meta_with_vote(term, None), log: log(terms) }
+fn image(term: u64, terms: &[u64]) -> DiskImage {
+    DiskImage { meta: meta_with_vote(term, None), log: log(terms) }
 }
 
-fn group_from_images(images: Vec<Image>) -> Group {
+fn group_from_images(images: Vec<DiskImage>) -> Group {
     let size = images.len();
     Group::from_images(NodeOptions::default(), images, &super::support::NAMES[..size].join(","))
 }
@@ -229,7 +229,7 @@ fn cached_batch_is_dropped_on_truncation() {
 #[test]
 fn lagging_peer_receives_entries_read_from_disk() {
     let mut group =
-        group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()]);
+        group_from_images(vec![image(1, &[1; 40]), image(1, &[1; 40]), DiskImage::default()]);
     group.elect(0);
     assert_eq!(group.disk(2).durable.log, group.disk(0).durable.log);
     assert!(group.checker.stats.log_reads > 0);
@@ -269,7 +269,7 @@ fn entries_kept_for_lagging_peer_use_at_most_quarter_of_memory_budget() {
 fn log_read_started_before_replicator_reset_is_discarded() {
     let mut options = NodeOptions::default();
     options.raft.max_entries_size = 8;
-    let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), Image::default()];
+    let images = vec![image(1, &[1; 40]), image(1, &[1; 40]), DiskImage::default()];
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
     group.pause_disk(0);
     group.advance_ms(3000);
@@ -423,7 +423,7 @@ fn assert_joint_election(alive: &[usize], should_win: bool) {
     let peers =
         EntryPeers { peers: list([0, 3, 4]), old_peers: list([0, 1, 2]), ..EntryPeers::default() };
     let joint = LogEntry::configuration(at(1, 1), peers).with_checksum();
-    let image = Image { meta: meta_with_vote(1, None), log: vec![joint] };
+    let image = DiskImage { meta: meta_with_vote(1, None), log: vec![joint] };
     let options = NodeOptions::default();
     let mut group = Group::from_images(options, vec![image; 5], "a:1,b:1,c:1");
     for i in (1..5).filter(|i| !alive.contains(i)) {
@@ -451,7 +451,7 @@ fn joint_leader_needs_both_majorities() {
 #[test]
 fn learners_are_replicated_but_not_counted() {
     let options = NodeOptions::default();
-    let mut group = Group::from_images(options, vec![Image::default(); 3], "a:1,b:1,c:1/learner");
+    let mut group = Group::from_images(options, vec![DiskImage::default(); 3], "a:1,b:1,c:1/learner");
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
@@ -502,7 +502,7 @@ fn window_bounds_requests_in_flight() {
 fn max_entries_per_request(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;
-    let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), Image::default()];
+    let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), DiskImage::default()];
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
     // Drop the packets from node 2 to node 0, so that node 2 falls behind.
     group.cut_links = vec![(2, 0)];

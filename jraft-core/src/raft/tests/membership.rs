@@ -3,7 +3,7 @@
 use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::disk::Image;
+use super::disk::DiskImage;
 use super::net::{Packet, connection_lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
@@ -19,7 +19,7 @@ impl Group {
     /// Creates `size` nodes, of which only `members` are in the initial configuration.
     pub(super) fn with_initial_members(size: usize, members: &[usize]) -> Self {
         let conf = conf(members).to_string();
-        Self::from_images(NodeOptions::default(), vec![Image::default(); size], &conf)
+        Self::from_images(NodeOptions::default(), vec![DiskImage::default(); size], &conf)
     }
 
     /// Starts a membership change on node `i`, without delivering any packets.

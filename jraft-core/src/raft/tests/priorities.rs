@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
-use super::disk::Image;
+use super::disk::DiskImage;
 use super::net::{Packet, Payload, connection_lost};
 use super::support::{Group, log, peer};
 use super::transfer::is_timeout_now;
@@ -17,7 +17,7 @@ fn with_priorities(priorities: &[i32], options: NodeOptions) -> Group {
     let conf: Vec<String> = (priorities.iter().enumerate())
         .map(|(i, priority)| format!("{}:0:{priority}", peer(i))) // host:port:index:priority
         .collect();
-    let image = Image { log: log(/* terms */ &[0]), ..Image::default() };
+    let image = DiskImage { log: log(/* terms */ &[0]), ..DiskImage::default() };
     Group::from_images(options, vec![image; priorities.len()], &conf.join(","))
 }
 

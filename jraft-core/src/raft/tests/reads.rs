@@ -7,7 +7,7 @@ use jraft_spi::message::{RaftRequest, RaftResponse, ReadIndexRequest, ReadIndexR
 use jraft_spi::{ConfigurationChange, LogIndex, ReadOnlyOption};
 use tokio::sync::oneshot;
 
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::net::{Packet, Payload};
 use super::support::{Group, NAMES, log, peer};
 use crate::closure::{ReadResult, Reader};
@@ -154,7 +154,7 @@ fn append_requests_confirm_reads() {
 
 #[test]
 fn new_leader_serves_reads_after_committing_in_own_term() {
-    let image = Image { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
+    let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
     let mut group = Group::from_images(Default::default(), vec![image; 3], &NAMES[..3].join(","));
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));

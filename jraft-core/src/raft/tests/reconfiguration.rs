@@ -3,7 +3,7 @@
 
 use jraft_spi::{Configuration, ConfigurationChange as Change, NodeOptions, RaftError, Status};
 
-use super::disk::Image;
+use super::disk::DiskImage;
 use super::membership::{ResponseReceiver, conf, error_code, rejection_status};
 use super::support::{Group, peer};
 use crate::node_status::Role;
@@ -49,7 +49,7 @@ fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize
 fn membership_change_without_leader_fails_with_eperm() {
     // Only the first of the three members exists. It starts with an empty disk image.
     let mut group =
-        Group::from_images(NodeOptions::default(), vec![Image::default()], "a:1,b:1,c:1");
+        Group::from_images(NodeOptions::default(), vec![DiskImage::default()], "a:1,b:1,c:1");
     group.run_secs(5);
     for change in [Change::add_peers([peer(3)]), Change::remove_peers([peer(1)])] {
         assert_eq!(error_code(group.change(0, &change)), RaftError::EPERM);

@@ -7,7 +7,7 @@ use jraft_spi::message::{RaftResponse, TimeoutNowResponse};
 use jraft_spi::{LogId, NodeOptions, RaftError, Status, Term};
 
 use super::convergence::assert_timers_match_roles;
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::messages::{append_response, vote_response};
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
@@ -131,7 +131,7 @@ impl Voter {
 fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
         let mut next_random = SeededRng::new(seed).stream("events");
-        let image = Image { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
+        let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
         let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
         let mut model = Voter { role: Role::Follower, term: 1, vote: None };
         for _ in 0..100 {

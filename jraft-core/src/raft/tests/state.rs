@@ -4,7 +4,7 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::{NodeOptions, Term};
 
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::support::{Group, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, Step};
@@ -14,7 +14,7 @@ use crate::raft::state::reason::Reason;
 
 /// Applies `mutate` to a follower that voted for node 1 in term 3, and finishes the step.
 fn mutate_follower(mutate: impl FnOnce(&mut NodeState)) {
-    let image = Image { meta: meta_with_vote(3, Some(&peer(1))), log: log(&[1, 3]) };
+    let image = DiskImage { meta: meta_with_vote(3, Some(&peer(1))), log: log(&[1, 3]) };
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
     let state = group.members[0].state.as_mut().unwrap();
     mutate(state);

@@ -18,7 +18,7 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::disk::{Disk, Image};
+use super::disk::{Disk, DiskImage};
 use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, Payload, connection_lost, dispatch_request};
 use super::reads::PendingRead;
@@ -123,18 +123,18 @@ impl Group {
     }
 
     pub(super) fn with_options(size: usize, options: NodeOptions) -> Self {
-        Self::from_images(options, vec![Image::default(); size], &NAMES[..size].join(","))
+        Self::from_images(options, vec![DiskImage::default(); size], &NAMES[..size].join(","))
     }
 
     /// Creates nodes with one log entry each, so that a majority can elect a leader. With empty
     /// logs, the first election must be unanimous.
     pub(super) fn bootstrapped(size: usize, options: NodeOptions) -> Self {
-        let image = Image { log: log(&[0]), ..Image::default() };
+        let image = DiskImage { log: log(&[0]), ..DiskImage::default() };
         Self::from_images(options, vec![image; size], &NAMES[..size].join(","))
     }
 
     /// Starts one node from each disk image, with the initial configuration `conf`.
-    pub(super) fn from_images(options: NodeOptions, images: Vec<Image>, conf: &str) -> Self {
+    pub(super) fn from_images(options: NodeOptions, images: Vec<DiskImage>, conf: &str) -> Self {
         let mut group = Self {
             members: Vec::new(),
             net: VecDeque::new(),
@@ -557,7 +557,7 @@ impl PendingResponse {
 }
 
 impl Member {
-    fn new(id: PeerId, image: Image) -> Self {
+    fn new(id: PeerId, image: DiskImage) -> Self {
         Self {
             id,
             state: None,

@@ -4,7 +4,7 @@
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
 
-use super::disk::{Image, meta_with_vote};
+use super::disk::{DiskImage, meta_with_vote};
 use super::messages::{append, vote_request};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
@@ -15,7 +15,7 @@ use crate::raft::state::reason::Reason;
 /// and one log entry for each of `terms`.
 fn voter(term: u64, vote: Option<usize>, terms: &[u64]) -> Group {
     let meta = meta_with_vote(term, vote.map(peer).as_ref());
-    let image = Image { meta, log: log(terms) };
+    let image = DiskImage { meta, log: log(terms) };
     Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1")
 }
 
@@ -287,7 +287,7 @@ fn only_follower_of_same_term_accepts_timeout_now() {
 #[test]
 fn learner_never_campaigns() {
     let mut group =
-        Group::from_images(NodeOptions::default(), vec![Image::default()], "b:1,c:1,a:1/learner");
+        Group::from_images(NodeOptions::default(), vec![DiskImage::default()], "b:1,c:1,a:1/learner");
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
     group.advance_ms(60_000);
     group.fire(0, TimerKind::Election);

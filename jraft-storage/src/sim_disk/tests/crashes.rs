@@ -133,7 +133,7 @@ fn rejects_and_counts_operations_of_dead_process() {
     let handle = create_durable_file(&dead_disk, "f", b"one");
     let id = dead_disk.unique_id();
     let disk = dead_disk.crash(Crash::Kill);
-    let (last_op, content) = (disk.last_op(), disk.bytes(&path("f")));
+    let (last_op_number, content) = (disk.last_op_number(), disk.bytes(&path("f")));
     let changes = [
         dead_disk.create(&path("g")).err(),
         dead_disk.rename(&path("f"), &path("g")).err(),
@@ -161,8 +161,8 @@ fn rejects_and_counts_operations_of_dead_process() {
     assert_eq!(dead_disk.unique_id(), id, "a dead process must not advance the ID generator");
     drop(handle);
     assert_eq!(
-        (disk.rejected_ops_after_crash(), disk.last_op()),
-        (rejected_ops_after_crash, last_op)
+        (disk.rejected_ops_after_crash(), disk.last_op_number()),
+        (rejected_ops_after_crash, last_op_number)
     );
     assert_eq!(disk.bytes(&path("f")), content);
 }

@@ -42,8 +42,8 @@ fn directory_rename_is_atomic_under_power_loss() {
         (disk.bytes(&path("b/f")), disk.exists(&path("a")).unwrap()),
         (b"f".to_vec(), false)
     );
-    assert_eq!(oldest_unsynced_op(&disk), disk.last_op());
-    assert_eq!(disk.oldest_unsynced_op_under(&path("a")), disk.last_op());
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op_number());
+    assert_eq!(disk.oldest_unsynced_op_under(&path("a")), disk.last_op_number());
     assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
     // A file that is created and fsynced after the rename survives under whichever name the
     // directory has after the power loss.
@@ -93,7 +93,7 @@ fn removed_directory_may_reappear_until_parent_fsync() {
     let error = disk.remove_dir(&path("a")).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::DirectoryNotEmpty);
     disk.remove(&path("a/f")).unwrap();
-    let first_op = disk.last_op();
+    let first_op = disk.last_op_number();
     disk.remove(&path("a/g")).unwrap();
     disk.remove_dir(&path("a")).unwrap();
     assert!(!disk.exists(&path("a")).unwrap() && disk.list(Path::new("/d")).unwrap().is_empty());

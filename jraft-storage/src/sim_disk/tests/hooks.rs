@@ -17,9 +17,9 @@ fn hook_runs_before_and_after_each_operation() {
     // Start recording the operations that `ops` returns.
     disk.start_recording();
     let calls = Arc::new(Mutex::new(Vec::new()));
-    let (hook_calls, handle) = (Arc::clone(&calls), disk.clone());
+    let (hook_calls, hook_disk) = (Arc::clone(&calls), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, phase| {
-        hook_calls.lock().push((op.clone(), phase, handle.last_op()));
+        hook_calls.lock().push((op.clone(), phase, hook_disk.last_op_number()));
         HookAction::Proceed
     })));
     create_durable_file(&disk, "f", b"one").set_len(9).unwrap();
@@ -29,7 +29,7 @@ fn hook_runs_before_and_after_each_operation() {
     let (file, dir) = (path("f"), PathBuf::from("/d"));
     let expected = [
         Op::Create(file.clone()),
-        Op::Write(file.clone(), 0, 3),
+        Op::Write(file.clone(), /* offset */ 0, /* len */ 3),
         Op::Sync(file.clone()),
         Op::SyncDir(dir),
         Op::SetLen(file.clone(), 9),
@@ -38,9 +38,9 @@ fn hook_runs_before_and_after_each_operation() {
     ];
     assert_eq!(disk.ops(), expected);
     let calls = calls.lock();
-    for (i, (number, op)) in (0..).step_by(2).zip((1..).zip(expected)) {
-        assert_eq!(calls[i], (op.clone(), HookPhase::Before, number - 1));
-        assert_eq!(calls[i + 1], (op, HookPhase::After, number));
+    for (i, (op_number, op)) in (0..).step_by(2).zip((1..).zip(expected)) {
+        assert_eq!(calls[i], (op.clone(), HookPhase::Before, op_number - 1));
+        assert_eq!(calls[i + 1], (op, HookPhase::After, op_number));
     }
     assert_eq!(calls.len(), 14);
 }
@@ -51,13 +51,14 @@ fn hook_can_crash_during_fsync() {
         let disk = SimDisk::new(1);
         let file_handle = create_durable_file(&disk, "f", b"one");
         file_handle.write_at(0, b"two").unwrap();
-        let handle = disk.clone();
+        let hook_disk = disk.clone();
         disk.set_hook(Some(Arc::new(move |op, current_phase| {
             if matches!(op, Op::Sync(_)) && current_phase == phase {
-                handle.crash(Crash::LoseUnsynced);
+                hook_disk.crash(Crash::LoseUnsynced);
             }
             HookAction::Proceed
         })));
+        // After a crash, operations on the old handles fail with "the process is dead".
         assert!(file_handle.sync_data().unwrap_err().to_string().contains("dead"));
         assert_eq!(
             disk.rejected_ops_after_crash(),
@@ -104,10 +105,10 @@ fn fail_action_applies_before_or_after_operation() {
         |_, phase| phase == HookPhase::Before,
         HookAction::Fail(io::ErrorKind::PermissionDenied),
     );
-    let last_op = disk.last_op();
+    let last_op_number = disk.last_op_number();
     let error = file_handle.write_at(0, b"two").unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
-    assert_eq!((read(&*file_handle), disk.last_op()), (b"one".to_vec(), last_op));
+    assert_eq!((read(&*file_handle), disk.last_op_number()), (b"one".to_vec(), last_op_number));
     inject(&disk, |_, phase| phase == HookPhase::After, HookAction::Fail(io::ErrorKind::Other));
     file_handle.write_at(0, b"two").unwrap_err();
     file_handle.sync_data().unwrap_err();
@@ -130,6 +131,7 @@ fn failed_fsync_drops_dirty_pages() {
     file_handle.set_len(1).unwrap_err();
     file_handle.sync_data().unwrap_err();
     disk.set_hook(None);
+    // This fsync succeeds but persists nothing, because the failed one marked the pages clean.
     file_handle.sync_data().unwrap();
     assert_eq!(
         (read(&*file_handle), durable_content(&disk, "f").unwrap()),
@@ -147,10 +149,10 @@ fn full_disk_causes_short_write() {
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert_eq!(read(&*file_handle), b"oabcd");
     file_handle.write_at(0, b"again").unwrap();
-    let number = disk.last_op();
+    let op_number = disk.last_op_number();
     assert_eq!(file_handle.write_at(6, b"x").unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert_eq!(file_handle.set_len(6).unwrap_err().kind(), io::ErrorKind::StorageFull);
-    assert_eq!((read(&*file_handle), disk.last_op()), (b"again".to_vec(), number + 2));
+    assert_eq!((read(&*file_handle), disk.last_op_number()), (b"again".to_vec(), op_number + 2));
     disk.remove(&path("g")).unwrap();
     // The space of a removed file is freed only when its directory is synced.
     file_handle.set_len(6).unwrap_err();

@@ -100,7 +100,7 @@ fn fork_is_independent() {
     assert_eq!((read(&*handle), read(&*copy_handle)), (b"one".to_vec(), b"two".to_vec()));
     assert_eq!(
         (oldest_unsynced_op(&disk), oldest_unsynced_op(&copy)),
-        (u64::MAX, disk.last_op() + 1)
+        (u64::MAX, disk.last_op_number() + 1)
     );
     copy.crash(Crash::LoseUnsynced);
     assert!(copy_handle.size().is_err());

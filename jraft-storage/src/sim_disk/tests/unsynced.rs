@@ -9,15 +9,15 @@ use super::*;
 #[test]
 fn unsynced_floor_tracks_writes_and_fsyncs() {
     let disk = SimDisk::new(1);
-    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (0, u64::MAX));
+    assert_eq!((disk.last_op_number(), oldest_unsynced_op(&disk)), (0, u64::MAX));
     // Creating the file takes four operations: create, write, file fsync and directory fsync.
     let handle = create_durable_file(&disk, "f", b"one");
-    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (4, u64::MAX));
+    assert_eq!((disk.last_op_number(), oldest_unsynced_op(&disk)), (4, u64::MAX));
     handle.write_at(0, b"two").unwrap();
     handle.set_len(9).unwrap();
-    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (6, 5));
+    assert_eq!((disk.last_op_number(), oldest_unsynced_op(&disk)), (6, 5));
     handle.sync_data().unwrap();
-    assert_eq!((disk.last_op(), oldest_unsynced_op(&disk)), (7, u64::MAX));
+    assert_eq!((disk.last_op_number(), oldest_unsynced_op(&disk)), (7, u64::MAX));
     disk.rename(&path("f"), &path("g")).unwrap();
     handle.write_at(0, b"three").unwrap();
     handle.sync_data().unwrap();
@@ -25,11 +25,11 @@ fn unsynced_floor_tracks_writes_and_fsyncs() {
     disk.sync_dir(Path::new("/d")).unwrap();
     assert_eq!(oldest_unsynced_op(&disk), u64::MAX);
     disk.remove(&path("g")).unwrap();
-    assert_eq!(oldest_unsynced_op(&disk), disk.last_op());
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op_number());
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(
         oldest_unsynced_op(&disk),
-        disk.last_op() - 1,
+        disk.last_op_number() - 1,
         "fsyncing another directory must not persist the removal"
     );
 }
@@ -84,7 +84,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     let disk = SimDisk::new(1);
     let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
-    let lost_op = disk.last_op();
+    let lost_op = disk.last_op_number();
     disk.fail_next_sync_and_drop_pages();
     assert!(handle.sync_data().unwrap_err().to_string().contains("pages dropped"));
     handle.write_at(3, b"...").unwrap();
@@ -104,7 +104,7 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     disk.fail_next_sync_and_drop_pages();
     handle.sync_data().unwrap_err();
     handle.sync_data().unwrap();
-    assert_eq!(oldest_unsynced_op(&disk), disk.last_op() - 2);
+    assert_eq!(oldest_unsynced_op(&disk), disk.last_op_number() - 2);
     let disk = disk.crash(Crash::LoseUnsynced);
     assert_eq!((disk.bytes(&path("f")), oldest_unsynced_op(&disk)), (b"two...".to_vec(), u64::MAX));
 }

@@ -12,7 +12,8 @@ fn crashes() -> impl Iterator<Item = Crash> {
 }
 
 /// The index of the recovered snapshot (0 if there is none), and whether its install marker is set.
-/// The marker means that the snapshot came from the leader, and that the log may not be reset yet.
+/// The marker means that the snapshot came from the leader, and that the node may still have to
+/// reset its log to the snapshot's index.
 type RecoveredSnapshot = (u64, bool);
 
 const MARKED: bool = true;
@@ -68,7 +69,7 @@ fn crash_at(
         "the snapshot recovered after operation {op_count} ({mode:?}) must be durable"
     );
     // The recovered storage must accept a new snapshot.
-    save(&mut storage, 99, UNMARKED).unwrap();
+    save(&mut storage, /* index */ 99, UNMARKED).unwrap();
     assert_eq!(open_and_verify(&mut storage_on(&disk.crash(Crash::LoseUnsynced))), (99, UNMARKED));
     (recovered_snapshot, completed)
 }
@@ -130,6 +131,7 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
 
 #[test]
 pub(super) fn crash_during_quarantine_keeps_intact_snapshot() {
+    // Corrupt the two newest snapshots, so that the storage quarantines them.
     let disk = disk_with_snapshots(&[5, 10, 20, 30], /* max_snapshots */ 4);
     for index in [20, 30] {
         disk.flip_bit(

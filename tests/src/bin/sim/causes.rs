@@ -59,7 +59,7 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
 
 fn print_result(seed: u64, result: &CauseResult) {
     // The reason why the group had no leader during the fault, or `None` if it had one.
-    let [expected, reported] = result.no_leader;
+    let [expected, reported] = result.no_leader_causes;
     if reported != expected {
         outln!(
             "seed {seed}, {:?}: no leader: reported {reported:?}, expected {expected:?}",

@@ -44,12 +44,12 @@ pub trait AppUnderTest: Send {
     fn check_state(&mut self) -> Result<AppHash, String>;
 
     /// Returns the state as an untyped value, if it can be represented as one.
-    fn value(&mut self) -> Option<Value> {
+    fn state_value(&mut self) -> Option<Value> {
         None
     }
 
     /// Returns whether the state contains sets, whose serialization order may vary.
-    fn has_sets(&mut self) -> bool {
+    fn has_hash_sets(&mut self) -> bool {
         false
     }
 }
@@ -264,16 +264,16 @@ impl AppChecker {
     ) -> Result<(), String> {
         let expected = self.reference.lock().outcomes[&position].state;
         let is_same = expected.exact == state.exact
-            || expected.without_order == state.without_order && app.has_sets();
+            || expected.without_order == state.without_order && app.has_hash_sets();
         if is_same {
             return Ok(());
         }
         // Only the hash of the reference state was kept, so replay the log to get a state to
         // compare with. If the application is nondeterministic, a replay may happen to match `app`,
         // so try several times.
-        let actual = app.value().map(|value| value.with_sorted_lists());
+        let actual = app.state_value().map(|value| value.with_sorted_lists());
         let difference = actual.and_then(|actual| {
-            let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.value());
+            let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.state_value());
             replays
                 .map(|replayed| replayed.with_sorted_lists())
                 .find_map(|replayed| actual.difference(&replayed))
@@ -353,7 +353,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
 }
 
 fn check_state(app: &mut dyn AppUnderTest) -> Result<AppHash, String> {
-    app.check_state().map_err(|invariant| match app.value() {
+    app.check_state().map_err(|invariant| match app.state_value() {
         Some(state) => {
             format!(
                 "{invariant}: invariant violated in state {}",

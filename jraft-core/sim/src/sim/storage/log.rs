@@ -191,7 +191,7 @@ fn run_to_completion(
 ) -> (Result<(), StorageError>, u64) {
     let outcome = Arc::new(Mutex::new((Ok(()), 0)));
     let (slot, disk) = (Arc::clone(&outcome), disk.clone());
-    start(Durable::new(move |result| *slot.lock() = (result, disk.last_op())));
+    start(Durable::new(move |result| *slot.lock() = (result, disk.last_op_number())));
     let outcome = outcome.lock();
     outcome.clone()
 }
@@ -205,7 +205,7 @@ impl LogEngine for SimLogEngine {
         let (first, last) = (inner.recovered.first, inner.recovered.last);
         let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
-        context.record.lock().log_opened(&recovered_log, context.disk.last_op());
+        context.record.lock().log_opened(&recovered_log, context.disk.last_op_number());
         context.observer.trace.write_recovered_log(
             context.executor.now(),
             context.pid.node,
@@ -230,7 +230,7 @@ impl LogEngine for SimLogEngine {
     fn flush(&mut self) -> Result<(), StorageError> {
         let result = self.wal.lock().flush();
         if self.context.executor.is_alive(self.context.pid) {
-            self.context.record.lock().log_flushed(self.context.disk.last_op(), &result);
+            self.context.record.lock().log_flushed(self.context.disk.last_op_number(), &result);
         }
         result
     }
@@ -383,7 +383,7 @@ impl RaftMetaStorage for SimMeta {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
         let meta = self.file.lock().load()?;
         let context = &self.context;
-        context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op());
+        context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op_number());
         context.observer.trace.write_recovered_vote(
             context.executor.now(),
             context.pid.node,

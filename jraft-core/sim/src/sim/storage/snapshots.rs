@@ -103,7 +103,7 @@ impl SnapshotStorage for SimSnapshots {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.inner.open()?;
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
-        let op = self.context.disk.last_op();
+        let op = self.context.disk.last_op_number();
         self.context.record.lock().snapshot_opened(last.unwrap_or_default(), op);
         Ok(opened)
     }
@@ -126,7 +126,7 @@ impl SnapshotStorage for SimSnapshots {
         let files = self.inner.publish(draft, installed)?;
         if self.context.executor.is_alive(self.context.pid) {
             self.check_published(&*files, installed);
-            let op = self.context.disk.last_op();
+            let op = self.context.disk.last_op_number();
             self.context.record.lock().snapshot_published(op);
         }
         Ok(files)

@@ -26,9 +26,9 @@ impl NodeState {
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();
         let mut accepted_tasks = Vec::with_capacity(tasks.len());
-        let mut full_reason = None;
+        let mut log_full_rejection = None;
         for task in tasks.drain(..) {
-            if let Some(reason) = &full_reason {
+            if let Some(reason) = &log_full_rejection {
                 step.push(rejection_effect(task, Reason::clone(reason)));
                 continue;
             }
@@ -44,7 +44,7 @@ impl NodeState {
             entry.checksum = task.data_checksum.map(|checksum| entry.checksum_with(checksum));
             if !sizer.try_add(&entry) {
                 self.append_as_leader(std::mem::take(&mut entries), step);
-                full_reason = self.is_log_full().then(|| self.log_full_reason());
+                log_full_rejection = self.is_log_full().then(|| self.log_full_reason());
                 sizer = BatchSizer::new(limit);
                 sizer.try_add(&entry);
             }
@@ -57,8 +57,10 @@ impl NodeState {
         }
     }
 
-    /// Returns the reason why the node cannot accept proposals, or `None` if it can. Rejecting
-    /// proposals while the log is full provides backpressure.
+    /// Returns the reason why the node cannot accept proposals, or `None` if it can.
+    ///
+    /// The log is *full* if its in-memory entries exceed their size limit or the disk is full.
+    /// Rejecting proposals then provides backpressure.
     fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),

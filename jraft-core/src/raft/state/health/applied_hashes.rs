@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use jraft_spi::message::AppliedHash;
 use jraft_spi::{LogEntry, LogIndex};
 
-/// A hash is reported at every index that is a multiple of this.
+/// The hasher reports its running sum at every log index that is a multiple of this interval.
 const REPORT_INTERVAL: u64 = 4096;
 /// The interval in simulations, which apply only a few hundred entries.
 #[cfg(feature = "sim")]
@@ -22,8 +22,8 @@ pub(crate) struct AppliedHashes(VecDeque<AppliedHash>);
 
 impl AppliedHashes {
     pub(crate) fn add(&mut self, hash: AppliedHash) {
-        // A hash covers the entries in `(after, last]`. A new `after` means that the hasher
-        // restarted from a snapshot, so the retained hashes belong to an earlier sum.
+        // A hash is the sum of the checksums of the entries in `(after, last]`. A new `after` means
+        // that the sum restarted at a snapshot, so the retained hashes are obsolete.
         if self.latest().is_some_and(|latest| latest.after != hash.after) {
             self.0.clear();
         }
