@@ -93,7 +93,9 @@ impl Admin {
         let message = check.to_string();
         let json = json!({
             "index": check.index,
+            // One list of members for each distinct state hash.
             "states": check.states(),
+            // The log index of the latest earlier check at which all hashes matched.
             "last_match": check.last_match,
             "message": message,
         });
@@ -154,9 +156,9 @@ impl Admin {
             cli.remove_learners(group, peers, learner).await.map_err(Failure::from_admin_error)?;
         }
         let mut voters = members.peers().to_vec();
-        // If `old` equals `new`, the voters are submitted unchanged. This request readmits a voter
-        // that was excluded from the quorum after data loss. The leader responds once that voter
-        // has caught up.
+        // If `old` equals `new`, the voter list is submitted unchanged. The leader treats that as a
+        // request to readmit a voter that it excluded from the quorum after the voter lost its
+        // data, and responds once that voter has caught up.
         if old != new {
             voters.retain(|voter| voter != old && voter != new);
             voters.push(new.clone());
@@ -266,8 +268,9 @@ impl Admin {
     async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;
-        // Another group may now use the addresses of the lost members. Ignore that group's leader,
-        // which is recognized by a cluster ID that does not accept RPCs from the survivor.
+        // An unrelated group may now run at the addresses of the lost members, and its leader must
+        // be ignored. A leader belongs to such a group if its cluster ID makes it reject RPCs from
+        // the survivor.
         let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,

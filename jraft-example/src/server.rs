@@ -116,8 +116,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     out.flush()?;
     let exit = wait_for_exit(&service, signal, args.exit_on_eof).await?;
     let (reason, result) = match exit {
-        Exit::Signal(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
-        Exit::Stopped(status) => (status.to_string(), Err(status.into())),
+        Exit::Requested(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
+        Exit::NodeStopped(status) => (status.to_string(), Err(status.into())),
     };
     // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
     real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
@@ -162,8 +162,8 @@ pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> Ra
 }
 
 enum Exit {
-    Signal(&'static str),
-    Stopped(Status),
+    Requested(&'static str),
+    NodeStopped(Status),
 }
 
 async fn wait_for_exit(
@@ -180,9 +180,9 @@ async fn wait_for_exit(
         Some(sender)
     };
     tokio::select! {
-        reason = signal => Ok(Exit::Signal(reason)),
-        _ = stdin_closed => Ok(Exit::Signal("stdin closed")),
-        status = service.stopped() => Ok(Exit::Stopped(status)),
+        reason = signal => Ok(Exit::Requested(reason)),
+        _ = stdin_closed => Ok(Exit::Requested("stdin closed")),
+        status = service.stopped() => Ok(Exit::NodeStopped(status)),
     }
 }
 

@@ -192,7 +192,7 @@ fn page_shows_new_leader_without_reloading() {
             "NOT TESTED: the scripts of the status page, because `chromium` is not installed",
         );
     }
-    let mut cluster = TestCluster::start("unit", &cluster::options(300));
+    let mut cluster = TestCluster::start("unit", &cluster::options(/* election_timeout_ms */ 300));
     let runtime = cluster.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     let members = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");

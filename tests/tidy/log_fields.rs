@@ -51,5 +51,5 @@ fn log_field_names_are_stable() {
     );
     // Test the check itself: of these string literals, only "b" and "c" are log fields.
     let lines = "fn f() {\n info!(log, \"(a => {}\", g(1); \"b\" => 2, \"c\" => %d);\n match e { \"f\" => 3 }\n}\n";
-    assert_finds(2, "jraft-core/src/x.rs", lines, logged_fields);
+    assert_finds(/* expected count */ 2, "jraft-core/src/x.rs", lines, logged_fields);
 }

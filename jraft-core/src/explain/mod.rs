@@ -1,10 +1,10 @@
 //! Diagnoses leader changes and failed elections from the members' flight recorders, which hold
 //! each member's recent protocol events.
 //!
-//! The records of all members are merged into causal order (`order`) and split by term
-//! (`leader_terms`). An ordered list of rules (`rules`) then finds the cause of each leader change.
-//! The module does no I/O and reads no clock, so nodes, the admin tool and the simulator can all
-//! use it. SOFAJRaft has no equivalent.
+//! The records of all members are merged into causal order (module `order`) and split by term
+//! (module `leader_terms`). The rules in module `rules` are then tried in order to find the cause
+//! of each leader change. The diagnosis does no I/O and reads no clock, so nodes, the admin tool
+//! and the simulator can all use it. SOFAJRaft has no equivalent.
 
 mod leader_terms;
 mod no_leader;
@@ -79,6 +79,8 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
     if !term_end.has_ended() {
         return None;
     }
+    // Report when the followers lost the leader. A paused leader notices only later, when it
+    // resumes.
     let end_time = term_end.ended_at_for_followers();
     let (code, reason) = rules::find_cause(term_end);
     let old = term_end.old_term;

@@ -1,4 +1,5 @@
-//! Lets workers block while they wait for virtual time to advance.
+//! Lets a node's workers (the tasks that run its state machine and its disk I/O) block while they
+//! wait for virtual time to advance.
 //!
 //! Each worker has its own thread, and a proxy task that represents it on the executor. Polling the
 //! proxy resumes the thread, and blocks the executor until the worker has to wait again. Only one

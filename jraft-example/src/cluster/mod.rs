@@ -147,7 +147,7 @@ impl Cluster {
     /// # Errors
     /// Returns an error with the last log lines of a server that has exited.
     pub fn check_no_unexpected_exit(&mut self) -> io::Result<()> {
-        self.servers.iter_mut().try_for_each(Server::check)
+        self.servers.iter_mut().try_for_each(Server::check_no_unexpected_exit)
     }
 
     /// Starts all servers that are not running.
@@ -206,7 +206,7 @@ impl Cluster {
 
     /// Transfers leadership to the most up-to-date follower.
     async fn transfer_leader(&self) -> io::Result<()> {
-        let result = self.cli.transfer_leader(&self.group, &self.conf(), None).await;
+        let result = self.cli.transfer_leader(&self.group, &self.conf(), /* target */ None).await;
         result.map_err(io::Error::other)
     }
 

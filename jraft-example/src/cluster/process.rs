@@ -57,7 +57,7 @@ impl Server {
     ///
     /// # Errors
     /// Returns an error with the last log lines if it has.
-    pub fn check(&mut self) -> io::Result<()> {
+    pub fn check_no_unexpected_exit(&mut self) -> io::Result<()> {
         let Some(process) = &mut self.process else { return Ok(()) };
         match process.child.try_wait()? {
             Some(_) => Err(self.error("exited unexpectedly")),

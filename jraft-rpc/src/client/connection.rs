@@ -204,7 +204,7 @@ impl Connection {
         self.close_signal.notify_one();
     }
 
-    pub(super) fn record_read(&self, now: MonoTime) {
+    pub(super) fn record_data_received(&self, now: MonoTime) {
         self.last_read_at.store(now.as_nanos(), Ordering::Relaxed);
         self.written_at_last_read.store(self.written_bytes(), Ordering::Relaxed);
     }
@@ -302,7 +302,7 @@ impl Connection {
     }
 
     pub(super) fn mark_connected(&self) {
-        self.record_read(self.now());
+        self.record_data_received(self.now());
         self.has_received_frame.store(false, Ordering::Relaxed);
         let mut state = self.state.lock();
         if state.phase == Phase::Closed {

@@ -33,8 +33,8 @@ impl Waiter {
         }
     }
 
-    /// Decodes and delivers the response. Returns `true` if the server has no node or processor for
-    /// the request.
+    /// Decodes and delivers the response. Returns `true` if the response is an `ENOENT` error,
+    /// which means that the server has neither a Raft node nor a request handler for the request.
     pub(super) fn complete(self, server: &Endpoint, frame: &ResponseFrame) -> bool {
         let to_rpc_error = |error| match error {
             ResponseError::Remote(status) => RpcError::Remote(status),
@@ -98,8 +98,8 @@ impl PendingCalls {
         self.calls.contains_key(&id)
     }
 
-    /// Adds a call. Returns whether the timer must be rescheduled, because the call has the
-    /// earliest deadline or sets `awaiting_response_since`.
+    /// Adds a call. Returns whether the connection's timer must be rescheduled, because the call
+    /// has the earliest deadline or sets `awaiting_response_since`.
     pub(super) fn insert(
         &mut self,
         id: i32,
@@ -128,9 +128,10 @@ impl PendingCalls {
         Some(call.waiter)
     }
 
-    /// Records that data was received, which restarts the wait if Raft calls are still pending. The
-    /// calls whose responses were in that data must already have been removed.
-    pub(super) fn record_read(&mut self, now: MonoTime) {
+    /// Records that data was received. Resets `awaiting_response_since` to `now` if Raft calls are
+    /// still pending, and clears it otherwise. The calls whose responses were in that data must
+    /// already have been removed.
+    pub(super) fn record_data_received(&mut self, now: MonoTime) {
         self.awaiting_response_since = (self.raft_calls > 0).then_some(now);
     }
 
@@ -192,7 +193,7 @@ mod tests {
         assert!(send(&mut pending, 1, 1, 5));
         assert!(!send(&mut pending, 2, 2, 60));
         assert_eq!(pending.next_deadline_and_awaiting_since().1, Some(at(1)));
-        pending.record_read(at(3));
+        pending.record_data_received(at(3));
         assert_eq!(
             pending.next_deadline_and_awaiting_since().1,
             Some(at(3)),
@@ -204,7 +205,7 @@ mod tests {
             (None, Some(at(3))),
             "expiry must not reset the wait"
         );
-        pending.record_read(at(7));
+        pending.record_data_received(at(7));
         assert_eq!(pending.next_deadline_and_awaiting_since(), (None, None));
     }
 }

@@ -179,12 +179,12 @@ impl Connection {
             }
             // If Raft calls are still pending now that the buffered responses are handled, restart
             // the wait after which the endpoint is suspected.
-            self.state.lock().calls.record_read(self.now());
+            self.state.lock().calls.record_data_received(self.now());
             match read_some(&mut reader, &mut buffer).await {
                 Ok(bytes) => self.received_bytes.add(bytes as u64),
                 Err(error) => return error.into(),
             }
-            self.record_read(self.now());
+            self.record_data_received(self.now());
         }
     }
 

@@ -1,4 +1,7 @@
 //! Serialization of responses.
+//!
+//! A frame of SOFAJRaft's Bolt protocol identifies its message type by the name of a Java class,
+//! the frame's *class*. A *processor* is the server's handler for one class of requests.
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
@@ -14,7 +17,8 @@ use super::fields::{parse_index, parse_message, parse_peer, parse_term, required
 use super::{DecodeError, cli, read_index, snapshot};
 use crate::bolt::{Class, FixedHeader, ResponseFrame, ResponseStatus};
 
-/// Appends a response frame to `out`.
+/// Appends a response frame to `out`. `id` and `codec` (the serializer's ID) are copied from the
+/// request's frame.
 pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &RaftResponse) {
     match response {
         RaftResponse::Ping => {

@@ -1,4 +1,4 @@
-//! Protobuf primitives for the messages that are encoded and decoded by hand, because generated
+//! Protobuf primitives. Some messages are encoded and decoded by hand with these, because generated
 //! code would copy or allocate.
 
 use std::ops::Range;

@@ -36,21 +36,21 @@ impl DataDir {
         path: &Path,
         (group, members): (&GroupId, &Configuration),
         backup_dir: &Path,
-        log: &Logger,
+        logger: &Logger,
     ) -> Result<(), StorageError> {
         let dir = Self::open(Arc::clone(disk), path)?;
         let max_snapshots = 1;
         let mut snapshots =
-            Self::snapshots(Arc::clone(disk), path, group, max_snapshots, log.clone());
+            Self::snapshots(Arc::clone(disk), path, group, max_snapshots, logger.clone());
         if snapshots.open()?.newest.is_some() {
             slog::warn!(
-                log,
+                logger,
                 "data directory already has a snapshot, ignoring the backup";
                 "dir" => %path.display(), "from" => %backup_dir.display()
             );
             return Ok(());
         }
-        dir.ensure_empty_log(group, log)?;
+        dir.ensure_empty_log(group, logger)?;
         let source = FileSnapshot::open(disk, backup_dir)?;
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
@@ -58,15 +58,15 @@ impl DataDir {
         let last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
-        // group may still have them. A different cluster ID makes the new group reject those
-        // members, so that the two histories cannot mix.
+        // group may still have them. The new group gets a different cluster ID, a child of the old
+        // one, so that it rejects those members and the two histories cannot mix.
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
-        // With a forced configuration, the first leader needs the vote of every member. The
-        // restored members therefore cannot elect a leader while a listed member has newer data or
-        // is unreachable.
+        // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
+        // Under it, the first leader needs the vote of every member. The restored members therefore
+        // cannot elect a leader while a listed member has newer data or is unreachable.
         let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
-        let mut meta = RaftMeta::new(term, None);
+        let mut meta = RaftMeta::new(term, /* voted_for */ None);
         meta.cluster_id = cluster_id;
         meta.forced_conf = forced_conf;
         // Persist the term before publishing the snapshot. In the other order, a crash could leave
@@ -78,8 +78,8 @@ impl DataDir {
     }
 
     /// Fails if the log has entries. Creates an empty log if there is none.
-    fn ensure_empty_log(&self, group: &GroupId, log: &Logger) -> Result<(), StorageError> {
-        let mut wal = self.open_wal(WalOptions::default(), log.clone())?;
+    fn ensure_empty_log(&self, group: &GroupId, logger: &Logger) -> Result<(), StorageError> {
+        let mut wal = self.open_wal(WalOptions::default(), logger.clone())?;
         let last = wal.open(group)?.recovered.last;
         wal.close()?;
         if last == LogIndex::ZERO {

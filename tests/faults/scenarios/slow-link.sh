@@ -12,15 +12,15 @@
 # accounts for each entry crossing the link twice, once to each follower.
 
 slow_link() { # RATE IN_FLIGHT PAYLOAD
-  local seconds=${LOAD_SECONDS:-60} initial_count start rate capacity step_downs
+  local seconds=${LOAD_SECONDS:-60} applied_at_start start rate capacity step_downs
   begin_case "$1 with $2 proposals of $3 bytes in flight"
-  set_up_one_host
+  set_up_one_host # runs all members in the network namespace $client_ns
   limit_rate "$client_ns" lo "$1"
   start_bench --warmup 5 --seconds "$seconds" --inflight "$2" --payload "$3"
   sleep 6
-  initial_count=$(applied) start=$EPOCHREALTIME
+  applied_at_start=$(applied) start=$EPOCHREALTIME
   sleep "$seconds"
-  rate=$(calc "($(applied) - $initial_count) / ($EPOCHREALTIME - $start)" 1)
+  rate=$(calc "($(applied) - $applied_at_start) / ($EPOCHREALTIME - $start)" 1)
   step_downs=$(count_step_downs)
   capacity=$(calc "$(bits_per_second "$1") / 8 / 2 / ($3 + $ENTRY_OVERHEAD)" 1)
   log "  $rate committed/s (link capacity: $capacity); $step_downs leaders stepped down"

@@ -540,16 +540,16 @@ mod tests {
         // entry.
         let (mut world, last) = (world(), ConfigurationEntry::default());
         world.start(0).unwrap();
-        let loads = |applied| Observation::Loads { node: 0, last: id(applied, 1), state: 0 };
+        let loads = |applied| Observation::Loads { node: 0, last: id(applied, 1), state_hash: 0 };
         world.observe(&loads(1)).unwrap();
         inspect(&mut world, 1, Role::Leader, 1, &[1; 9]);
         world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();
-        let (fingerprint, state) = (fingerprint(3, 1, "x"), 0);
-        world.observe(&Observation::Applies { node: 1, fingerprint, state }).unwrap();
+        let (fingerprint, state_hash) = (fingerprint(3, 1, "x"), 0);
+        world.observe(&Observation::Applies { node: 1, fingerprint, state_hash }).unwrap();
         for installed in [false, true] {
             world.receives(0, &install(1, 1, (9, 1))).unwrap();
             world
-                .observe(&Observation::Publishes { node: 0, last: &last, state, installed })
+                .observe(&Observation::Publishes { node: 0, last: &last, state_hash, installed })
                 .unwrap();
         }
         world.observe(&Observation::Resets { node: 0, next: LogIndex(10) }).unwrap();

@@ -230,7 +230,7 @@ impl Facts {
             Observation::Wiped { node } => self.wipe(*node),
             Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
-            Observation::Applies { node, fingerprint, state: state_hash } => {
+            Observation::Applies { node, fingerprint, state_hash: state_hash } => {
                 self.nodes[*node].applied = fingerprint.id.index;
                 let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
                 if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {

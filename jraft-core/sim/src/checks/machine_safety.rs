@@ -14,7 +14,7 @@ pub struct MachineSafety;
 
 impl Check for MachineSafety {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
-        let Observation::Applies { node, fingerprint, state } = observation else { return Ok(()) };
+        let Observation::Applies { node, fingerprint, state_hash } = observation else { return Ok(()) };
         let id = fingerprint.id;
         let Some(entry) = facts.committed_at(id.index).filter(|entry| entry.id == id) else {
             let committed = facts.committed_at(id.index).map(|entry| entry.id);
@@ -28,7 +28,7 @@ impl Check for MachineSafety {
         check_no_gap(*node, fingerprint, facts)?;
         // An entry has a recorded fingerprint once some node has applied it.
         if entry.fingerprint.is_some() {
-            if entry.state_hash == *state {
+            if entry.state_hash == *state_hash {
                 return Ok(());
             }
             return Err(format!(
@@ -79,7 +79,7 @@ mod tests {
         node: usize,
         fingerprint: Fingerprint,
     ) -> Verdict {
-        world.observe(&Observation::Applies { node, fingerprint, state: fingerprint.hash })
+        world.observe(&Observation::Applies { node, fingerprint, state_hash: fingerprint.hash })
     }
 
     #[test]

@@ -157,7 +157,7 @@ pub enum Observation<'a> {
         /// The entry.
         fingerprint: Fingerprint,
         /// A hash of the resulting state.
-        state: u64,
+        state_hash: u64,
     },
     /// A node's state machine receives the group time, a timestamp that is replicated through the
     /// log.
@@ -179,7 +179,7 @@ pub enum Observation<'a> {
         /// The snapshot's last included entry and the configuration at that entry.
         last: &'a ConfigurationEntry,
         /// A hash of the state in its files.
-        state: u64,
+        state_hash: u64,
         /// Whether it was received from a leader.
         installed: bool,
     },
@@ -190,7 +190,7 @@ pub enum Observation<'a> {
         /// The last entry included in the snapshot.
         last: LogId,
         /// A hash of the new state.
-        state: u64,
+        state_hash: u64,
     },
     /// A node's clock jumps forward.
     ClockJumps {

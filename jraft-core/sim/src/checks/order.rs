@@ -145,7 +145,7 @@ mod tests {
             .observe(&Observation::Applies {
                 node: 0,
                 fingerprint: fingerprint(1, 1, "x"),
-                state: 1,
+                state_hash: 1,
             })
             .unwrap();
         world.inspect(0, &follower(5, &[1, 2, 3], 3)).unwrap();
@@ -187,7 +187,7 @@ mod tests {
         // An uncommitted entry is applied.
         world.inspect(1, &follower(3, &[1, 2], 1)).unwrap();
         let observation =
-            Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state: 1 };
+            Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state_hash: 1 };
         assert_violates(&world.observe(&observation), "I-11");
     }
 }

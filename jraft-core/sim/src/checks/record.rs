@@ -84,8 +84,8 @@ pub enum DurableChange<'a> {
 
 type Listener = Box<dyn FnMut(DurableChange<'_>) + Send>;
 
-/// A change that is not known to be durable yet, and the number of the disk operation that
-/// completed it. The number is `None` while the change is incomplete.
+/// A change that is not known to be durable yet, and the number of the last disk operation that the
+/// change needs. The number is `None` until the storage reports that the change is complete.
 type Pending<T> = (T, Option<u64>);
 
 /// The contents of a disk backup. Changes that were not durable when the backup was taken may or
@@ -93,18 +93,18 @@ type Pending<T> = (T, Option<u64>);
 #[derive(Default)]
 pub struct DiskCopy {
     log: DiskLog,
-    changes: VecDeque<Pending<Change>>,
+    log_pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,
     meta_pending: VecDeque<Pending<RaftMeta>>,
     snapshot: LogId,
-    snapshots: VecDeque<Pending<LogId>>,
+    snapshots_pending: VecDeque<Pending<LogId>>,
 }
 
 impl DiskCopy {
     /// Returns the highest index that the copy may contain.
     pub fn max_last_index(&self) -> LogIndex {
         let mut log = self.log.clone();
-        self.changes.iter().for_each(|(change, _)| change.apply(&mut log));
+        self.log_pending.iter().for_each(|(change, _)| change.apply(&mut log));
         log.as_slice().last().max(self.log.as_slice().last()).max(self.snapshot.index)
     }
 }
@@ -129,7 +129,7 @@ pub struct Record {
     /// Every term and vote that was ever durable. Older ones are kept because a node may send a
     /// vote response after it has already persisted a newer term.
     meta_history: Vec<RaftMeta>,
-    /// The last entry of the newest snapshot.
+    /// The last entry of the newest durable snapshot.
     snapshot: LogId,
     /// The last entry of each snapshot that is completely written (sealed) but not durable yet.
     snapshots_pending: VecDeque<Pending<LogId>>,
@@ -204,19 +204,19 @@ impl Record {
         self.advance_durable();
         DiskCopy {
             log: self.durable_entries.clone(),
-            changes: as_incomplete(&self.log_pending),
+            log_pending: as_incomplete(&self.log_pending),
             meta: self.meta.clone(),
             meta_pending: as_incomplete(&self.meta_pending),
             snapshot: self.snapshot,
-            snapshots: as_incomplete(&self.snapshots_pending),
+            snapshots_pending: as_incomplete(&self.snapshots_pending),
         }
     }
 
     /// Replaces the disk's contents. The history of durable votes is retained.
     pub fn replace_contents(&mut self, contents: DiskCopy) {
-        (self.durable_entries, self.log_pending) = (contents.log, contents.changes);
+        (self.durable_entries, self.log_pending) = (contents.log, contents.log_pending);
         (self.meta, self.meta_pending) = (contents.meta, contents.meta_pending);
-        (self.snapshot, self.snapshots_pending) = (contents.snapshot, contents.snapshots);
+        (self.snapshot, self.snapshots_pending) = (contents.snapshot, contents.snapshots_pending);
     }
 
     /// Returns a short description for failure messages.
@@ -274,7 +274,8 @@ impl Record {
         self.log_pending.push_back((Change::Reset(next), None));
     }
 
-    /// Records that the disk filled up after the first `written_count` entries of the last change.
+    /// Records that the last log change failed because the disk was full. If it was an append, its
+    /// first `written_count` entries were still written.
     pub fn log_disk_full(&mut self, written_count: usize) {
         if let Some((Change::Append(fingerprints), _)) = self.log_pending.back_mut()
             && written_count > 0
@@ -290,7 +291,7 @@ impl Record {
         self.has_write_failed = true;
     }
 
-    /// Records a flush to the operating system. `op` is the last disk operation.
+    /// Records a flush to the operating system. `op` is the number of the last disk operation.
     pub fn log_flushed(&mut self, op: u64, result: &Result<(), StorageError>) {
         if self.assumes_no_power_loss {
             self.log_synced(op, result);
@@ -363,7 +364,8 @@ impl Record {
         self.meta_pending.push_back((meta.clone(), None));
     }
 
-    /// Records the result of saving the term and vote. `op` is the last disk operation.
+    /// Records the result of saving the term and vote. `op` is the number of the last disk
+    /// operation.
     pub fn meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
         match result {
             Ok(()) => {
@@ -453,7 +455,8 @@ impl Record {
         self.snapshots_pending.push_back((last, None));
     }
 
-    /// Records that the storage published the snapshot. `op` is the last disk operation.
+    /// Records that the storage published the snapshot, making it the latest one. `op` is the
+    /// number of the last disk operation.
     pub fn snapshot_published(&mut self, op: u64) {
         if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
             *completed_by = Some(op);

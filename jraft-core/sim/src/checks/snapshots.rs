@@ -20,18 +20,18 @@ pub struct Snapshots;
 impl Check for Snapshots {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Publishes { node, last, state, installed } => {
-                check_contents(*node, last.id, *state, facts)?;
+            Observation::Publishes { node, last, state_hash, installed } => {
+                check_contents(*node, last.id, *state_hash, facts)?;
                 check_against_disk(*node, last, *installed, facts)
             }
-            Observation::Loads { node, last, state } => {
+            Observation::Loads { node, last, state_hash } => {
                 let applied = facts.nodes[*node].applied;
                 if last.index < applied {
                     return Err(format!(
                         "I-21: node {node} loaded a snapshot up to {last} after applying {applied}"
                     ));
                 }
-                check_contents(*node, *last, *state, facts)
+                check_contents(*node, *last, *state_hash, facts)
             }
             Observation::Compacts { node, first_kept: next }
             | Observation::Resets { node, next } => {
@@ -129,14 +129,14 @@ mod tests {
     /// state hash is 7.
     fn world() -> World<Snapshots> {
         let mut world = World::new(Snapshots);
-        world.persist_meta(0, 3, None);
-        world.persist_entries(0, &[1, 1, 3]);
+        world.persist_meta(/* node */ 0, /* term */ 3, /* vote */ None);
+        world.persist_entries(/* node */ 0, /* terms */ &[1, 1, 3]);
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3]).committed(3)).unwrap();
         world
             .observe(&Observation::Applies {
                 node: 0,
                 fingerprint: fingerprint(2, 1, "x"),
-                state: 7,
+                state_hash: 7,
             })
             .unwrap();
         world
@@ -146,12 +146,12 @@ mod tests {
         world: &mut World<Snapshots>,
         node: usize,
         last: LogId,
-        state: u64,
+        state_hash: u64,
         installed: bool,
     ) -> Verdict {
         let conf = Configuration::new((0..3).map(peer).collect(), Vec::new());
         let last = ConfigurationEntry::new(last, conf, Configuration::default());
-        world.observe(&Observation::Publishes { node, last: &last, state, installed })
+        world.observe(&Observation::Publishes { node, last: &last, state_hash, installed })
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         publish(&mut world, 0, id(3, 3), 7, SAVED_LOCALLY).unwrap();
         world.persist_meta(1, 3, None);
         publish(&mut world, 1, id(3, 3), 7, INSTALLED).unwrap();
-        world.observe(&Observation::Loads { node: 1, last: id(3, 3), state: 7 }).unwrap();
+        world.observe(&Observation::Loads { node: 1, last: id(3, 3), state_hash: 7 }).unwrap();
     }
 
     #[test]
@@ -172,16 +172,16 @@ mod tests {
         assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "I-21");
         assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "I-21");
         assert_violates(
-            &world().observe(&Observation::Loads { node: 1, last: id(3, 3), state: 8 }),
+            &world().observe(&Observation::Loads { node: 1, last: id(3, 3), state_hash: 8 }),
             "I-21",
         );
         assert_violates(
-            &world().observe(&Observation::Loads { node: 0, last: id(1, 1), state: 7 }),
+            &world().observe(&Observation::Loads { node: 0, last: id(1, 1), state_hash: 7 }),
             "I-21",
         );
         let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };
         let observation =
-            Observation::Publishes { node: 0, last: &empty_conf, state: 7, installed: false };
+            Observation::Publishes { node: 0, last: &empty_conf, state_hash: 7, installed: false };
         assert_violates(&world().observe(&observation), "I-21");
     }
 
@@ -209,12 +209,12 @@ mod tests {
             &world.observe(&Observation::Resets { node: 0, next: LogIndex(4) }),
             "I-11",
         );
-        let log = FakeNode::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
-        world.inspect(0, &FakeNode { first: 3, snapshot: id(2, 1), ..log.clone() }).unwrap();
+        let follower = FakeNode::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
+        world.inspect(0, &FakeNode { first: 3, snapshot: id(2, 1), ..follower.clone() }).unwrap();
         assert_violates(
-            &world.inspect(0, &FakeNode { first: 4, snapshot: id(2, 1), ..log.clone() }),
+            &world.inspect(0, &FakeNode { first: 4, snapshot: id(2, 1), ..follower.clone() }),
             "I-11",
         );
-        assert_violates(&world.inspect(0, &FakeNode { snapshot: id(3, 3), ..log }), "I-11");
+        assert_violates(&world.inspect(0, &FakeNode { snapshot: id(3, 3), ..follower }), "I-11");
     }
 }

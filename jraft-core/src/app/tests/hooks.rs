@@ -22,14 +22,15 @@ use crate::service::{RaftGroupBuilder, RaftGroupService};
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
-    /// The fencing token for the next lock: the index of the entry that is being applied.
+    /// The fencing token that a lock gets if it is acquired now. It equals the index of the entry
+    /// that is being applied.
     token: u64,
     /// The expiry time and the token of each held lock, by name.
     held: BTreeMap<String, (GroupTime, u64)>,
     /// The number of calls of `App::fork`, which copies the state for a snapshot. This field is
     /// local to the process, and is not replicated.
     #[serde(skip)]
-    forks: Arc<AtomicU64>,
+    fork_count: Arc<AtomicU64>,
 }
 
 /// Acquires the lock with this name for this many milliseconds.
@@ -58,13 +59,13 @@ impl App for Locks {
     }
 
     fn on_restored(&mut self, old: Self) {
-        self.forks = old.forks;
+        self.fork_count = old.fork_count;
     }
 
     fn fork(&self) -> Option<Self> {
-        self.forks.fetch_add(1, Ordering::Relaxed);
+        self.fork_count.fetch_add(1, Ordering::Relaxed);
         let held = self.held.clone();
-        Some(Self { now: self.now, token: self.token, held, forks: Arc::default() })
+        Some(Self { now: self.now, token: self.token, held, fork_count: Arc::default() })
     }
 }
 
@@ -175,20 +176,20 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
         leader.node().snapshot().await.unwrap();
         host.runtime.env().sleep(COMPACTION_DELAY).await;
         leader.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
-        let forks = leader.handle().read(|locks| Arc::clone(&locks.forks)).await.unwrap();
-        assert_eq!(forks.load(Ordering::Relaxed), 1);
+        let fork_count = leader.handle().read(|locks| Arc::clone(&locks.fork_count)).await.unwrap();
+        assert_eq!(fork_count.load(Ordering::Relaxed), 1);
         // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
-        let joiner_forks = Arc::new(AtomicU64::new(0));
+        let joiner_fork_count = Arc::new(AtomicU64::new(0));
         // The initial token is an arbitrary wrong value, which loading the snapshot must overwrite.
-        let state = Locks { forks: Arc::clone(&joiner_forks), token: 99, ..Locks::default() };
+        let state = Locks { fork_count: Arc::clone(&joiner_fork_count), token: 99, ..Locks::default() };
         let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
         let watch =
             joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));
         leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         assert_eq!(watch.await.unwrap(), index.0);
-        let restored_forks =
-            joiner.handle().read_after(index, |locks| Arc::clone(&locks.forks)).await.unwrap();
-        assert!(Arc::ptr_eq(&restored_forks, &joiner_forks));
+        let restored_fork_count =
+            joiner.handle().read_after(index, |locks| Arc::clone(&locks.fork_count)).await.unwrap();
+        assert!(Arc::ptr_eq(&restored_fork_count, &joiner_fork_count));
         assert_eq!(joiner.node().status().snapshot.index, leader.node().status().snapshot.index);
         host.runtime.shutdown().await;
     });
@@ -247,8 +248,8 @@ fn while_leading_runs_only_on_leader() {
             });
         }
         for finished_runs in 0..3 {
-            // Wait for the run of the current leader. It may already have started during the
-            // previous iteration's transfer.
+            // Wait until `run` has been called on the current leader. That may already have
+            // happened during the previous iteration's transfer.
             while runs.lock().len() <= finished_runs {
                 host.runtime.env().sleep(Duration::from_millis(5)).await;
             }

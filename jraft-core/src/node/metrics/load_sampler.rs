@@ -14,8 +14,8 @@ use crate::report::{LogReport, in_millis};
 pub(in crate::node) struct LoadSampler {
     next_sample_at: MonoTime,
     written_entries: u64,
-    fsync: HistogramSnapshot,
-    apply: HistogramSnapshot,
+    fsync_durations: HistogramSnapshot,
+    apply_durations: HistogramSnapshot,
 }
 
 impl LoadSampler {
@@ -27,19 +27,21 @@ impl LoadSampler {
         }
         let is_first = self.next_sample_at == MonoTime::ZERO;
         self.next_sample_at = now + SAMPLE_INTERVAL;
-        let mut log = LogReport::default();
-        node.storage.log.metrics.add_to_report(now, &mut log);
-        let apply = node.metrics.fsm.apply_durations();
+        let mut log_report = LogReport::default();
+        node.storage.log.metrics.add_to_report(now, &mut log_report);
+        let apply_durations = node.metrics.fsm.apply_durations();
         let max_since = |current: &HistogramSnapshot, previous: &HistogramSnapshot| {
             current.since(previous).quantile(1.0).map_or(0, in_millis)
         };
         let sample = LoadSample {
-            written_entries: log.written_entries - self.written_entries,
-            max_fsync_ms: max_since(&log.fsync, &self.fsync).max(log.disk_stall_ms),
-            max_apply_ms: max_since(&apply, &self.apply),
+            written_entries: log_report.written_entries - self.written_entries,
+            max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations).max(log_report.disk_stall_ms),
+            max_apply_ms: max_since(&apply_durations, &self.apply_durations),
             queued_proposals: node.proposals.len() as u64,
         };
-        (self.written_entries, self.fsync, self.apply) = (log.written_entries, log.fsync, apply);
+        self.written_entries = log_report.written_entries;
+        self.fsync_durations = log_report.fsync;
+        self.apply_durations = apply_durations;
         if !is_first
             && (sample.written_entries + sample.queued_proposals > 0 || sample.max_fsync_ms > 0)
         {

@@ -66,7 +66,7 @@ pub(crate) struct Snapshots {
     pub(crate) save_duration: Option<Duration>,
     /// The duration of the last install, from download to load.
     pub(crate) install_duration: Option<Duration>,
-    /// Size and age of the log, which determine what compaction may remove.
+    /// Tracks the size and age of the log's entries, which determine what compaction may remove.
     pub(crate) retention: Retention,
     /// When to check next whether a snapshot or a compaction is due.
     pub(crate) next_check: MonoTime,
@@ -99,7 +99,7 @@ pub(crate) struct Job {
 pub(crate) enum Stage {
     /// The files are being written or downloaded.
     WritingFiles,
-    /// The draft is complete, and is being published.
+    /// All files are written, and the storage is making them the latest snapshot.
     Publishing,
     /// The state machine is loading the snapshot.
     Loading,

@@ -43,12 +43,13 @@ pub(super) struct Call {
 /// A pending log read for a lagging peer.
 pub(super) struct LogRead {
     pub(super) peer: PeerId,
+    /// The version of the peer's replicator, which is used to detect a stale read.
     pub(super) version: Version,
     pub(super) from: LogIndex,
     pub(super) limit: ReadLimit,
 }
 
-/// The outcomes of each task, by task number.
+/// The outcomes reported for each task (a proposal), by task number.
 pub(super) type Outcomes = Arc<Mutex<BTreeMap<u64, Vec<Outcome>>>>;
 
 /// One node of the group. `state` is `None` while it is down.
@@ -70,7 +71,7 @@ pub(super) struct Member {
     pub(super) is_disk_paused: bool,
     /// Number of times that the node has started.
     pub(super) generation: u64,
-    /// The ID of the node's data directory, or 0 if it has none.
+    /// The ID of the node's data directory (its incarnation), or 0 if it has no ID.
     pub(super) directory_id: u64,
     pending_tasks: VecDeque<AcceptedTask>,
     pub(super) linearizable_reads: Vec<PendingRead>,
@@ -126,8 +127,8 @@ impl Group {
         Self::from_images(options, vec![DiskImage::default(); size], &NAMES[..size].join(","))
     }
 
-    /// Creates nodes with one log entry each, so that a majority can elect a leader. With empty
-    /// logs, the first election must be unanimous.
+    /// Creates nodes whose logs hold one entry of term 0, so that a majority can elect a leader.
+    /// With empty logs, the first election must be unanimous.
     pub(super) fn bootstrapped(size: usize, options: NodeOptions) -> Self {
         let image = DiskImage { log: log(&[0]), ..DiskImage::default() };
         Self::from_images(options, vec![image; size], &NAMES[..size].join(","))
@@ -215,7 +216,7 @@ impl Group {
             generation,
             has_lost_data,
             is_disk_paused,
-            directory_id: directory_id,
+            directory_id,
             clock_offset_ms,
             app_version,
             ..Member::new(id, image)
@@ -376,6 +377,7 @@ impl Group {
             Effect::Rejected { task, reason } => {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
+            // The leader stepped down, so it cannot know whether its pending tasks commit.
             Effect::OrphanPending { reason } => {
                 for task in std::mem::take(&mut member.pending_tasks) {
                     self.checker.stats.unknown_outcomes += 1;

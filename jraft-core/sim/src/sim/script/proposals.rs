@@ -30,7 +30,7 @@ impl Scenario {
     }
 
     fn is_pending(&self, number: u64) -> bool {
-        self.world.history.operation_state(number) == OperationState::Open
+        self.world.history.operation_state(number) == OperationState::Pending
     }
 
     /// `outcomes`, `outcomes within 3s`: waits for the pending proposals, and prints their
@@ -47,7 +47,7 @@ impl Scenario {
             (OperationState::Succeeded, "committed"),
             (OperationState::Failed, "rejected"),
             (OperationState::Unknown, "unknown"),
-            (OperationState::Open, "pending"),
+            (OperationState::Pending, "pending"),
         ];
         let count = |kind| states.iter().filter(|&&state| state == kind).count();
         let summary = kinds.into_iter().map(|(kind, name)| (count(kind), name));
@@ -61,7 +61,8 @@ impl Scenario {
     }
 
     /// `load clients=3 keys=2 think=5ms..20ms payload=8
-    /// timeout=3s`: starts clients, which run until the `finish` command.
+    /// timeout=3s`: starts clients, which run until the `finish` command. `think` is the pause
+    /// between a client's operations, and `payload` is the padding of each command in bytes.
     pub(super) fn load(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut load = Plan::default().load;
         for word in words.rest() {
@@ -88,7 +89,8 @@ impl Scenario {
         self.world.history.stop_clients();
         self.converge()?;
         let leader = self.leader().ok_or("no leader at the end")?;
-        let read = self.submit(leader, Call::Add(0), 0);
+        // Adding 0 reads the counter through the log.
+        let read = self.submit(leader, Call::Add(0), /* padding_bytes */ 0);
         self.wait(DEFAULT_TIMEOUT, |scenario| !scenario.is_pending(read));
         if self.world.history.operation_state(read) != OperationState::Succeeded {
             return Err("the final read of the counter failed".to_owned());

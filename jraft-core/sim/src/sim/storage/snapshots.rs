@@ -46,11 +46,11 @@ impl SimSnapshots {
         let (node, last) = (self.context.pid.node, &files.table().last);
         match MachineState::load(|name| read_file(files, name)) {
             Ok(machine_state) => {
-                let state = machine_state.hash();
+                let state_hash = machine_state.hash();
                 self.context.observer.observe(&Observation::Publishes {
                     node,
                     last,
-                    state,
+                    state_hash,
                     installed,
                 });
             }

@@ -48,7 +48,7 @@ pub struct OperationCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationState {
     /// The client is still waiting.
-    Open,
+    Pending,
     /// The client received a reply.
     Succeeded,
     /// The operation certainly had no effect.
@@ -189,7 +189,7 @@ impl History {
     pub fn operation_state(&self, number: u64) -> OperationState {
         let completion = self.ops.lock()[number as usize].completion;
         match completion {
-            None => OperationState::Open,
+            None => OperationState::Pending,
             Some(Completion::Returned { .. }) => OperationState::Succeeded,
             Some(Completion::Failed) => OperationState::Failed,
             Some(Completion::Unknown) => OperationState::Unknown,

@@ -352,8 +352,8 @@ impl StateMachine for SimStateMachine {
             self.machine_state.commands_hash =
                 self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
             if self.observer.executor.is_alive(self.pid) {
-                let (node, state) = (self.pid.node, self.machine_state.hash());
-                self.observer.observe(&Observation::Applies { node, fingerprint, state });
+                let (node, state_hash) = (self.pid.node, self.machine_state.hash());
+                self.observer.observe(&Observation::Applies { node, fingerprint, state_hash });
             }
             let forwards_proposals = self.observer.request_tracker.is_some();
             if !forwards_proposals {
@@ -401,8 +401,8 @@ impl StateMachine for SimStateMachine {
             }
         }
         if self.observer.executor.is_alive(self.pid) {
-            let (node, last, state) = (self.pid.node, snapshot.last(), self.machine_state.hash());
-            self.observer.observe(&Observation::Loads { node, last, state });
+            let (node, last, state_hash) = (self.pid.node, snapshot.last(), self.machine_state.hash());
+            self.observer.observe(&Observation::Loads { node, last, state_hash });
             if let Some(requests) = &self.observer.request_tracker {
                 requests.record_snapshot_load(node, self.observer.executor.now());
             }

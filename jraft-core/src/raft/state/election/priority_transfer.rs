@@ -1,9 +1,9 @@
 //! Backoff for leadership transfers to a member with a higher election priority (the preferred
 //! member).
 //!
-//! That member may be unable to lead, for example because this node is the only one that it can
-//! reach. Each attempt then costs an election. The backoff therefore grows exponentially, and this
-//! node keeps it when it steps down.
+//! The preferred member may be unable to lead, for example because it can reach no member other
+//! than this node. Each attempted transfer then costs an election. The backoff therefore grows
+//! exponentially, and is not reset when this node steps down.
 
 use std::time::Duration;
 
