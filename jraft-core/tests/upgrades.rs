@@ -180,7 +180,7 @@ fn rolling_upgrade_under_load_enables_new_command() {
             new_members.push(builder(i).start_app(NewApp::default()).await.unwrap());
             endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
             if i < 2 {
-                let reason = rejection_reason(&new_members[i]).await;
+                let reason = propose_double_expecting_rejection(&new_members[i]).await;
                 let is_named_in_reason =
                     |old: &&str| reason.contains(&format!("upgrade {old} first"));
                 assert!(PEERS[i + 1..].iter().any(is_named_in_reason), "{reason}");
@@ -213,8 +213,8 @@ async fn start_new(host: &TestHost, i: usize) -> NewMember {
     host.builder(i).start_app(NewApp::default()).await.unwrap()
 }
 
-/// Returns the reason for which the group rejects the new command.
-async fn rejection_reason(member: &NewMember) -> String {
+/// Proposes the new command `Double`, and returns the reason for which the group rejects it.
+async fn propose_double_expecting_rejection(member: &NewMember) -> String {
     let error = member.handle().propose(NewCommand::Double).await.unwrap_err();
     assert!(error.is_rejected(), "{error}");
     error.to_string()
@@ -230,7 +230,7 @@ fn stopped_old_member_blocks_version_until_removed() {
         a.handle().propose(NewCommand::Add(5)).await.unwrap();
         c.shutdown().await;
         sleep_ms(30_000).await;
-        let reason = rejection_reason(&b).await;
+        let reason = propose_double_expecting_rejection(&b).await;
         assert!(reason.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{reason}");
 
         // The group is still at version 1, so an upgraded member can be rolled back.
@@ -241,13 +241,13 @@ fn stopped_old_member_blocks_version_until_removed() {
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // After `b` restarts again, both `a` and `b` have started later than `c` stopped, so
-        // neither knows the version of `c`.
+        // After `b` restarts again, neither `a` nor `b` has run at the same time as `c` since its
+        // last start, so neither knows the version of `c`.
         b.shutdown().await;
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
         sleep_ms(30_000).await;
-        let reason = rejection_reason(&a).await;
+        let reason = propose_double_expecting_rejection(&a).await;
         assert!(
             reason.contains("c:1 has not reported its version: start it, or remove it"),
             "{reason}"
@@ -321,8 +321,9 @@ fn recorded_version_persists_while_member_is_down() {
     });
 }
 
-/// Request IDs need protocol version 2. The group must record that version in its log even while it
-/// is idle, because after the restart one member is down and cannot report its protocol version.
+/// Request IDs need version 2 of the library's protocol, which is independent of the application
+/// version. The group must record that version in its log even while it is idle, because after the
+/// restart one member is down and cannot report its protocol version.
 #[test]
 fn idle_group_keeps_protocol_version_after_partial_restart() {
     in_virtual_time(async {

@@ -1,4 +1,5 @@
-//! The failure report of a test: its panic message, plan file and HTML timeline.
+//! The failure report of a test: its panic message, its HTML timeline, and its plan file, which
+//! holds the options and faults that reproduce the run.
 
 use std::fs;
 use std::io;
@@ -27,10 +28,10 @@ impl Failure {
         let (node_ids, lines) = timeline.lines();
         let rows = rows::build_rows(&lines, node_ids.len());
         let file_locations = match self.write_files(&report_dir(), test, &node_ids, &rows) {
-            Ok((plan, page)) => format!(
+            Ok((plan_path, page_path)) => format!(
                 "Timeline: {}\nTo reproduce: JRAFT_SIM_PLAN={} cargo test {test}",
-                page.display(),
-                plan.display()
+                page_path.display(),
+                plan_path.display()
             ),
             Err(error) => format!("Cannot write the timeline: {error}"),
         };

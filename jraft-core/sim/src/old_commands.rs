@@ -16,7 +16,7 @@ use crate::value::Value;
 const COMMAND_COUNT: usize = 400;
 /// Number of commands between two recorded states.
 const SNAPSHOT_INTERVAL: usize = 100;
-/// Group time at the start of a recording, in milliseconds since the Unix epoch.
+/// The time at which a recording starts, in milliseconds since the Unix epoch.
 const START_TIME: GroupTime = GroupTime(1_700_000_000_000);
 
 /// The recorded behavior of an older application version.
@@ -129,7 +129,7 @@ fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyConte
 
 /// Applies generated commands and records the results.
 fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
-    let mut rng = SimRng::new(1, "old commands");
+    let mut rng = SimRng::new(/* seed */ 1, "old commands");
     let (mut steps, mut time) = (Vec::new(), START_TIME);
     for number in 1..=COMMAND_COUNT {
         time = time + Duration::from_millis(rng.within(1, 1000));
@@ -158,6 +158,7 @@ fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Resul
                 "cannot decode a recorded snapshot: {error}; new fields need `#[serde(default)]`"
             )
         })?;
+        // As in a real restore, `on_restored` receives the state that the snapshot replaces.
         app.on_restored(init());
         let resumed_state = Value::decode(&encode(&replay(recording, step_index + 1, app)?))?;
         if let Some(difference) = final_state.difference(&resumed_state) {

@@ -1,4 +1,5 @@
-//! Measures event loop lag as the delay of the timer driver's wake-ups.
+//! Measures event loop lag: how late the timer driver (the task that runs the scheduled jobs) wakes
+//! up.
 //!
 //! A large lag means that the process was paused, the machine was suspended, the event loop was
 //! busy, or the clock jumped.
@@ -58,7 +59,7 @@ impl LagTracker {
             return;
         };
         let lag = now.since(deadline);
-        self.histogram.record(lag, 1);
+        self.histogram.record(lag, /* count */ 1);
         if lag < LAG_THRESHOLD {
             return;
         }

@@ -28,19 +28,19 @@ const RELAXED_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--
 fn next_run_shrinks_back_to_three_members() {
     let dir = tempfile::tempdir().unwrap();
     let data = ["--data", dir.path().to_str().unwrap()];
-    let peers = || read_to_string(dir.path().join("peers")).unwrap().split(',').count();
+    let member_count = || read_to_string(dir.path().join("peers")).unwrap().split(',').count();
     let members = ["--mode", "members", "--rounds", "6"];
     let (status, stdout, report) = run_kill_loop(&[&members, &data[..], &RELAXED_LIMITS].concat());
     assert_eq!(status, Some(0), "{stdout}");
     let changes = ["added", "removed", "replaced"].map(|kind| report["changes"][kind].as_u64());
     assert_eq!(changes.into_iter().flatten().sum::<u64>(), 6, "{report}");
     assert_eq!((&report["rounds"], &report["consistent"]), (&6.into(), &true.into()), "{report}");
-    assert_eq!(peers(), 5);
+    assert_eq!(member_count(), 5);
 
     let (status, stdout, _) =
         run_kill_loop(&[&["--rounds", "1"], &data[..], &RELAXED_LIMITS].concat());
     assert_eq!(status, Some(0), "{stdout}");
-    assert_eq!(peers(), 3);
+    assert_eq!(member_count(), 3);
 }
 
 #[test]

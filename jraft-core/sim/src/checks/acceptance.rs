@@ -38,16 +38,16 @@ impl Acceptance {
     }
 
     fn record_term_change(&mut self, node: usize, new_term: Term, facts: &Facts) {
-        let (changes, mut record) = (&mut self.0[node], facts.nodes[node].record.lock());
+        let (changes, mut durability) = (&mut self.0[node], facts.nodes[node].durability.lock());
         if changes.len() == MAX_TERM_CHANGES {
             changes.pop_front();
         }
-        let durable_last = record.durable_last_index();
+        let durable_last = durability.durable_last_index();
         changes.push_back(TermChange {
             at: facts.now,
             new_term,
             durable_last,
-            durable_term: record.durable_meta_term(),
+            durable_term: durability.durable_meta_term(),
         });
     }
 
@@ -124,8 +124,8 @@ fn check_append(
             "I-12: node {node} accepted a request of term {request_term} in term {response_term}"
         ));
     }
-    let mut record = facts.nodes[node].record.lock();
-    let durable_term = record.durable_meta_term();
+    let mut durability = facts.nodes[node].durability.lock();
+    let durable_term = durability.durable_meta_term();
     if durable_term < response.term {
         let term = response.term;
         return Err(format!(
@@ -139,20 +139,20 @@ fn check_append(
     }
     let entries = request.entries.entries().iter().map(|entry| entry.id);
     let mut ids = std::iter::once(request.prev).chain(entries);
-    let missing_id = ids.find(|&id| !facts.holds_durably(&mut record, id));
+    let missing_id = ids.find(|&id| !facts.holds_durably(&mut durability, id));
     let Some(LogId { index, term }) = missing_id else { return Ok(()) };
-    let disk = record.describe();
+    let disk = durability.describe();
     Err(format!("I-12: node {node} acknowledged {index}@{term}, which is not durable: {disk}"))
 }
 
 /// Checks that an acknowledged snapshot and the response's term are durable.
 fn check_install(node: usize, last: LogId, term: Term, facts: &Facts) -> Verdict {
-    let mut record = facts.nodes[node].record.lock();
-    let is_durable = !facts.guarantees_durability() || facts.holds_durably(&mut record, last);
-    if is_durable && record.durable_meta_term() >= term {
+    let mut durability = facts.nodes[node].durability.lock();
+    let is_durable = !facts.guarantees_durability() || facts.holds_durably(&mut durability, last);
+    if is_durable && durability.durable_meta_term() >= term {
         return Ok(());
     }
-    let disk = record.describe();
+    let disk = durability.describe();
     Err(format!(
         "I-12: node {node} acknowledged a snapshot up to {last}, which is not durable: {disk}"
     ))
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn pending_truncation_makes_entries_non_durable() {
         let mut world = world();
-        world.facts.nodes[0].record.lock().log_truncated(LogIndex(1));
+        world.facts.nodes[0].durability.lock().on_log_truncated(LogIndex(1));
         world.responds(0, &append(1, 3, (0, 0), &[1]), &append_response(3)).unwrap();
         assert_violates(
             &world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)),
@@ -251,12 +251,12 @@ mod tests {
         let mut world = world();
         world.responds(0, &install(1, 3, (2, 3)), &install_response(3)).unwrap();
         assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
-        let mut disk = world.facts.nodes[0].record.lock();
+        let mut disk = world.facts.nodes[0].durability.lock();
         // A sealed snapshot is complete, but it is not durable until it has been published.
-        disk.snapshot_sealed(id(3, 3));
+        disk.on_snapshot_sealed(id(3, 3));
         drop(disk);
         assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
-        world.facts.nodes[0].record.lock().snapshot_published(/* last disk operation */ 1);
+        world.facts.nodes[0].durability.lock().on_snapshot_published(/* last disk operation */ 1);
         world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
         assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &install_response(4)), "I-12");
     }
@@ -267,7 +267,7 @@ mod tests {
         world.inspect(0, &FakeNode::new(Role::Follower, 3, &[1, 3])).unwrap();
         world.receives(0, &stale_request).unwrap();
         world.inspect(0, &FakeNode::new(Role::Follower, 5, &[1, 3])).unwrap();
-        world.wait(1);
+        world.advance_ms(1);
         // The request first arrived before the change to term 5, so the node may acknowledge it.
         world.responds(0, &stale_request, &append_response(3)).unwrap();
         world.receives(0, &stale_request).unwrap();

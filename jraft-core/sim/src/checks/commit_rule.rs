@@ -70,7 +70,7 @@ fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: 
     else {
         return Ok(());
     };
-    let disk = facts.nodes[node].record.lock().describe();
+    let disk = facts.nodes[node].durability.lock().describe();
     Err(format!(
         "I-10: leader {node} committed {id}, durable on only {count} of {voters}; its own \
          disk: {disk}"

@@ -219,12 +219,12 @@ impl CoverageTracker {
         let (previous, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
         if !node_state.is_inspected {
             (node_state.is_inspected, node_state.last_written) = (true, view.last_log().index);
-            self.coverage.torn_starts += u64::from(previous.record.lock().lost_writes_on_restart());
+            self.coverage.torn_starts += u64::from(previous.durability.lock().lost_writes_on_restart());
         }
         let deferred = std::mem::replace(&mut node_state.deferred, view.deferred_message_count());
         if deferred == 0 && node_state.deferred > 0 {
             self.coverage.deferred_messages += 1;
-            let waits_for_meta = previous.record.lock().durable_meta_term() < view.term();
+            let waits_for_meta = previous.durability.lock().durable_meta_term() < view.term();
             self.coverage.meta_waits += u64::from(waits_for_meta);
         }
         if previous.term < view.term() && previous.term > Term::ZERO {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Observation;
 use super::confs::Confs;
 use super::node_view::NodeView;
-use super::record::{DiskCopy, Fingerprint, Record};
+use super::record::{DiskCopy, Fingerprint, DurabilityTracker};
 
 /// A node's state when it was last inspected.
 pub struct NodeFacts {
@@ -37,7 +37,7 @@ pub struct NodeFacts {
     /// Its applied index, which is reset to zero when the node starts.
     pub applied: LogIndex,
     /// The history of its disk writes, which determines what is durable.
-    pub record: Arc<Mutex<Record>>,
+    pub durability: Arc<Mutex<DurabilityTracker>>,
     /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
     pub lost_data: bool,
     /// The simulated time of its last clock jump.
@@ -82,8 +82,8 @@ pub struct Facts {
 
 impl Facts {
     /// Creates the facts for voters that have not started yet.
-    pub fn new(options: NodeOptions, peers: Vec<PeerId>, records: Vec<Arc<Mutex<Record>>>) -> Self {
-        let node = |record| NodeFacts {
+    pub fn new(options: NodeOptions, peers: Vec<PeerId>, trackers: Vec<Arc<Mutex<DurabilityTracker>>>) -> Self {
+        let node = |durability| NodeFacts {
             up: false,
             epoch: 0,
             role: Role::Uninitialized,
@@ -94,11 +94,11 @@ impl Facts {
             last: LogId::NONE,
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
-            record,
+            durability,
             lost_data: false,
             clock_jumped_at: None,
         };
-        let nodes = records.into_iter().map(node).collect();
+        let nodes = trackers.into_iter().map(node).collect();
         let confs = Confs::new(Configuration::new(peers.clone(), Vec::new()));
         let assumes_no_power_loss = false;
         Self {
@@ -121,17 +121,17 @@ impl Facts {
 
     /// Returns the term of the node's entry at `index`, if that entry is durable.
     pub fn durable_term_at(&self, node: usize, index: LogIndex) -> Option<Term> {
-        self.nodes[node].record.lock().durable_term_at(index)
+        self.nodes[node].durability.lock().durable_term_at(index)
     }
 
     /// Returns the node's durable term and vote.
     pub fn durable_meta(&self, node: usize) -> RaftMeta {
-        self.nodes[node].record.lock().durable_meta()
+        self.nodes[node].durability.lock().durable_meta()
     }
 
     /// Returns the node's durable term.
     pub fn durable_meta_term(&self, node: usize) -> Term {
-        self.nodes[node].record.lock().durable_meta_term()
+        self.nodes[node].durability.lock().durable_meta_term()
     }
 
     /// Returns whether the entry `id` is durable on the node. Also returns `true` if durability
@@ -140,11 +140,11 @@ impl Facts {
     pub fn counts_as_durable(&self, node: usize, id: LogId) -> bool {
         !self.guarantees_durability()
             || self.nodes[node].lost_data
-            || self.holds_durably(&mut self.nodes[node].record.lock(), id)
+            || self.holds_durably(&mut self.nodes[node].durability.lock(), id)
     }
 
     /// Returns whether `id` is durable in the log or covered by a durable snapshot.
-    pub fn holds_durably(&self, disk: &mut Record, id: LogId) -> bool {
+    pub fn holds_durably(&self, disk: &mut DurabilityTracker, id: LogId) -> bool {
         disk.durable_term_at(id.index) == Some(id.term)
             || id.index < disk.durable_snapshot().index
                 && self.committed_at(id.index).is_some_and(|entry| entry.id == id)
@@ -160,7 +160,7 @@ impl Facts {
     fn wipe(&mut self, node: usize) {
         let facts = &mut self.nodes[node];
         (facts.term, facts.voted_for, facts.lost_data) = (Term::ZERO, None, true);
-        facts.record.lock().replace_contents(DiskCopy::default());
+        facts.durability.lock().replace_contents(DiskCopy::default());
     }
 
     /// Declares that no machine will lose power, so a write that has reached the operating system
@@ -168,7 +168,7 @@ impl Facts {
     pub fn assume_no_power_loss(&mut self) {
         if !self.options.raft.sync {
             self.assumes_no_power_loss = true;
-            self.nodes.iter().for_each(|node| node.record.lock().assume_no_power_loss());
+            self.nodes.iter().for_each(|node| node.durability.lock().assume_no_power_loss());
         }
     }
 
@@ -224,7 +224,7 @@ impl Facts {
                 (node.role, node.leader) = (Role::Uninitialized, None);
                 (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
                 (node.last, node.voted_for, node.leader_since) = (LogId::NONE, None, None);
-                node.record.lock().process_started();
+                node.durability.lock().process_started();
             }
             Observation::Exited { node } => self.nodes[*node].up = false,
             Observation::Wiped { node } => self.wipe(*node),

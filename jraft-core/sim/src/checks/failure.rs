@@ -49,7 +49,7 @@ impl StopOnDiskFailure {
                 ));
             }
             process.error_state_since.get_or_insert(facts.now);
-        } else if view.role().is_active() && facts.nodes[node].record.lock().has_received_disk_error() {
+        } else if view.role().is_active() && facts.nodes[node].durability.lock().has_received_disk_error() {
             if process.error_state_since.is_some() {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
@@ -124,10 +124,10 @@ mod tests {
     }
 
     fn break_disk(world: &World<StopOnDiskFailure>) {
-        let mut record = world.facts.nodes[0].record.lock();
+        let mut durability = world.facts.nodes[0].durability.lock();
         let error = Err(StorageError::Other("injected failure".into()));
-        record.log_synced(1, &error);
-        record.note_result_returned_to_node(&error);
+        durability.on_log_synced(1, &error);
+        durability.on_result_returned_to_node(&error);
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
         world.start(0).unwrap();
         world.receives(0, &request).unwrap();
         world.inspect(0, &failed_node()).unwrap();
-        world.wait(1);
+        world.advance_ms(1);
         world.responds(0, &request, &append_response(3)).unwrap();
         // `responds` uses the arrival time of the last `receives` call, which preceded the failure.
         world.responds(0, &append(1, 3, (0, 0), &[3]), &append_response(3)).unwrap();
@@ -148,7 +148,7 @@ mod tests {
         let pre_vote = false;
         let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), pre_vote));
         world.inspect(0, &failed_node()).unwrap();
-        world.wait(1);
+        world.advance_ms(1);
         world.receives(0, &heartbeat).unwrap();
         world.receives(0, &vote_request).unwrap();
         assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "I-14");
@@ -167,13 +167,13 @@ mod tests {
         let mut world = World::new(StopOnDiskFailure::new(3));
         world.start(0).unwrap();
         break_disk(&world);
-        world.wait(60_000);
+        world.advance_ms(60_000);
         world.inspect(0, &follower()).unwrap();
         for _ in 0..5 {
-            world.wait(50);
+            world.advance_ms(50);
             world.inspect(0, &follower()).unwrap();
         }
-        world.wait(50);
+        world.advance_ms(50);
         assert_violates(&world.inspect(0, &follower()), "I-14");
     }
 

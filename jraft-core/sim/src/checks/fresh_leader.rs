@@ -88,9 +88,9 @@ mod tests {
     /// an election timeout of 1000 ms, the check allows node 0 to campaign after another 650 ms.
     fn world() -> World<FreshLeader> {
         let (mut world, heartbeat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
-        world.wait(5_000);
+        world.advance_ms(5_000);
         world.receives(0, &heartbeat).unwrap();
-        world.wait(100);
+        world.advance_ms(100);
         world.responds(0, &heartbeat, &append_response(3)).unwrap();
         world
     }
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn allows_campaign_after_election_timeout_or_timeout_now() {
         let mut timed_out = world();
-        timed_out.wait(650);
+        timed_out.advance_ms(650);
         timed_out.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ true)).unwrap();
         let mut transferred = world();
         transferred.receives(0, &timeout_now(1, 3)).unwrap();
@@ -111,7 +111,7 @@ mod tests {
     fn detects_premature_campaign() {
         for pre_vote in [true, false] {
             let mut world = world();
-            world.wait(649);
+            world.advance_ms(649);
             let request = vote(0, 4, (0, 0), pre_vote);
             assert_violates(&world.sends(0, &request), "I-32");
             world.observe(&Observation::ClockJumps { node: 0 }).unwrap();

@@ -150,7 +150,7 @@ mod tests {
     fn detects_second_snapshot() {
         let mut world = world();
         for _ in 0..5 {
-            world.wait(900);
+            world.advance_ms(900);
             receive_response(&mut world, &append(1, 3, (7, 2), &[3]), &append_response(3));
         }
         assert_violates(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn allows_second_snapshot_after_lost_contact() {
         let mut world = world();
-        world.wait(1_001);
+        world.advance_ms(1_001);
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
     }
 
@@ -169,7 +169,7 @@ mod tests {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));
         world.sends(1, &request).unwrap();
-        world.wait(1_001);
+        world.advance_ms(1_001);
         receive_response(&mut world, &request, &install_response(3));
         world.sends(1, &install(1, 3, (9, 2))).unwrap();
     }

@@ -15,7 +15,7 @@ use super::{Check, Observation, Verdict};
 pub struct NewTerm;
 
 fn check_term_is_new(node: usize, term: Term, action: &str, facts: &Facts) -> Verdict {
-    let recovered_term = facts.nodes[node].record.lock().recovered_term();
+    let recovered_term = facts.nodes[node].durability.lock().recovered_term();
     if term > recovered_term {
         return Ok(());
     }
@@ -54,7 +54,7 @@ mod tests {
         world.start(0).unwrap();
         let meta = RaftMeta::new(Term(3), Some(peer(0)));
         let disk_op_number = 2;
-        world.facts.nodes[0].record.lock().meta_loaded(Some(&meta), disk_op_number);
+        world.facts.nodes[0].durability.lock().on_meta_loaded(Some(&meta), disk_op_number);
         world
     }
 

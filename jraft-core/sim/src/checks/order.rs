@@ -34,7 +34,7 @@ impl Order {
         let min_term = if std::mem::replace(&mut history.was_inspected_since_start, true) {
             previous.term
         } else {
-            previous.record.lock().durable_meta_term().max(history.acknowledged_term)
+            previous.durability.lock().durable_meta_term().max(history.acknowledged_term)
         };
         let (term, committed) = (view.term(), view.committed());
         if term < min_term {

@@ -156,13 +156,13 @@ mod tests {
     fn world() -> World<PreVotes> {
         let mut world = World::new(PreVotes::new(3));
         let heartbeat = append(/* leader */ 1, /* term */ 3, /* prev */ (0, 0), &[]);
-        world.wait(5_000);
+        world.advance_ms(5_000);
         let follower = FakeNode { leader: Some(peer(1)), ..FakeNode::new(Role::Follower, 3, &[]) };
         // `inspect` shows the node's current state to the check.
         world.inspect(0, &follower).unwrap();
         world.receives(0, &heartbeat).unwrap();
         world.responds(0, &heartbeat, &append_response(/* term */ 3)).unwrap();
-        world.wait(100);
+        world.advance_ms(100);
         world
     }
 
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn allows_grant_without_live_leader() {
         let mut timed_out = world();
-        timed_out.wait(650);
+        timed_out.advance_ms(650);
         grant_pre_vote(&mut timed_out, 4).unwrap();
         let mut rejecting = world();
         let request = pre_vote_request(4);
@@ -207,7 +207,7 @@ mod tests {
     fn detects_grant_despite_live_leader() {
         assert_violates(&grant_pre_vote(&mut world(), 4), "I-32");
         let mut leader = world();
-        leader.wait(2_000);
+        leader.advance_ms(2_000);
         leader.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
         assert_violates(&grant_pre_vote(&mut leader, 5), "I-32");
     }
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn detects_grant_for_older_term() {
         let mut world = world();
-        world.wait(2_000);
+        world.advance_ms(2_000);
         assert_violates(&grant_pre_vote(&mut world, 2), "I-32");
     }
 }

@@ -10,8 +10,8 @@
 //! required either while the leader has committed its whole log.
 //!
 //! The limit on the number of new terms applies only once the last message sent during the faults
-//! has arrived. Until then, that message can delay later ones on its connection, which separates a
-//! node from the leader and causes legitimate elections.
+//! has arrived. Until then, that message can delay later ones on its connection, so a node may miss
+//! the leader's heartbeats and start legitimate elections.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -25,8 +25,9 @@ const MAX_NEW_TERMS: u64 = 10;
 /// Maximum number of election timeouts until the next commit, if all members have the same
 /// priority.
 const MAX_TIMEOUTS: u64 = 10;
-/// The number of additional election timeouts for which a member with priority 0 waits before it
-/// campaigns, after all other members have had their chance.
+/// The number of additional election rounds for which a member with priority 0 waits before it
+/// campaigns, after all other members have had their chance. This check allows two election
+/// timeouts per round.
 const PRIORITY_0_TIMEOUTS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
@@ -120,8 +121,8 @@ impl Check for Progress {
         let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
-        let is_bootstrapping = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
-        let has_quorum = is_quorum(conf, is_up) && !is_bootstrapping;
+        let is_bootstrap_blocked = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
+        let has_quorum = is_quorum(conf, is_up) && !is_bootstrap_blocked;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
         let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();
@@ -220,7 +221,7 @@ mod tests {
     fn healed_world() -> World<Progress> {
         let mut world = World::new(Progress::default());
         (0..2).for_each(|node| world.start(node).unwrap());
-        world.wait(100_000);
+        world.advance_ms(100_000);
         world.inspect(0, &leader(1)).unwrap();
         world.observe(&Observation::Healed).unwrap();
         world
@@ -230,7 +231,7 @@ mod tests {
     fn minority_need_not_commit() {
         let mut world = healed_world();
         world.observe(&Observation::Exited { node: 1 }).unwrap();
-        world.wait(17_001);
+        world.advance_ms(17_001);
         world.inspect(0, &leader(1)).unwrap();
     }
 
@@ -238,7 +239,7 @@ mod tests {
     fn allows_slow_progress() {
         let mut world = healed_world();
         for committed in 2..6 {
-            world.wait(16_999);
+            world.advance_ms(16_999);
             world.inspect(0, &leader(committed)).unwrap();
             world.inspect(0, &leader(committed)).unwrap();
         }
@@ -248,7 +249,7 @@ mod tests {
     fn idle_leader_need_not_commit() {
         let mut world = healed_world();
         for _ in 0..3 {
-            world.wait(16_000);
+            world.advance_ms(16_000);
             world.inspect(0, &leader(9)).unwrap();
             world.inspect(1, &FakeNode { role: Role::Follower, ..leader(8) }).unwrap();
         }
@@ -257,10 +258,10 @@ mod tests {
     #[test]
     fn detects_stall_only_after_faults_end() {
         let mut world = World::new(Progress::default());
-        world.wait(100_000);
+        world.advance_ms(100_000);
         world.inspect(0, &leader(1)).unwrap();
         let mut world = healed_world();
-        world.wait(17_001);
+        world.advance_ms(17_001);
         assert_violates(&world.inspect(0, &leader(1)), "I-27");
     }
 
@@ -275,9 +276,9 @@ mod tests {
     fn counts_terms_after_delayed_messages_arrive() {
         let mut world = healed_world();
         world.facts.last_delayed_arrival = world.facts.now + 4_000_000_000;
-        world.wait(3_999);
+        world.advance_ms(3_999);
         world.inspect(1, &FakeNode::new(Role::Candidate, 20, &[])).unwrap();
-        world.wait(1);
+        world.advance_ms(1);
         world.inspect(1, &FakeNode::new(Role::Candidate, 30, &[])).unwrap();
         assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 31, &[])), "I-28");
     }
@@ -295,11 +296,11 @@ mod tests {
     #[test]
     fn healthy_quorum_must_commit_despite_idle_leader() {
         let mut world = healthy_quorum_world();
-        world.wait(16_999);
+        world.advance_ms(16_999);
         (0..2).for_each(|_| world.inspect(0, &leader(9)).unwrap());
-        world.wait(17_000);
+        world.advance_ms(17_000);
         world.inspect(0, &leader(9)).unwrap();
-        world.wait(1);
+        world.advance_ms(1);
         assert_violates(&world.inspect(0, &leader(9)), "I-27");
     }
 

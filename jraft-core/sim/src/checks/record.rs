@@ -44,7 +44,7 @@ impl Fingerprint {
     }
 }
 
-/// The durability information that a [`Record`] needs from a disk.
+/// The durability information that a [`DurabilityTracker`] needs from a disk.
 pub trait Durability: Send {
     /// Returns whether all changes to the file or directory `target`, up to and including disk
     /// operation number `op`, are durable.
@@ -114,8 +114,8 @@ fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T
     pending.iter().map(|(change, _)| (change.clone(), None)).collect()
 }
 
-/// The record of the writes to one node's disk. It outlives the node's processes.
-pub struct Record {
+/// Tracks the writes to one node's disk. It outlives the node's processes.
+pub struct DurabilityTracker {
     disk: Box<dyn Durability>,
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
@@ -147,8 +147,8 @@ pub struct Record {
     listener: Option<Listener>,
 }
 
-impl Record {
-    /// Creates the record of an empty disk.
+impl DurabilityTracker {
+    /// Creates a tracker for an empty disk.
     pub fn new(disk: impl Durability + 'static) -> Self {
         Self {
             disk: Box::new(disk),
@@ -244,7 +244,7 @@ impl Record {
 
     /// Records that the result of a write or fsync was returned to the node. Any error except a
     /// full disk sets `has_received_disk_error`.
-    pub fn note_result_returned_to_node(&mut self, result: &Result<(), StorageError>) {
+    pub fn on_result_returned_to_node(&mut self, result: &Result<(), StorageError>) {
         self.has_received_disk_error |= result.as_ref().is_err_and(|error| !error.is_full());
     }
 
@@ -254,29 +254,29 @@ impl Record {
     }
 
     /// Records an append.
-    pub fn log_appended(&mut self, entries: &[LogEntry]) {
+    pub fn on_log_appended(&mut self, entries: &[LogEntry]) {
         let fingerprints = entries.iter().map(Fingerprint::from_entry).collect();
         self.log_pending.push_back((Change::Append(fingerprints), None));
     }
 
     /// Records the truncation of all entries after `last_kept`.
-    pub fn log_truncated(&mut self, last_kept: LogIndex) {
+    pub fn on_log_truncated(&mut self, last_kept: LogIndex) {
         self.log_pending.push_back((Change::TruncateAfter(last_kept), None));
     }
 
     /// Records the compaction of all entries before `first_kept`.
-    pub fn log_compacted(&mut self, first_kept: LogIndex) {
+    pub fn on_log_compacted(&mut self, first_kept: LogIndex) {
         self.log_pending.push_back((Change::CompactBefore(first_kept), None));
     }
 
     /// Records a log reset. The next entry has index `next`.
-    pub fn log_reset(&mut self, next: LogIndex) {
+    pub fn on_log_reset(&mut self, next: LogIndex) {
         self.log_pending.push_back((Change::Reset(next), None));
     }
 
     /// Records that the last log change failed because the disk was full. If it was an append, its
     /// first `written_count` entries were still written.
-    pub fn log_disk_full(&mut self, written_count: usize) {
+    pub fn on_disk_full(&mut self, written_count: usize) {
         if let Some((Change::Append(fingerprints), _)) = self.log_pending.back_mut()
             && written_count > 0
         {
@@ -287,20 +287,20 @@ impl Record {
     }
 
     /// Records that the last log change failed. That change never becomes durable.
-    pub fn log_failed(&mut self) {
+    pub fn on_log_failed(&mut self) {
         self.has_write_failed = true;
     }
 
     /// Records a flush to the operating system. `op` is the number of the last disk operation.
-    pub fn log_flushed(&mut self, op: u64, result: &Result<(), StorageError>) {
+    pub fn on_log_flushed(&mut self, op: u64, result: &Result<(), StorageError>) {
         if self.assumes_no_power_loss {
-            self.log_synced(op, result);
+            self.on_log_synced(op, result);
         }
     }
 
     /// Records that the log storage finished an fsync. `op` is the number of the last disk
     /// operation.
-    pub fn log_synced(&mut self, op: u64, result: &Result<(), StorageError>) {
+    pub fn on_log_synced(&mut self, op: u64, result: &Result<(), StorageError>) {
         self.has_write_failed |= result.is_err();
         if self.has_write_failed {
             return;
@@ -313,7 +313,7 @@ impl Record {
 
     /// Records the recovered log, and checks that a crash could have produced it from the recorded
     /// writes (I-15, I-16).
-    pub fn log_opened(&mut self, recovered: &DiskLog, op: u64) {
+    pub fn on_log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
         self.lost_writes_on_restart = self.written_log() != *recovered;
         if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
@@ -360,13 +360,13 @@ impl Record {
     }
 
     /// Records that the term and vote are about to be saved.
-    pub fn meta_save_started(&mut self, meta: &RaftMeta) {
+    pub fn on_meta_save_started(&mut self, meta: &RaftMeta) {
         self.meta_pending.push_back((meta.clone(), None));
     }
 
     /// Records the result of saving the term and vote. `op` is the number of the last disk
     /// operation.
-    pub fn meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
+    pub fn on_meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
         match result {
             Ok(()) => {
                 if let Some((_, completed_by)) = self.meta_pending.back_mut() {
@@ -381,7 +381,7 @@ impl Record {
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
     /// (I-15).
-    pub fn meta_loaded(&mut self, recovered: Option<&RaftMeta>, op: u64) {
+    pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
         let is_known = self.meta.as_ref() == recovered
@@ -451,13 +451,13 @@ impl Record {
     }
 
     /// Records that a snapshot up to `last` is complete and may be published.
-    pub fn snapshot_sealed(&mut self, last: LogId) {
+    pub fn on_snapshot_sealed(&mut self, last: LogId) {
         self.snapshots_pending.push_back((last, None));
     }
 
     /// Records that the storage published the snapshot, making it the latest one. `op` is the
     /// number of the last disk operation.
-    pub fn snapshot_published(&mut self, op: u64) {
+    pub fn on_snapshot_published(&mut self, op: u64) {
         if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
             *completed_by = Some(op);
         }
@@ -471,7 +471,7 @@ impl Record {
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
     /// durable or pending (I-15). An older snapshot is accepted only if the disk was corrupted.
-    pub fn snapshot_opened(&mut self, recovered: LogId, op: u64) {
+    pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
         let is_older_after_corruption = recovered.index < self.snapshot.index

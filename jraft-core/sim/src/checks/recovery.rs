@@ -1,8 +1,8 @@
 //! Invariants I-15 and I-16: after a crash, a node must recover one of the states that the crash
 //! could have left on its disk.
 //!
-//! [`Record`](super::record::Record) compares the recovered state with the earlier writes. This
-//! check only reports the violations that `Record` finds.
+//! [`DurabilityTracker`](super::record::DurabilityTracker) compares the recovered state with the
+//! earlier writes. This check only reports the violations that the tracker finds.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
@@ -33,7 +33,7 @@ impl Check for Recovery {
             }
             _ => return Ok(()),
         };
-        let violation = facts.nodes[node].record.lock().take_violation();
+        let violation = facts.nodes[node].durability.lock().take_violation();
         violation.map_or(Ok(()), |violation| Err(format!("{violation} (node {node})")))
     }
 }
@@ -51,7 +51,7 @@ mod tests {
     fn open_log(world: &World<Recovery>, recovered: &[super::super::record::Fingerprint]) {
         let recovered = DiskLog::new(LogIndex(1), recovered.to_vec());
         // The number of the disk operation, 9, is arbitrary.
-        world.facts.nodes[0].record.lock().log_opened(&recovered, 9);
+        world.facts.nodes[0].durability.lock().on_log_opened(&recovered, 9);
     }
 
     #[test]

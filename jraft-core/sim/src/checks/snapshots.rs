@@ -35,7 +35,7 @@ impl Check for Snapshots {
             }
             Observation::Compacts { node, first_kept: next }
             | Observation::Resets { node, next } => {
-                let snapshot = facts.nodes[*node].record.lock().durable_snapshot();
+                let snapshot = facts.nodes[*node].durability.lock().durable_snapshot();
                 if *next <= snapshot.index.next() {
                     return Ok(());
                 }
@@ -85,7 +85,7 @@ fn check_against_disk(
             "I-21: node {node} has a snapshot with configuration {actual}, expected {expected}"
         ));
     }
-    let mut disk = facts.nodes[node].record.lock();
+    let mut disk = facts.nodes[node].durability.lock();
     let term = disk.durable_meta_term();
     if id.term > term {
         return Err(format!(
@@ -196,10 +196,10 @@ mod tests {
     #[test]
     fn compaction_requires_durable_snapshot() {
         let mut world = world();
-        let mut disk = world.facts.nodes[0].record.lock();
-        disk.snapshot_sealed(id(2, 1));
+        let mut disk = world.facts.nodes[0].durability.lock();
+        disk.on_snapshot_sealed(id(2, 1));
         let last_disk_op = 5;
-        disk.snapshot_published(last_disk_op);
+        disk.on_snapshot_published(last_disk_op);
         drop(disk);
         let compaction = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
         world.observe(&compaction(3)).unwrap();

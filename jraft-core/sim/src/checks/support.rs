@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::facts::Facts;
 use super::node_view::NodeView;
-use super::record::{Durability, Fingerprint, Record};
+use super::record::{Durability, Fingerprint, DurabilityTracker};
 use super::{Check, Observation, Verdict};
 
 /// The sequence number that the fixture reports for every disk operation.
@@ -176,9 +176,9 @@ pub(super) struct World<C> {
 impl<C: Check> World<C> {
     pub(super) fn new(check: C) -> Self {
         let disks: Vec<FakeDisk> = (0..3).map(|_| FakeDisk::default()).collect();
-        let record = |disk: &FakeDisk| Arc::new(Mutex::new(Record::new(disk.clone())));
-        let records = disks.iter().map(record).collect();
-        let facts = Facts::new(NodeOptions::default(), (0..3).map(peer).collect(), records);
+        let new_tracker = |disk: &FakeDisk| Arc::new(Mutex::new(DurabilityTracker::new(disk.clone())));
+        let trackers = disks.iter().map(new_tracker).collect();
+        let facts = Facts::new(NodeOptions::default(), (0..3).map(peer).collect(), trackers);
         Self { check, facts, disks, received_at: 0 }
     }
 
@@ -224,23 +224,23 @@ impl<C: Check> World<C> {
     }
 
     /// Advances the time by `millis` milliseconds.
-    pub(super) fn wait(&mut self, millis: u64) {
+    pub(super) fn advance_ms(&mut self, millis: u64) {
         self.facts.now += millis * 1_000_000;
     }
 
     /// Appends one durable entry for each element of `terms` to the log of `node`.
     pub(super) fn persist_entries(&self, node: usize, terms: &[u64]) {
-        let mut record = self.facts.nodes[node].record.lock();
-        let from = record.durable_log().last().0;
-        record.log_appended(&entries(from, terms));
-        record.log_synced(DISK_OP, &Ok(()));
+        let mut durability = self.facts.nodes[node].durability.lock();
+        let from = durability.durable_log().last().0;
+        durability.on_log_appended(&entries(from, terms));
+        durability.on_log_synced(DISK_OP, &Ok(()));
     }
 
     /// Durably saves a node's term and vote.
     pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
-        let mut record = self.facts.nodes[node].record.lock();
-        record.meta_save_started(&RaftMeta::new(Term(term), vote.map(peer)));
-        record.meta_saved(DISK_OP, &Ok(()));
+        let mut durability = self.facts.nodes[node].durability.lock();
+        durability.on_meta_save_started(&RaftMeta::new(Term(term), vote.map(peer)));
+        durability.on_meta_saved(DISK_OP, &Ok(()));
     }
 }
 

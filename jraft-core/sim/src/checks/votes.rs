@@ -24,7 +24,7 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
     if previous.role != Role::Uninitialized && previous.voted_for.as_ref() == current_vote {
         return Ok(());
     }
-    let durable = previous.record.lock().durable_meta();
+    let durable = previous.durability.lock().durable_meta();
     let known_votes =
         [(previous.term, previous.voted_for.as_ref()), (durable.term, durable.voted_for.as_ref())];
     for (_, vote) in known_votes.into_iter().filter(|(term, _)| *term == view.term()) {
@@ -46,9 +46,9 @@ impl Votes {
     /// a vote request votes for itself.
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
-        let mut record = facts.nodes[node].record.lock();
-        if !record.was_vote_durable(term, candidate) {
-            let durable = record.durable_meta();
+        let mut durability = facts.nodes[node].durability.lock();
+        if !durability.was_vote_durable(term, candidate) {
+            let durable = durability.durable_meta();
             return Err(format!(
                 "I-13: node {node} voted for {candidate} in term {term}, but its durable \
                  state is {durable:?}"

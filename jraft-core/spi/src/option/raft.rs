@@ -25,7 +25,8 @@ options! {
         /// The maximum payload of an AppendEntries request. A larger entry is sent on its own
         /// (bytes; SOFAJRaft: 524288).
         max_body_size: u32 = 524_288, 1..=JAVA_INT_MAX;
-        /// The maximum size of a batched log write (bytes; SOFAJRaft: 262144).
+        /// Ignored. In SOFAJRaft, the maximum size of a batched log write (bytes; SOFAJRaft:
+        /// 262144).
         max_append_buffer_size: u32 = 262_144, 1..=JAVA_INT_MAX,
             no_effect "each write takes all queued entries, up to 4 MiB";
         /// The maximum random delay added to each election timeout, to avoid split votes. A short
@@ -38,7 +39,8 @@ options! {
         max_logs_in_memory_bytes: i64 = 256 * 1024 * 1024, OrMinusOne(1..=i64::MAX);
         /// The number of heartbeats per election timeout (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=JAVA_INT_MAX;
-        /// The maximum number of tasks or reads dequeued at a time (tasks; SOFAJRaft: 32).
+        /// Ignored. In SOFAJRaft, the maximum number of tasks or reads dequeued at a time (tasks;
+        /// SOFAJRaft: 32).
         apply_batch: u32 = 32, 1..=JAVA_INT_MAX, no_effect "all queued tasks are processed in one batch";
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
         /// lose acknowledged entries (SOFAJRaft: true).
@@ -71,9 +73,9 @@ options! {
         step_down_when_vote_timedout: bool = true, Any;
         /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
         wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
-        /// Triggers a snapshot when the log has grown by this much since the last snapshot. If that
-        /// snapshot is larger than this value, its size is the threshold instead; 0 disables the
-        /// trigger (bytes; not in SOFAJRaft).
+        /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
+        /// last snapshot is larger than this value, the log must grow by the size of that snapshot
+        /// instead; 0 disables the trigger (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
         /// (not in SOFAJRaft).

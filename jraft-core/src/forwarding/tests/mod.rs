@@ -1,5 +1,5 @@
 //! Tests of groups whose members forward proposals to the leader, run in one process: idempotent
-//! requests, hash checks and clock skew.
+//! requests, hash checks (which compare hashes of the members' states) and clock skew.
 
 mod lossy_network;
 mod raw_handle;
@@ -261,8 +261,9 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
     builder.configure(|options| options.hash_check_interval_secs = 1)
 }
 
-/// A raw state machine implements `StateMachine` directly instead of `App`. The check hashes
-/// snapshots, and those of a raw state machine may be large, or may differ for equal states.
+/// A raw state machine implements `StateMachine` directly instead of `App`. It gets no periodic
+/// hash check, because the check hashes snapshots, and its snapshots may be large, or may differ
+/// for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
     in_virtual_time(async {

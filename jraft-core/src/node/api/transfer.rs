@@ -24,7 +24,7 @@ impl NodeImpl {
         work: impl Future<Output = Result<T, Rejection>> + Send + 'static,
     ) -> Result<T, Rejection> {
         let (mut sender, receiver) = oneshot::channel();
-        self.env.spawn_on_loop("caller", async move {
+        self.env.spawn_on_loop(/* name */ "caller", async move {
             tokio::select! {
                 biased;
                 result = work => drop(sender.send(result)),
@@ -49,8 +49,9 @@ impl NodeImpl {
         self.request_from_driver(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
             .map_err(AdminError::from_submitted_request)?;
-        // This node has now stepped down, unless it is the target itself. A rejection would imply
-        // that nothing changed, so an error from here on is reported as an unknown outcome.
+        // This node has now stepped down, unless it is the target itself. `AdminError::Rejected`
+        // would imply that nothing changed, so an error from here on is reported as an unknown
+        // outcome.
         let leader = self.wait_for_leader(timeout).await;
         let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
         match to.filter(|to| *to != leader) {

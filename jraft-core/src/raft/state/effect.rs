@@ -51,6 +51,7 @@ impl Step {
         self.push(Effect::Reply { to, result: Err(reason) });
     }
 
+    /// Reports `event` for the diagnostic log. See [`Effect::LogEvent`].
     pub(crate) fn record(&mut self, event: LogEvent) {
         self.push(Effect::LogEvent(self.now, event));
     }
@@ -99,8 +100,8 @@ pub(crate) enum Effect {
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
-    /// Reports that this node has stepped down, so the next leader decides whether the pending
-    /// tasks commit. Those that are not known to be committed are tracked as orphans from now on.
+    /// Reports that this node has stepped down. The pending tasks that are not known to be
+    /// committed become *orphans*: whether they commit now depends on the next leader.
     OrphanPending { reason: Reason },
     /// Drops these effects without executing them. Dropping them runs application destructors, so
     /// it is left to the node driver, which does it outside the node lock.
@@ -112,8 +113,8 @@ pub(crate) enum Effect {
     RetryDisk,
     /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),
-    /// Adds an event to the flight recorder and, depending on the event's severity, to the
-    /// diagnostic log.
+    /// Adds an event to the flight recorder (a buffer of the node's recent events) and, depending
+    /// on the event's severity, to the diagnostic log.
     LogEvent(MonoTime, LogEvent),
 }
 
@@ -219,9 +220,9 @@ pub(crate) enum SnapshotWork {
     /// Downloads a snapshot into a draft (an unpublished snapshot). `last` holds the ID of the
     /// snapshot's last entry and the configuration at that entry.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
-    /// Publishes the draft as the latest snapshot. `installed` means that it came from the leader
-    /// and may be ahead of the local log. In that case the worker first writes the install marker,
-    /// a file that tells crash recovery that the snapshot may be ahead of the log.
+    /// Publishes the draft as the latest snapshot. `installed` means that the draft came from the
+    /// leader. In that case the worker first writes the install marker, a file from which crash
+    /// recovery learns that the snapshot may be ahead of the local log.
     Publish { installed: bool },
     /// Deletes the draft.
     Discard,
@@ -257,7 +258,7 @@ pub(crate) enum ReadResponder {
 impl ReadResponder {
     /// Returns the read mode of a local reader. Returns `Safe` for a remote reader, whose actual
     /// mode is in its ReadIndex request.
-    pub(crate) const fn option(&self) -> ReadOnlyOption {
+    pub(crate) const fn read_mode(&self) -> ReadOnlyOption {
         match self {
             Self::Local(reader) => reader.option(),
             Self::Remote(_) => ReadOnlyOption::Safe,

@@ -20,7 +20,7 @@ use crate::raft::state::reason::Reason;
 impl Group {
     /// Creates `size` nodes with data directories. Node 0 is the leader and has recorded all
     /// incarnations.
-    pub(super) fn with_directories(size: usize) -> Self {
+    pub(super) fn with_directories_and_leader(size: usize) -> Self {
         Self::new(size).with_data_directories_and_leader()
     }
 
@@ -87,7 +87,7 @@ fn members_without_directories_have_no_incarnation() {
 
 #[test]
 fn vote_of_wiped_member_does_not_count() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
@@ -143,7 +143,7 @@ fn wiped_node_does_not_elect_stale_candidate() {
 
 #[test]
 fn wiped_member_counts_toward_quorum_after_being_removed_and_re_added() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.wipe(2);
     group.isolate(1);
     let task = group.propose(0, 1);
@@ -170,7 +170,7 @@ fn wiped_member_counts_toward_quorum_after_being_removed_and_re_added() {
 
 #[test]
 fn member_with_unrecorded_incarnation_does_not_campaign() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     // Give node 2 a new incarnation but a complete log. This happens if it is wiped and a SOFAJRaft
     // leader, which knows nothing of incarnations, replicates the log to it.
     group.members[2].directory_id = 30;
@@ -201,7 +201,7 @@ fn membership_change_is_accepted_while_incarnation_entry_is_uncommitted() {
 
 #[test]
 fn wiped_majority_does_not_bootstrap_second_group() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -248,7 +248,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
 
 #[test]
 fn swapped_directories_are_reported_with_owner() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.propose(0, 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i));
@@ -307,7 +307,7 @@ fn initial_configuration_with_foreign_node_is_reported() {
 #[test]
 fn removed_member_reports_its_removal() {
     for knows_removal in [true, false] {
-        let mut group = Group::with_directories(3);
+        let mut group = Group::with_directories_and_leader(3);
         let _response = group.change(0, &ConfigurationChange::remove_peers([peer(2)]));
         group.settle();
         if !knows_removal {
@@ -329,7 +329,7 @@ fn removed_member_reports_its_removal() {
 /// member.
 #[test]
 fn wiped_member_outside_forced_configuration_reports_remedy() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.wipe(1);
     group.wipe(2);
     group.isolate(0);
@@ -375,7 +375,7 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
 
 #[test]
 fn leader_readmits_member_after_data_loss() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -428,7 +428,7 @@ fn replacing_member_with_itself_readmits_it() {
 /// 0, has started to readmit node 1 with its new incarnation.
 #[test]
 fn vote_from_old_incarnation_does_not_lose_committed_entries() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     for _ in 0..12 {
         group.advance_ms(100);
         group.run_heartbeat_round(0);
@@ -459,7 +459,7 @@ fn vote_from_old_incarnation_does_not_lose_committed_entries() {
 
 #[test]
 fn stale_directory_copy_does_not_count_until_readmitted() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let copy = group.disk(2).durable.clone();
     let task = group.propose(0, 1);
     group.settle();
@@ -507,7 +507,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
 
 #[test]
 fn stale_copy_is_detected_by_append_before_heartbeat() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let copy = group.disk(2).durable.clone();
     for i in 0..5 {
         group.propose(0, i);
@@ -524,7 +524,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
 
 #[test]
 fn stale_copy_is_detected_despite_equal_log_length() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let mut copy = group.disk(2).durable.clone();
     let last = group.state(2).last_log();
     group.advance_ms(3000);

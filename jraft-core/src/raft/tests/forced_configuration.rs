@@ -10,7 +10,7 @@ use super::disk::{Disk, DiskImage, meta_with_vote};
 use super::messages::append;
 use super::random::{
     ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action,
-    run_schedule,
+    run_random_schedule,
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
@@ -23,7 +23,7 @@ const SEEDS: u64 = 150;
 
 #[test]
 fn first_leader_generates_cluster_id_and_all_persist_it() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let cluster_id = group.state(0).conf().cluster_id;
     assert!(cluster_id.current != 0 && cluster_id.parent == 0, "{cluster_id:?}");
     group.run_heartbeat_round(0);
@@ -50,19 +50,20 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     group.members[1].disk = Disk::from_image(image);
     group.start(1);
     group.crash(2);
-    let task = group.propose(0, 1);
+    let task = group.propose(0, /* count */ 1);
     group.run_heartbeat_round(0);
     assert_eq!(group.outcome(task), "committed");
 }
 
 #[test]
 fn request_with_other_cluster_id_is_rejected() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.run_heartbeat_round(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
     let other_id = ClusterId { current: 99, parent: 0 };
     let next = last.index.0 + 1;
-    let mut entries = append((0, 1), term.0 + 9, last, &[data(next, term.0 + 9)], last.index.0);
+    let (from, to, committed) = (0, 1, last.index.0);
+    let mut entries = append((from, to), term.0 + 9, last, &[data(next, term.0 + 9)], committed);
     entries.cluster_id = other_id;
     let rejection =
         group.append(entries.clone()).get().expect("a response must have been sent").unwrap_err();
@@ -78,7 +79,7 @@ fn request_with_other_cluster_id_is_rejected() {
 
 #[test]
 fn returning_members_do_not_disrupt_survivor() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     let old_id = group.state(0).conf().cluster_id;
     group.crash(0);
     group.crash(1);
@@ -110,7 +111,7 @@ fn returning_members_do_not_disrupt_survivor() {
 /// from the start, and so sees every cluster ID in it.
 #[test]
 fn new_member_replays_all_forced_configurations() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.crash(0);
     group.restart(2);
     group.force_conf(1, &[1, 2]);
@@ -126,7 +127,8 @@ fn new_member_replays_all_forced_configurations() {
     let mut prev = LogId::NONE;
     for entry in log {
         let id = entry.id;
-        let mut request = append((2, 0), term.0, prev, &[entry], id.index.0);
+        let (from, to, committed) = (2, 0, id.index.0);
+        let mut request = append((from, to), term.0, prev, &[entry], committed);
         request.cluster_id = cluster_id;
         let (_, success, _) =
             group.append(request).append_result().expect("a response must have been sent");
@@ -139,7 +141,7 @@ fn new_member_replays_all_forced_configurations() {
 /// A healthy group rejects a forced configuration, whichever member receives the request.
 #[test]
 fn healthy_group_rejects_forced_configuration() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.run_heartbeat_round(0);
     let original_conf = group.state(0).conf().clone();
     for i in 0..3 {
@@ -162,8 +164,8 @@ fn healthy_group_rejects_forced_configuration() {
 /// the one that the log records for it.
 #[test]
 fn forced_configuration_recovers_swapped_directories() {
-    let mut group = Group::with_directories(3);
-    let task = group.propose(0, 1);
+    let mut group = Group::with_directories_and_leader(3);
+    let task = group.propose(0, /* count */ 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i));
     let first_disk = std::mem::take(&mut group.members[0].disk);
@@ -193,12 +195,12 @@ fn forced_configuration_recovers_swapped_directories() {
 /// The configuration is forced on two members, as after a restore from a backup, although the third
 /// has newer data. No leader can be elected, and the members' diagnoses must explain what to do.
 #[test]
-fn forced_members_with_older_data_report_remedy() {
-    let mut group = Group::with_directories(3);
+fn diagnosis_gives_remedy_after_forcing_configuration_on_stale_members() {
+    let mut group = Group::with_directories_and_leader(3);
     group.elect(2);
     group.crash(0);
     group.crash(1);
-    group.propose(2, 1);
+    group.propose(2, /* count */ 1);
     group.restart(2);
     for i in [0, 1] {
         group.start(i);
@@ -224,7 +226,7 @@ fn forced_members_with_older_data_report_remedy() {
 /// The only survivor was wiped and has recovered part of the log.
 #[test]
 fn wiped_member_leads_after_forced_configuration() {
-    let mut group = Group::with_directories(3);
+    let mut group = Group::with_directories_and_leader(3);
     group.wipe(1);
     group.run_heartbeat_round(0);
     assert_ne!(
@@ -238,18 +240,18 @@ fn wiped_member_leads_after_forced_configuration() {
     group.elect(1);
 }
 
-/// All members but one lose their disks, at random times. The operator then forces a configuration
-/// that lists all members on each of them. The group must recover, and keep every entry of the
-/// intact member.
+/// All members but one lose their disks, at random times. The operator then forces the same
+/// configuration, which lists all members, on every member. The group must recover, and keep every
+/// entry of the intact member.
 #[test]
-fn forced_members_follow_most_complete_log() {
+fn forcing_configuration_on_all_members_keeps_intact_log() {
     let mut stuck_groups = 0;
     for seed in 0..SEEDS {
-        let mut group = run_schedule(seed, 400, DataLoss::AllButOne);
+        let mut group = run_random_schedule(seed, /* steps */ 400, DataLoss::AllButOne);
         let all_nodes: Vec<usize> = (0..group.members.len()).collect();
         group.heal();
         for &i in &all_nodes {
-            group.revive(i);
+            group.ensure_running(i);
             group.run_iteration(i);
             group.resume_disk(i);
         }
@@ -265,7 +267,7 @@ fn forced_members_follow_most_complete_log() {
         group.restore_log_prefixes(&mut rng);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);
         for &i in &all_nodes {
-            group.revive(i);
+            group.ensure_running(i);
             group.advance_ms(2000);
             // This fails if the other members have elected a leader in the meantime.
             drop(group.try_force_conf(i, &all_nodes));
@@ -283,10 +285,10 @@ impl Group {
         let intact_members = self.members.iter().filter(|member| !member.has_lost_data);
         let logs = intact_members.map(|member| member.disk.durable.log.clone());
         let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
-        let longest_log = logs.max_by_key(last_id).expect("one member must be intact");
+        let most_current_log = logs.max_by_key(last_id).expect("one member must be intact");
         for i in (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>() {
             self.crash(i);
-            let log = longest_log[..rng.below(longest_log.len() + 1)].to_vec();
+            let log = most_current_log[..rng.below(most_current_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);
             self.members[i].disk =
                 Disk::from_image(DiskImage { meta: meta_with_vote(term.0, None), log });
@@ -308,7 +310,7 @@ impl Group {
 
     /// Restarts node `i` if it is down or has failed. Panics if it failed for any reason other than
     /// an injected full disk.
-    fn revive(&mut self, i: usize) {
+    fn ensure_running(&mut self, i: usize) {
         if let Some(error) = self.members[i].state.as_ref().and_then(|state| state.error()) {
             assert!(error.message().contains("disk is full"), "{error}");
             self.crash(i);
@@ -319,7 +321,7 @@ impl Group {
     }
 
     /// Asserts that each follower's log equals its leader's up to the match index.
-    fn check_followers(&self) {
+    fn assert_follower_logs_match(&self) {
         let live_states = || self.members.iter().filter_map(|member| member.state.as_ref());
         for leader in live_states() {
             for replicator in leader.replicators() {
@@ -348,6 +350,7 @@ impl Group {
         }
     }
 
+    /// Runs `steps` random actions. After each one, crashes any of `down_nodes` that is running.
     fn run_random_actions(
         &mut self,
         action_weights: &ActionWeights,
@@ -357,7 +360,7 @@ impl Group {
     ) {
         for _ in 0..steps {
             run_random_action(self, action_weights, rng);
-            self.check_followers();
+            self.assert_follower_logs_match();
             for &i in down_nodes.iter().filter(|&&i| self.is_up(i)).collect::<Vec<_>>() {
                 self.crash(i);
             }
@@ -382,14 +385,14 @@ fn survivors_and_returning_members_never_mix_logs() {
         group.run_random_actions(&action_weights, &mut rng, 10, &down_nodes);
         group.checker.has_several_groups = true;
         let survivors = if rng.chance(30) { &[0][..] } else { &[0, 1] };
-        survivors.iter().for_each(|&i| group.revive(i));
+        survivors.iter().for_each(|&i| group.ensure_running(i));
         while let Some(packet) = group.net.pop_front() {
             group.lose(packet);
         }
         match rng.below(3) {
             0 => {
                 for &i in survivors {
-                    group.revive(i);
+                    group.ensure_running(i);
                     group.force_conf(i, survivors);
                     let steps = [0, 5, 30][rng.below(3)];
                     group.run_random_actions(&action_weights, &mut rng, steps, &down_nodes);
@@ -404,7 +407,7 @@ fn survivors_and_returning_members_never_mix_logs() {
                     *most_current_survivor.expect("there must be a survivor");
                 group.force_conf(most_current_survivor, survivors);
                 if mode == 1 {
-                    group.check_survivors(seed, survivors, survivors);
+                    group.assert_survivors_converge(seed, survivors, survivors);
                 } else {
                     // The old and the new group both send entries to the other survivor, which may
                     // fail as a result.
@@ -414,17 +417,17 @@ fn survivors_and_returning_members_never_mix_logs() {
             }
         }
         group.run_random_actions(&action_weights, &mut rng, 100, &[]);
-        group.check_survivors(seed, survivors, &[0, 1, 2, 3, 4]);
+        group.assert_survivors_converge(seed, survivors, &[0, 1, 2, 3, 4]);
     }
 }
 
 impl Group {
     /// Starts the members in `live_nodes`, and asserts that one of the survivors becomes leader and
     /// that the survivors' logs converge.
-    fn check_survivors(&mut self, seed: u64, survivors: &[usize], live_nodes: &[usize]) {
+    fn assert_survivors_converge(&mut self, seed: u64, survivors: &[usize], live_nodes: &[usize]) {
         self.heal();
         for &i in live_nodes {
-            self.revive(i);
+            self.ensure_running(i);
             self.resume_disk(i);
         }
         for _ in 0..300 {

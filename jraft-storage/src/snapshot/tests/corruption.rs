@@ -1,4 +1,5 @@
-//! Tests for corrupt snapshots.
+//! Tests for corrupt snapshots. Recovery quarantines a corrupt snapshot by renaming its directory
+//! to `damaged_INDEX`.
 
 use std::io::ErrorKind;
 
@@ -10,7 +11,7 @@ type Corruption = fn(&SimDisk, &Path);
 
 /// Pairs of the expected error text and a function that corrupts a snapshot directory.
 const CORRUPTIONS: &[(&str, Corruption)] = &[
-    ("data: checksum mismatch", |disk, dir| disk.flip_bit(&dir.join("data"), 1234, 3)),
+    ("data: checksum mismatch", |disk, dir| disk.flip_bit(&dir.join("data"), /* byte */ 1234, /* bit */ 3)),
     ("data: size mismatch: expected 3000 bytes, found 2999", |disk, dir| {
         disk.truncate(&dir.join("data"), 2999)
     }),
@@ -56,7 +57,7 @@ fn dir(index: u64) -> PathBuf {
 #[test]
 fn quarantines_corrupt_snapshot_and_uses_older_one() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with_snapshots(&[10, 20], 2);
+        let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
         corrupt(&disk, &dir(20));
         let names = disk.list(&dir(20)).unwrap();
         assert_eq!(
@@ -84,8 +85,8 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
 }
 
 #[test]
-fn quarantines_only_newest_corrupt_snapshot() {
-    let disk = disk_with_snapshots(&[10, 20, 30, 40], 4);
+fn quarantines_newest_corrupt_snapshot_and_deletes_older_corrupt_ones() {
+    let disk = disk_with_snapshots(&[10, 20, 30, 40], /* max_snapshots */ 4);
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
@@ -96,7 +97,7 @@ fn quarantines_only_newest_corrupt_snapshot() {
 #[test]
 fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with_snapshots(&[10, 20], 2);
+        let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
         disk.put_file(&Path::new(ROOT).join("temp/data"), b"half a draft");
         disk.truncate(&dir(10).join("data"), 5);
         corrupt(&disk, &dir(20));
@@ -119,13 +120,15 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
     }
 }
 
+/// The install marker is the file `installing`. It holds the index of a snapshot from the leader
+/// that may be ahead of the local log.
 #[test]
 fn install_marker_applies_only_to_its_index() {
-    let disk = disk_with_snapshots(&[10], 2);
+    let disk = disk_with_snapshots(&[10], /* max_snapshots */ 2);
     let mut storage = storage_retaining(&disk, 2);
     storage.open().unwrap();
     save(&mut storage, 20, FROM_LEADER).unwrap();
-    disk.flip_bit(&dir(20).join("data"), 0, 0);
+    disk.flip_bit(&dir(20).join("data"), /* byte */ 0, /* bit */ 0);
     assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
     let marker = Path::new(ROOT).join("installing");
     assert!(!disk.exists(&marker).unwrap());
@@ -140,7 +143,7 @@ fn install_marker_applies_only_to_its_index() {
 /// opened may be intact, so its snapshot is not quarantined.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
-    let disk = disk_with_snapshots(&[10, 20], 2);
+    let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));

@@ -58,7 +58,8 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
 }
 
 fn print_result(seed: u64, result: &CauseResult) {
-    // The reason why the group had no leader during the fault, or `None` if it had one.
+    // The expected and the reported reason why the group had no leader during the fault. `None`
+    // means that it had a leader.
     let [expected, reported] = result.no_leader_causes;
     if reported != expected {
         outln!(

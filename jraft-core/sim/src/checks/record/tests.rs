@@ -1,23 +1,25 @@
-//! Tests of [`Record`], which tracks what a node wrote to its disk and which part is durable. It
-//! reports a violation of invariant I-15 if a node restarts in a state that no crash could produce.
+//! Tests of [`DurabilityTracker`], which tracks what a node wrote to its disk and which part is
+//! durable. It reports a violation of invariant I-15 if a node restarts in a state that no crash
+//! could produce.
 //!
-//! Disk operations are numbered. The number passed to `log_flushed`, `log_synced`, `log_opened` and
-//! the corresponding snapshot and metadata methods is that of the last disk operation so far.
-//! `make_durable_below(n)` makes exactly the operations below `n` durable; initially, all are.
-//! `entries(n, terms)` returns entries with these terms, starting at index `n + 1`.
+//! Disk operations are numbered. The number passed to `on_log_flushed`, `on_log_synced`,
+//! `on_log_opened` and the corresponding snapshot and metadata methods is that of the last disk
+//! operation so far. `make_durable_below(n)` makes exactly the operations below `n` durable;
+//! initially, all are. `entries(n, terms)` returns entries with these terms, starting at index `n +
+//! 1`.
 
 use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
 use super::*;
 
-fn record() -> (Record, FakeDisk) {
+fn tracker_and_disk() -> (DurabilityTracker, FakeDisk) {
     let disk = FakeDisk::default();
-    (Record::new(disk.clone()), disk)
+    (DurabilityTracker::new(disk.clone()), disk)
 }
 
 /// Returns the term of each entry in the durable log.
-fn terms(record: &mut Record) -> Vec<u64> {
-    record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
+fn terms(tracker: &mut DurabilityTracker) -> Vec<u64> {
+    tracker.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0).collect()
 }
 
 fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
@@ -26,118 +28,118 @@ fn disk_log(fingerprints: &[Fingerprint]) -> DiskLog {
 
 #[test]
 fn flushed_entries_are_durable_if_power_cannot_fail() {
-    let (mut record, disk) = record();
+    let (mut tracker, disk) = tracker_and_disk();
     disk.make_durable_below(0);
-    record.log_appended(&entries(0, &[1, 1]));
-    record.log_flushed(5, &Ok(()));
-    assert!(terms(&mut record).is_empty(), "a flush must not be durable while power can fail");
-    record.assume_no_power_loss();
-    record.log_flushed(5, &Ok(()));
-    assert_eq!(terms(&mut record), [1, 1]);
-    record.log_appended(&entries(2, &[1]));
-    assert_eq!(terms(&mut record), [1, 1]);
+    tracker.on_log_appended(&entries(0, &[1, 1]));
+    tracker.on_log_flushed(5, &Ok(()));
+    assert!(terms(&mut tracker).is_empty(), "a flush must not be durable while power can fail");
+    tracker.assume_no_power_loss();
+    tracker.on_log_flushed(5, &Ok(()));
+    assert_eq!(terms(&mut tracker), [1, 1]);
+    tracker.on_log_appended(&entries(2, &[1]));
+    assert_eq!(terms(&mut tracker), [1, 1]);
 }
 
 #[test]
 fn entry_is_durable_after_fsync() {
-    let (mut record, disk) = record();
+    let (mut tracker, disk) = tracker_and_disk();
     disk.make_durable_below(5);
-    record.log_appended(&entries(0, &[1, 1]));
-    record.log_synced(5, &Ok(()));
-    assert!(terms(&mut record).is_empty());
+    tracker.on_log_appended(&entries(0, &[1, 1]));
+    tracker.on_log_synced(5, &Ok(()));
+    assert!(terms(&mut tracker).is_empty());
     disk.make_durable_below(6);
-    assert_eq!(terms(&mut record), [1, 1]);
-    assert_eq!(record.durable_term_at(LogIndex(3)), None);
-    assert_eq!(record.durable_term_at(LogIndex(0)), Some(Term::ZERO));
+    assert_eq!(terms(&mut tracker), [1, 1]);
+    assert_eq!(tracker.durable_term_at(LogIndex(3)), None);
+    assert_eq!(tracker.durable_term_at(LogIndex(0)), Some(Term::ZERO));
 }
 
 #[test]
 fn entries_being_truncated_are_not_durable() {
-    let (mut record, disk) = record();
-    record.log_appended(&entries(0, &[1, 1, 1]));
-    record.log_synced(1, &Ok(()));
-    record.log_truncated(/* last_kept */ LogIndex(1));
-    record.log_appended(&entries(1, &[2]));
-    assert_eq!(terms(&mut record), [1]);
+    let (mut tracker, disk) = tracker_and_disk();
+    tracker.on_log_appended(&entries(0, &[1, 1, 1]));
+    tracker.on_log_synced(1, &Ok(()));
+    tracker.on_log_truncated(/* last_kept */ LogIndex(1));
+    tracker.on_log_appended(&entries(1, &[2]));
+    assert_eq!(terms(&mut tracker), [1]);
     disk.make_durable_below(0);
-    record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
-    assert!(!record.lost_writes_on_restart());
-    assert_eq!(terms(&mut record), [1]);
+    tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 2, "x")]), 7);
+    assert!(!tracker.lost_writes_on_restart());
+    assert_eq!(terms(&mut tracker), [1]);
     disk.make_durable_below(u64::MAX);
-    assert_eq!(terms(&mut record), [1, 2]);
+    assert_eq!(terms(&mut tracker), [1, 2]);
 }
 
 #[test]
 fn allows_torn_tail_but_not_lost_entries() {
-    let (mut record, disk) = record();
-    record.log_appended(&entries(0, &[1]));
-    record.log_synced(1, &Ok(()));
+    let (mut tracker, disk) = tracker_and_disk();
+    tracker.on_log_appended(&entries(0, &[1]));
+    tracker.on_log_synced(1, &Ok(()));
     disk.make_durable_below(2);
-    record.log_appended(&entries(1, &[1, 1]));
-    record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
-    assert!(record.lost_writes_on_restart() && record.take_violation().is_none());
-    record.log_opened(&disk_log(&[]), 3);
-    assert!(record.take_violation().unwrap().starts_with("I-15: "));
+    tracker.on_log_appended(&entries(1, &[1, 1]));
+    tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
+    assert!(tracker.lost_writes_on_restart() && tracker.take_violation().is_none());
+    tracker.on_log_opened(&disk_log(&[]), 3);
+    assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
 }
 
 #[test]
 fn crash_may_undo_unsynced_compaction_or_reset() {
     for (change, first) in
-        [(Record::log_compacted as fn(&mut Record, LogIndex), 2), (Record::log_reset, 9)]
+        [(DurabilityTracker::on_log_compacted as fn(&mut DurabilityTracker, LogIndex), 2), (DurabilityTracker::on_log_reset, 9)]
     {
-        let (mut record, disk) = record();
-        record.log_appended(&entries(0, &[1, 1]));
-        record.log_synced(1, &Ok(()));
+        let (mut tracker, disk) = tracker_and_disk();
+        tracker.on_log_appended(&entries(0, &[1, 1]));
+        tracker.on_log_synced(1, &Ok(()));
         disk.make_durable_below(2);
-        change(&mut record, LogIndex(first));
-        record.log_synced(2, &Ok(()));
-        assert_eq!(record.durable_log().first, LogIndex(first));
-        record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
-        assert!(record.lost_writes_on_restart() && record.take_violation().is_none());
+        change(&mut tracker, LogIndex(first));
+        tracker.on_log_synced(2, &Ok(()));
+        assert_eq!(tracker.durable_log().first, LogIndex(first));
+        tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 3);
+        assert!(tracker.lost_writes_on_restart() && tracker.take_violation().is_none());
         disk.make_durable_below(u64::MAX);
-        change(&mut record, LogIndex(first));
-        record.log_synced(4, &Ok(()));
-        record.log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
-        assert!(record.take_violation().unwrap().starts_with("I-15: "));
+        change(&mut tracker, LogIndex(first));
+        tracker.on_log_synced(4, &Ok(()));
+        tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
+        assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
     }
 }
 
 #[test]
 fn tracks_durable_snapshot() {
-    let (mut record, disk) = record();
+    let (mut tracker, disk) = tracker_and_disk();
     let last_id = |index| LogId::new(LogIndex(index), Term(1));
     disk.make_durable_below(3);
-    record.snapshot_sealed(last_id(4));
-    record.snapshot_published(3);
+    tracker.on_snapshot_sealed(last_id(4));
+    tracker.on_snapshot_published(3);
     assert_eq!(
-        (record.durable_snapshot(), record.durable_last_index()),
+        (tracker.durable_snapshot(), tracker.durable_last_index()),
         (LogId::NONE, LogIndex(0))
     );
-    record.snapshot_opened(last_id(4), 3);
-    assert!(record.take_violation().is_none());
+    tracker.on_snapshot_opened(last_id(4), 3);
+    assert!(tracker.take_violation().is_none());
     disk.make_durable_below(4);
-    assert_eq!((record.durable_snapshot(), record.durable_last_index()), (last_id(4), LogIndex(4)));
-    assert_eq!(record.durable_term_at(LogIndex(4)), Some(Term(1)));
-    record.snapshot_opened(LogId::NONE, 5);
-    assert!(record.take_violation().unwrap().starts_with("I-15: "));
+    assert_eq!((tracker.durable_snapshot(), tracker.durable_last_index()), (last_id(4), LogIndex(4)));
+    assert_eq!(tracker.durable_term_at(LogIndex(4)), Some(Term(1)));
+    tracker.on_snapshot_opened(LogId::NONE, 5);
+    assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
 }
 
 #[test]
 fn retains_votes_of_older_terms() {
-    let (mut record, disk) = record();
+    let (mut tracker, disk) = tracker_and_disk();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
-    record.meta_save_started(&meta(3, Some(1)));
-    assert!(!record.was_vote_durable(Term(3), &peer(1)));
-    record.meta_saved(1, &Ok(()));
-    assert!(record.was_vote_durable(Term(3), &peer(1)));
+    tracker.on_meta_save_started(&meta(3, Some(1)));
+    assert!(!tracker.was_vote_durable(Term(3), &peer(1)));
+    tracker.on_meta_saved(1, &Ok(()));
+    assert!(tracker.was_vote_durable(Term(3), &peer(1)));
     disk.make_durable_below(2);
-    record.meta_save_started(&meta(4, None));
-    record.meta_saved(2, &Ok(()));
-    assert_eq!(record.durable_meta_term(), Term(3));
+    tracker.on_meta_save_started(&meta(4, None));
+    tracker.on_meta_saved(2, &Ok(()));
+    assert_eq!(tracker.durable_meta_term(), Term(3));
     disk.make_durable_below(u64::MAX);
-    assert_eq!(record.durable_meta(), meta(4, None));
+    assert_eq!(tracker.durable_meta(), meta(4, None));
     assert!(
-        record.was_vote_durable(Term(3), &peer(1)) && !record.was_vote_durable(Term(3), &peer(2))
+        tracker.was_vote_durable(Term(3), &peer(1)) && !tracker.was_vote_durable(Term(3), &peer(2))
     );
 }
 

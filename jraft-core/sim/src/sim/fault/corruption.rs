@@ -55,7 +55,7 @@ impl World {
 
     fn mark_corrupt(&self, node: usize, kind: &'static str) {
         *self.nodes[node].is_corrupt.lock() = true;
-        self.nodes[node].record.lock().mark_corrupt();
+        self.nodes[node].durability.lock().mark_corrupt();
         // The checks cannot determine which persisted data is affected, so they treat the node as
         // having lost its data.
         self.observer.checker.lock().facts.nodes[node].lost_data = true;
@@ -64,6 +64,6 @@ impl World {
 
     /// Returns whether the node has persisted a cluster ID.
     pub(crate) fn has_cluster_id(&self, node: usize) -> bool {
-        self.nodes[node].record.lock().durable_meta().cluster_id.current != 0
+        self.nodes[node].durability.lock().durable_meta().cluster_id.current != 0
     }
 }

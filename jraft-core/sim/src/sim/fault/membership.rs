@@ -111,8 +111,8 @@ impl World {
     pub(crate) fn persisted_conf(&self, node: usize) -> ConfigurationEntry {
         let checker = self.observer.checker.lock();
         let facts = &checker.facts;
-        let record = &facts.nodes[node].record;
-        let is_durable = |id| facts.holds_durably(&mut record.lock(), id);
+        let durability = &facts.nodes[node].durability;
+        let is_durable = |id| facts.holds_durably(&mut durability.lock(), id);
         facts.confs.newest(LogIndex(u64::MAX), is_durable).clone()
     }
 }

@@ -1,6 +1,7 @@
-//! Fault injection. `inject` executes the actions of a plan, and the other modules implement the
-//! more complex faults. `armed` has the faults that take effect only when a node reaches a trigger,
-//! such as a disk operation or one of the crash points listed in `points`.
+//! Fault injection. `inject` executes the actions of a plan (the description of a run's options and
+//! faults), and the other modules implement the more complex faults. `armed` has the faults that
+//! take effect only when a node reaches a trigger, such as a disk operation or one of the crash
+//! points listed in `points`.
 
 pub mod armed;
 pub(crate) mod corruption;

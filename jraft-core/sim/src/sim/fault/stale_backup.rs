@@ -21,7 +21,7 @@ use crate::sim::world::World;
 pub(crate) struct Backup {
     disk: SimDisk,
     /// The checker's record of what the disk contains.
-    record_copy: DiskCopy,
+    tracked_contents: DiskCopy,
     /// The node's persisted configuration at the time of the backup.
     members: ConfigurationEntry,
 }
@@ -38,8 +38,8 @@ impl World {
         }
         // Copy only the synced data, which is what a power failure would leave.
         let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
-        let record_copy = self.nodes[node].record.lock().backup();
-        *self.nodes[node].backup.lock() = Some(Backup { disk, record_copy, members });
+        let tracked_contents = self.nodes[node].durability.lock().backup();
+        *self.nodes[node].backup.lock() = Some(Backup { disk, tracked_contents, members });
     }
 
     /// Restores the backup of the first node for which the leader can detect the data loss. Returns
@@ -50,12 +50,12 @@ impl World {
         let Some(node) = stale_node.filter(|_| self.voter_count() > 2) else { return false };
         let restorable =
             self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
-        let Some((incarnation, Backup { disk, record_copy, .. })) = restorable else {
+        let Some((incarnation, Backup { disk, tracked_contents, .. })) = restorable else {
             return false;
         };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
-        self.nodes[node].record.lock().replace_contents(record_copy);
+        self.nodes[node].durability.lock().replace_contents(tracked_contents);
         self.faults.lock().increment("stale backup");
         self.ensure_running(node);
         true
@@ -81,7 +81,7 @@ impl World {
             let is_stable = backup.members.is_stable() && current.is_stable();
             is_stable
                 && has_same_members(&backup.members.conf, &current.conf)
-                && backup.record_copy.max_last_index() < match_index
+                && backup.tracked_contents.max_last_index() < match_index
         })
     }
 

@@ -19,7 +19,7 @@ use crate::sim::fault::foreign_group::ServerRef;
 use crate::sim::observer::Observer;
 use crate::sim::rng::KeyedRng;
 
-/// How many out of 1,000 probes are falsely refused.
+/// How many out of 1,000 calls of `probe_port_closed` falsely report a refused connection.
 const FALSE_REFUSALS_PER_MILLE: u64 = 100;
 /// Identifies the random stream that decides which probes are falsely refused.
 const FALSE_REFUSAL_STREAM: u64 = 78;
@@ -105,19 +105,19 @@ impl RaftClientService for Client {
         self.inner.invoke(to, request, timeout)
     }
 
-    /// Probes the port. If the connection was not refused, sometimes reports a refusal anyway, as a
-    /// proxy or firewall might.
+    /// Tries to connect to `to`, and returns the time of the attempt if the connection is refused.
+    /// Sometimes reports a refusal although the port is open, as a proxy or firewall might.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let (observer, node, probed_at) =
             (Arc::clone(&self.observer), self.pid.node, self.clock.now());
-        let false_positive = KeyedRng::new(observer.executor.seed, FALSE_REFUSAL_STREAM)
+        let false_refusal_rng = KeyedRng::new(observer.executor.seed, FALSE_REFUSAL_STREAM)
             .with(node as u64)
             .with(observer.executor.now());
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
             let refused_at = probe
                 .await
-                .or_else(|| false_positive.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at));
+                .or_else(|| false_refusal_rng.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at));
             if refused_at.is_some() {
                 observer.observe(&Observation::ConnectionRefused { node });
             }

@@ -407,15 +407,15 @@ fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
     for node in nodes_with_intact_disks(world) {
         let machine_state = world.nodes[node].machine_state.lock().clone();
-        let mut record = world.nodes[node].record.lock();
+        let mut durability = world.nodes[node].durability.lock();
         let is_durability_guaranteed = world.observer.checker.lock().facts.guarantees_durability();
         let log = if is_durability_guaranteed {
-            let log = record.durable_log();
+            let log = durability.durable_log();
             DiskLog::new(log.first, log.fingerprints.to_vec())
         } else {
-            record.written_log()
+            durability.written_log()
         };
-        drop(record);
+        drop(durability);
         match &first {
             None => first = Some((node, machine_state, log)),
             Some((other, state, entries)) => {

@@ -102,14 +102,14 @@ impl Scenario {
     pub(super) fn durable(&mut self, words: &mut Words<'_>) -> CommandResult {
         let nodes = self.parse_nodes_with_names(words)?;
         let line = |(node, name): &(usize, String)| {
-            let mut record = self.world.nodes[*node].record.lock();
-            let meta = record.durable_meta();
+            let mut durability = self.world.nodes[*node].durability.lock();
+            let meta = durability.durable_meta();
             let vote = meta
                 .voted_for
                 .and_then(|peer| self.world.peers().iter().position(|other| *other == peer));
             let vote = vote.map_or_else(|| "none".to_owned(), |node| self.node_name(node));
             let log = format_terms(
-                record.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0),
+                durability.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0),
             );
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };

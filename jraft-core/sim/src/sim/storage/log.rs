@@ -1,7 +1,7 @@
 //! The real write-ahead log and `raft_meta` storage on a simulated disk, with latency.
 //!
-//! A [`Record`] tracks what was written and what is durable. It determines durability from the
-//! simulated disk, so it also detects a log that reports an fsync too early.
+//! A [`DurabilityTracker`] tracks what was written and what is durable. It determines durability
+//! from the simulated disk, so it also detects a log that reports an fsync too early.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::checks::Observation;
 use crate::checks::disk_log::DiskLog;
-use crate::checks::record::{Fingerprint, Record};
+use crate::checks::record::{Fingerprint, DurabilityTracker};
 use crate::sim::executor::env::{Sleep, process_env};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
@@ -59,13 +59,13 @@ pub struct StorageContext {
     /// The disk of the process.
     pub disk: SimDisk,
     /// Tracks what was written and what is durable.
-    pub record: Arc<Mutex<Record>>,
+    pub durability: Arc<Mutex<DurabilityTracker>>,
     /// The disk latency, which can change while the node runs.
     pub latency: Arc<Mutex<DiskLatency>>,
     /// The log segment size.
     pub segment_bytes: u64,
-    /// The faults that are scheduled on this node. They distinguish injected read errors from
-    /// unexpected ones.
+    /// The faults that are scheduled on this node. The storage consults them to distinguish
+    /// injected read errors from unexpected ones.
     pub armed_faults: Arc<Mutex<ArmedFaults>>,
 }
 
@@ -141,6 +141,7 @@ impl SimLogEngine {
         let env = process_env(&context.executor, context.pid, log.clone());
         let wal =
             DataDirEngine::new(Arc::new(context.disk.clone()), Path::new(DATA_DIR), options, log);
+        // Segment files are preallocated on a worker thread of `env`.
         let wal = wal.preallocate_on(env);
         let wal = Arc::new(Mutex::new(wal));
         Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
@@ -171,9 +172,9 @@ async fn run_syncs(
         if !context.executor.is_alive(context.pid) {
             return;
         }
-        context.record.lock().log_synced(op, &result);
+        context.durability.lock().on_log_synced(op, &result);
         context.simulate_latency(AFTER_LOG_SYNC, number, latency).await;
-        context.record.lock().note_result_returned_to_node(&result);
+        context.durability.lock().on_result_returned_to_node(&result);
         for done in callbacks {
             done.finish(result.clone());
         }
@@ -205,7 +206,7 @@ impl LogEngine for SimLogEngine {
         let (first, last) = (inner.recovered.first, inner.recovered.last);
         let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
-        context.record.lock().log_opened(&recovered_log, context.disk.last_op_number());
+        context.durability.lock().on_log_opened(&recovered_log, context.disk.last_op_number());
         context.observer.trace.write_recovered_log(
             context.executor.now(),
             context.pid.node,
@@ -230,7 +231,7 @@ impl LogEngine for SimLogEngine {
     fn flush(&mut self) -> Result<(), StorageError> {
         let result = self.wal.lock().flush();
         if self.context.executor.is_alive(self.context.pid) {
-            self.context.record.lock().log_flushed(self.context.disk.last_op_number(), &result);
+            self.context.durability.lock().on_log_flushed(self.context.disk.last_op_number(), &result);
         }
         result
     }
@@ -278,15 +279,15 @@ impl SimLog {
         if !self.context.executor.is_alive(self.context.pid) {
             return result;
         }
-        let mut record = self.context.record.lock();
+        let mut durability = self.context.durability.lock();
         if let StorageError::Full { appended, .. } = error {
-            record.log_disk_full(*appended);
+            durability.on_disk_full(*appended);
         } else {
-            record.log_failed();
-            record.note_result_returned_to_node(&result);
+            durability.on_log_failed();
+            durability.on_result_returned_to_node(&result);
             self.has_failed.store(true, Ordering::Relaxed);
         }
-        drop(record);
+        drop(durability);
         result
     }
 }
@@ -298,7 +299,7 @@ impl LogStorage for SimLog {
         }
         let (node, prev_term) = (self.context.pid.node, self.last_term);
         self.context.observer.observe(&Observation::Appends { node, prev_term, entries });
-        self.context.record.lock().log_appended(entries);
+        self.context.durability.lock().on_log_appended(entries);
         let result = self.inner.append(entries);
         let appended_entries = if let Err(StorageError::Full { appended, .. }) = &result {
             &entries[..*appended]
@@ -312,7 +313,7 @@ impl LogStorage for SimLog {
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Compacts { node, first_kept });
-        self.context.record.lock().log_compacted(first_kept);
+        self.context.durability.lock().on_log_compacted(first_kept);
         let result = self.inner.truncate_prefix(first_kept);
         self.record_failure(result)
     }
@@ -321,7 +322,7 @@ impl LogStorage for SimLog {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Truncates { node, last_kept });
         self.last_term = None;
-        self.context.record.lock().log_truncated(last_kept);
+        self.context.durability.lock().on_log_truncated(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
         self.record_failure(result)
     }
@@ -330,7 +331,7 @@ impl LogStorage for SimLog {
         let node = self.context.pid.node;
         self.context.observer.observe(&Observation::Resets { node, next });
         self.last_term = None;
-        self.context.record.lock().log_reset(next);
+        self.context.durability.lock().on_log_reset(next);
         let result = self.inner.reset(next);
         self.record_failure(result)
     }
@@ -365,15 +366,15 @@ async fn run_saves(
             number += 1;
             let latency = context.latency.lock().meta;
             context.simulate_latency(BEFORE_META_SAVE, number, latency).await;
-            context.record.lock().meta_save_started(&meta);
+            context.durability.lock().on_meta_save_started(&meta);
             let (result, op) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
             if !context.executor.is_alive(context.pid) {
                 return;
             }
-            context.record.lock().meta_saved(op, &result);
+            context.durability.lock().on_meta_saved(op, &result);
             context.simulate_latency(AFTER_META_SAVE, number, latency).await;
-            context.record.lock().note_result_returned_to_node(&result);
+            context.durability.lock().on_result_returned_to_node(&result);
             done.finish(result);
         }
     }
@@ -383,7 +384,7 @@ impl RaftMetaStorage for SimMeta {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
         let meta = self.file.lock().load()?;
         let context = &self.context;
-        context.record.lock().meta_loaded(meta.as_ref(), context.disk.last_op_number());
+        context.durability.lock().on_meta_loaded(meta.as_ref(), context.disk.last_op_number());
         context.observer.trace.write_recovered_vote(
             context.executor.now(),
             context.pid.node,

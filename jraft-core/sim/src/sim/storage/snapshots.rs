@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::log::{DATA_DIR, StorageContext};
 use crate::checks::Observation;
-use crate::checks::record::Record;
+use crate::checks::record::DurabilityTracker;
 use crate::sim::workload::machine::MachineState;
 
 /// Returns the snapshot directory.
@@ -73,10 +73,10 @@ fn read_file(files: &dyn SnapshotFiles, name: &str) -> io::Result<Vec<u8>> {
 }
 
 /// A snapshot that is being written. Once sealed, it may be published and survive a crash, so
-/// `seal` adds it to the node's [`Record`] of disk writes.
+/// `seal` adds it to the node's [`DurabilityTracker`].
 struct SimDraft {
     inner: Box<dyn SnapshotDraft>,
-    record: Arc<Mutex<Record>>,
+    durability: Arc<Mutex<DurabilityTracker>>,
 }
 
 impl SnapshotDraft for SimDraft {
@@ -94,7 +94,7 @@ impl SnapshotDraft for SimDraft {
 
     fn seal(&mut self, table: &SnapshotTable) -> Result<(), StorageError> {
         self.inner.seal(table)?;
-        self.record.lock().snapshot_sealed(table.last.id);
+        self.durability.lock().on_snapshot_sealed(table.last.id);
         Ok(())
     }
 }
@@ -104,18 +104,18 @@ impl SnapshotStorage for SimSnapshots {
         let opened = self.inner.open()?;
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
         let op = self.context.disk.last_op_number();
-        self.context.record.lock().snapshot_opened(last.unwrap_or_default(), op);
+        self.context.durability.lock().on_snapshot_opened(last.unwrap_or_default(), op);
         Ok(opened)
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, record) = (self.inner.create()?, Arc::clone(&self.context.record));
-        Ok(Box::new(SimDraft { inner, record }))
+        let (inner, durability) = (self.inner.create()?, Arc::clone(&self.context.durability));
+        Ok(Box::new(SimDraft { inner, durability }))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
-        let (inner, record) = (self.inner.resume(files)?, Arc::clone(&self.context.record));
-        Ok(Box::new(SimDraft { inner, record }))
+        let (inner, durability) = (self.inner.resume(files)?, Arc::clone(&self.context.durability));
+        Ok(Box::new(SimDraft { inner, durability }))
     }
 
     fn publish(
@@ -127,7 +127,7 @@ impl SnapshotStorage for SimSnapshots {
         if self.context.executor.is_alive(self.context.pid) {
             self.check_published(&*files, installed);
             let op = self.context.disk.last_op_number();
-            self.context.record.lock().snapshot_published(op);
+            self.context.durability.lock().on_snapshot_published(op);
         }
         Ok(files)
     }

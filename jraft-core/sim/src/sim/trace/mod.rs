@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::checks::Observation;
 use crate::checks::disk_log::LogSlice;
 use crate::checks::node_view::NodeView;
-use crate::checks::record::{DurableChange, Fingerprint, Record};
+use crate::checks::record::{DurableChange, Fingerprint, DurabilityTracker};
 
 /// A trace writer, which may be disabled. Clones write to the same output.
 #[derive(Clone, Default)]
@@ -162,7 +162,7 @@ impl Trace {
     /// Traces the changes of a node's disk as they become durable.
     pub(super) fn subscribe_to_disk(
         &self,
-        disk: &Mutex<Record>,
+        disk: &Mutex<DurabilityTracker>,
         node: usize,
         executor: &Arc<Executor>,
     ) {

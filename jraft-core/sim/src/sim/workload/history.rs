@@ -243,7 +243,11 @@ impl History {
     }
 
     /// Checks that the history is linearizable (I-22). This also detects lost writes (I-23),
-    /// duplicated writes (I-24), and rejected writes that were applied (I-26).
+    /// duplicated writes (I-24), and rejected writes that were applied (I-26). The labels refer to
+    /// `tests/sim/INVARIANTS.md`.
+    ///
+    /// `requests` knows where each request was applied. It exists only if the members forward
+    /// proposals to the leader.
     ///
     /// # Errors
     /// Describes the operations that have no valid order, or reports that the search exceeded its
@@ -262,8 +266,8 @@ impl History {
             Self::verdict_to_result(check_counter(&history, Budget::default()))
                 .map_err(|explanation| format!("{explanation} (counter {key})"))?;
         }
-        let log_position = |(number, op): (u64, &Op)| op.log_position(number, requests?);
-        check_order((0..).zip(&ops).filter_map(log_position).collect())
+        let logged_operation = |(number, op): (u64, &Op)| op.logged_operation(number, requests?);
+        check_order((0..).zip(&ops).filter_map(logged_operation).collect())
     }
 
     fn verdict_to_result(verdict: Verdict) -> Result<(), String> {
@@ -322,17 +326,17 @@ impl Op {
         Some(self.operation(call, to_response))
     }
 
-    /// Returns the log position of an `App` or `AppRead` operation: the index at which the write
-    /// was applied, or the last applied index that the read observed. Returns `None` for other
-    /// operations, and if there is no such index.
-    fn log_position(&self, number: u64, requests: &RequestTracker) -> Option<LoggedOperation> {
+    /// Converts a command (`App`) or a read (`AppRead`) of the application under test, adding its
+    /// log position: the index at which the command was applied, or the last applied index that the
+    /// read observed. Returns `None` for other operations, and if there is no such index.
+    fn logged_operation(&self, number: u64, requests: &RequestTracker) -> Option<LoggedOperation> {
         let completion = match self.completion {
             Some(Completion::Returned { at, response }) => Some((at, response)),
             _ => None,
         };
         let index = match (self.call, completion) {
             (Call::AppRead, Some((_, Output::AppliedIndex(last)))) => last,
-            (Call::App, _) => requests.applied_at(number)?.index.0,
+            (Call::App, _) => requests.applied_entry_id(number)?.index.0,
             _ => return None,
         };
         let (invoked_at, completed_at) = (self.invoked, completion.map(|(at, _)| at));

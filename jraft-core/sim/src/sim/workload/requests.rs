@@ -117,7 +117,7 @@ impl RequestTracker {
     }
 
     /// Returns the entry at which a request was applied.
-    pub fn applied_at(&self, request: u64) -> Option<LogId> {
+    pub fn applied_entry_id(&self, request: u64) -> Option<LogId> {
         self.0.lock().by_number.get(&request)?.applied_at
     }
 

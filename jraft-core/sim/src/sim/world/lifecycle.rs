@@ -77,7 +77,7 @@ impl World {
             observer: Arc::clone(&self.observer),
             pid,
             disk: sim_node.disk.current_handle(),
-            record: Arc::clone(&sim_node.record),
+            durability: Arc::clone(&sim_node.durability),
             latency: Arc::clone(&sim_node.latency),
             segment_bytes: self.plan.segment_bytes,
             armed_faults: Arc::clone(&sim_node.armed_faults),
@@ -153,7 +153,7 @@ impl World {
         if is_corrupt {
             // Discard any violation found in the recovered state, because the node never used that
             // state.
-            sim_node.record.lock().take_violation();
+            sim_node.durability.lock().take_violation();
             self.faults.lock().increment("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
         } else if !sim_node.armed_faults.lock().may_fail_to_start() {
@@ -208,7 +208,7 @@ impl World {
             CrashMode::Tear(seed) => Crash::Tear(seed),
         };
         let disk = sim_node.disk.crash(crash);
-        sim_node.record.lock().process_exited(disk);
+        sim_node.durability.lock().process_exited(disk);
         self.observer.observe(&Observation::Exited { node });
         self.observer.unregister_node(node);
         self.dead_services.lock().extend(sim_node.service.lock().take());

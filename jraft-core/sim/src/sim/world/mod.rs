@@ -41,14 +41,14 @@ use crate::checks::Checker;
 use crate::checks::confs::Confs;
 use crate::checks::facts::Facts;
 use crate::checks::progress::election_timeouts_until_commit;
-use crate::checks::record::Record;
+use crate::checks::record::DurabilityTracker;
 
 /// The parts of a node that outlive its processes.
 pub struct SimNode {
     /// The disk. Each process gets a new handle.
     pub disk: SimDisk,
     /// A record of what the node wrote and what is durable, against which recovery is checked.
-    pub record: Arc<Mutex<Record>>,
+    pub durability: Arc<Mutex<DurabilityTracker>>,
     /// The disk latency.
     pub latency: Arc<Mutex<DiskLatency>>,
     /// The faults that are scheduled to occur at a later disk operation, `on_apply` call or crash
@@ -159,7 +159,7 @@ impl World {
         let sim_node = |node: usize| {
             let disk = SimDisk::new(KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number());
             SimNode {
-                record: Arc::new(Mutex::new(Record::new(disk.clone()))),
+                durability: Arc::new(Mutex::new(DurabilityTracker::new(disk.clone()))),
                 disk,
                 latency: Arc::new(Mutex::new(plan.disk)),
                 armed_faults: Arc::default(),
@@ -182,8 +182,8 @@ impl World {
                 }
             });
         }
-        let records = nodes.iter().map(|node| Arc::clone(&node.record)).collect();
-        let mut facts = Facts::new(options.clone(), peers.clone(), records);
+        let trackers = nodes.iter().map(|node| Arc::clone(&node.durability)).collect();
+        let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
         facts.confs = Confs::new(initial_conf(plan, &peers));
         let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
         trace.write_header(plan, &peers);
@@ -221,14 +221,14 @@ impl World {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
             sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed_faults), listener)));
-            let (armed_faults, record) = (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.record));
+            let (armed_faults, durability) = (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.durability));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let must_fail = armed_faults.lock().on_read();
                 // The recovery check treats an unreadable sector like disk corruption.
-                must_fail.then(|| record.lock().mark_corrupt());
+                must_fail.then(|| durability.lock().mark_corrupt());
                 must_fail.then_some(ErrorKind::Other)
             })));
-            self.observer.trace.subscribe_to_disk(&sim_node.record, node, &self.executor);
+            self.observer.trace.subscribe_to_disk(&sim_node.durability, node, &self.executor);
         }
     }
 
@@ -302,7 +302,7 @@ impl World {
             // A node may recover wrong data from a corrupt disk. That is a violation only if the
             // node goes on to start with that data, so this step does not report it.
             let is_corrupt = *sim_node.is_corrupt.lock();
-            let violation = if is_corrupt { None } else { sim_node.record.lock().take_violation() };
+            let violation = if is_corrupt { None } else { sim_node.durability.lock().take_violation() };
             if let Some(violation) = violation {
                 self.executor.fail(format!("{violation} (node {})", pid.node));
             }

@@ -7,7 +7,7 @@
 //!
 //! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
 //! ID from the entries that they replicate. A leader whose log has entries but no ID therefore does
-//! not generate one, because other members may still have the original. A group bootstrapped by
+//! not generate one, because other members may still have the original ID. A group bootstrapped by
 //! SOFAJRaft has no ID.
 //!
 //! Forcing a configuration after a loss of quorum forks the group's history, because the surviving
@@ -91,8 +91,8 @@ impl NodeState {
         known_ids.into_iter().find(is_usable).unwrap_or(new_id)
     }
 
-    /// Adopts the cluster ID of the committed configuration. Also drops any forced configuration
-    /// that the committed one supersedes.
+    /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration if
+    /// the committed configuration is from a later term than the one in which it was forced.
     pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.cluster_id;
@@ -110,7 +110,8 @@ impl NodeState {
         // `a` accepts requests from a node with ID `b`.)
         let predates_fork =
             self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
-        // Never revert to the parent history.
+        // `accepts` is false for the parent ID, so a node never reverts to the ID from before a
+        // fork.
         let is_new = committed_id.current != 0
             && committed_id != self.membership.cluster_id
             && self.membership.cluster_id.accepts(committed_id);
@@ -133,8 +134,9 @@ impl NodeState {
         self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
     }
 
-    /// Returns the term of the next election. A fork jumps to a term that the old history will not
-    /// reach, so that entries with the same index differ in their term.
+    /// Returns the term of the next election. After a fork, the term jumps by a random 32-bit
+    /// amount, to a value that the old history will not reach. Entries of the two histories with
+    /// the same index then differ in their term.
     pub(in crate::raft::handler) fn next_term(&self, now: MonoTime) -> Term {
         let jump = if self.is_forking() { self.generate_id(now) >> 32 } else { 0 };
         Term(self.term.0 + 1 + jump)

@@ -29,7 +29,7 @@ impl NodeState {
         }
         if self.leadership.is_some() {
             let allows_lease =
-                |responder: &mut ReadResponder| responder.option() == ReadOnlyOption::LeaseBased;
+                |responder: &mut ReadResponder| responder.read_mode() == ReadOnlyOption::LeaseBased;
             let lease_reads = responders.extract_if(.., allows_lease).collect();
             self.read_as_leader(lease_reads, ReadOnlyOption::LeaseBased, step);
             return self.read_as_leader(responders, ReadOnlyOption::Safe, step);
@@ -63,7 +63,7 @@ impl NodeState {
         // that is, to promise not to vote for a while. A SOFAJRaft leader does not ask: it assumes
         // that it has a lease, which is not safe to rely on.
         let allows_lease = self.read.lease.is_requested_in_term(self.term)
-            && batch.iter().all(|responder| responder.option() == ReadOnlyOption::LeaseBased);
+            && batch.iter().all(|responder| responder.read_mode() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_request_number, batch);
         let kind = RequestKind::ReadIndex { number: pending.last_request_number };
         let request = RaftRequest::ReadIndex(ReadIndexRequest {

@@ -9,6 +9,7 @@ use jraft_spi::{ConfigurationEntry, LogIndex};
 pub(crate) struct ConfigurationManager {
     /// The configuration entries of the log, in strictly ascending index order.
     entries: VecDeque<ConfigurationEntry>,
+    /// The configuration stored in the latest snapshot.
     snapshot: ConfigurationEntry,
 }
 
