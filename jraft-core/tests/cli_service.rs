@@ -434,6 +434,7 @@ fn timed_out_change_reports_unknown_outcome_and_still_completes() {
     in_virtual_time(async {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
         let (group, all_peers) = (group_id("g"), conf(ALL_PEERS));
+        // `change_timeout` sets the timeout for membership changes.
         let short_timeout_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
         let error = short_timeout_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
         assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");

@@ -203,7 +203,7 @@ fn new_leader_cancels_download_from_old_leader() {
 fn handles_install_request_during_snapshot_load() {
     in_virtual_time(async {
         let (_dir, follower) = start_follower().await;
-        let pause = follower.machine.loads.block_next();
+        let pause = follower.machine.load_gate.block_next();
         let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
         let slow_leader = SlowLeader::new(&follower, &old);
         slow_leader.resume();
@@ -258,7 +258,7 @@ fn rejects_install_while_saving_snapshot() {
             );
         }
         follower.service.node().watch().until(|status| status.applied == next.index).await;
-        let (pause, new) = (follower.machine.saves.block_next(), RemoteSnapshot::new(20, "twenty"));
+        let (pause, new) = (follower.machine.save_gate.block_next(), RemoteSnapshot::new(20, "twenty"));
         let install_during_save = async {
             while follower.service.node().status().snapshot_progress.is_none() {
                 sleep_ms(1).await;

@@ -190,13 +190,13 @@ fn leader_watch_is_not_woken_by_appends() {
         let (mut leader_watch, mut full_watch) = (node.watch_leader(), node.watch());
         leader_watch.until(|status| status.role == Role::Leader).await;
         full_watch.until(|status| status.role == Role::Leader).await;
-        let mut next = Box::pin(leader_watch.changed());
-        assert!(poll_once(next.as_mut()).is_pending());
+        let mut leader_change = Box::pin(leader_watch.changed());
+        assert!(poll_once(leader_change.as_mut()).is_pending());
         node.propose::<i64>(encode_number(1)).await.unwrap();
         assert!(poll_once(pin!(full_watch.changed())).is_ready());
-        assert!(poll_once(next.as_mut()).is_pending());
+        assert!(poll_once(leader_change.as_mut()).is_pending());
         service.shutdown().await;
-        assert!(next.await.role >= Role::Shutting);
+        assert!(leader_change.await.role >= Role::Shutting);
     });
 }
 

@@ -259,7 +259,7 @@ fn crash_points_match_source() {
     named.extend(string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
     let after = string_suffixes_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
-    // The "abandoned" points belong to `Effect::DropUnexecuted`, which occurs only after an
+    // The "abandoned" points belong to `Effect::DropUnexecutedEffects`, which occurs only after an
     // invariant violation, so no passing run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
     assert_eq!(listed, named);

@@ -61,7 +61,7 @@ impl Failure {
         let path = |extension: &str| dir.join(format!("{}.{extension}", test.replace("::", "-")));
         fs::write(path("plan"), self.plan.to_string())?;
         let Self { plan, violation, .. } = self;
-        let page = Page { test, violation, plan, names: node_ids, rows };
+        let page = Page { test, violation, plan, peer_ids: node_ids, rows };
         fs::write(path("html"), page.render())?;
         Ok((path("plan"), path("html")))
     }

@@ -18,7 +18,7 @@ pub(crate) struct Page<'a> {
     pub(crate) violation: &'a str,
     pub(crate) plan: &'a Plan,
     /// The peer ID of each node, for the column headers.
-    pub(crate) names: &'a [PeerId],
+    pub(crate) peer_ids: &'a [PeerId],
     pub(crate) rows: &'a [Row],
 }
 
@@ -74,8 +74,8 @@ impl Page<'_> {
             );
         }
         page.push_str("<table>\n<thead><tr><th>ms</th>");
-        for (node, name) in self.names.iter().enumerate() {
-            let name = escape_html(&name.endpoint().to_string());
+        for (node, peer_id) in self.peer_ids.iter().enumerate() {
+            let name = escape_html(&peer_id.endpoint().to_string());
             append(page, format_args!("<th>node {node} ({name})</th>"));
         }
         page.push_str("</tr></thead>\n");
@@ -99,7 +99,7 @@ pub(crate) fn format_millis(nanos: u64) -> String {
     format!("{:.1}", nanos as f64 / 1e6)
 }
 
-const fn css_class(kind: RowKind) -> &'static str {
+const fn row_class(kind: RowKind) -> &'static str {
     match kind {
         RowKind::Detail => "detail",
         RowKind::Event => "event",
@@ -120,7 +120,7 @@ const fn state_class(state: MemberState) -> &'static str {
 }
 
 fn append_row(page: &mut String, row_index: usize, row: &Row) {
-    let class = css_class(row.kind);
+    let class = row_class(row.kind);
     append(
         page,
         format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)),
@@ -172,7 +172,7 @@ mod tests {
     use crate::sim::plan::{Action, CrashMode};
 
     fn render(lines: &[(Option<usize>, LineKind, &str)]) -> String {
-        let names = ["a:1", "b:1"].map(|name| name.parse().unwrap());
+        let peer_ids = ["a:1", "b:1"].map(|name| name.parse().unwrap());
         let line = |(node, kind, text): &(Option<usize>, LineKind, &str)| Line {
             at: 1_500_000,
             node: *node,
@@ -181,7 +181,7 @@ mod tests {
         };
         let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), 2);
         let plan = Plan::default();
-        Page { test: "t", violation: "a < b", plan: &plan, names: &names, rows: &rows }.render()
+        Page { test: "t", violation: "a < b", plan: &plan, peer_ids: &peer_ids, rows: &rows }.render()
     }
 
     #[test]

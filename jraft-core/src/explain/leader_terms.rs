@@ -22,7 +22,8 @@ pub(super) struct LeaderTerm {
     pub(super) started_at: u64,
 }
 
-/// Returns all terms that have a known leader, in ascending order. `records` must be sorted.
+/// Returns all terms that have a known leader, in ascending order. `records` must be in causal
+/// order.
 pub(super) fn known_terms(records: &[Record]) -> Vec<LeaderTerm> {
     let mut terms: BTreeMap<u64, LeaderTerm> = BTreeMap::new();
     for record in records {
@@ -60,7 +61,7 @@ pub(super) struct FollowerView<'a> {
 
 impl<'a> TermEnd<'a> {
     /// Returns the time and details of the leader's own step-down record.
-    pub(super) fn step_down(&self) -> Option<(u64, &'a StepDown)> {
+    pub(super) fn step_down_record(&self) -> Option<(u64, &'a StepDown)> {
         self.leader_records().find_map(|record| match &record.kind {
             RecordKind::SteppedDown(step_down) if step_down.term == self.old_term.term => {
                 Some((record.at, step_down))
@@ -91,7 +92,7 @@ impl<'a> TermEnd<'a> {
     }
 
     /// Returns who sent the admin request, if any, that made the leader step down with `cause`.
-    pub(super) fn requested_by(&self, cause: Cause) -> Option<&'a str> {
+    pub(super) fn admin_requester(&self, cause: Cause) -> Option<&'a str> {
         let end_time = self.ended_at();
         let mut request = None;
         for record in self.leader_records().take_while(|record| record.at <= end_time) {
@@ -143,6 +144,7 @@ impl<'a> TermEnd<'a> {
             RecordKind::StoppedFollowing { leader, term, last_contact_ms, cause }
                 if *leader == old.leader && *term == old.term =>
             {
+                // `last_contact_ms` is the time since the last contact, not a timestamp.
                 let last_contact = record.at.saturating_sub(*last_contact_ms);
                 Some(FollowerView { member: &record.by, last_contact, cause: *cause })
             }
@@ -154,7 +156,7 @@ impl<'a> TermEnd<'a> {
     pub(super) fn ended_at(&self) -> u64 {
         let last_contact = self.follower_views().map(|follower| follower.last_contact).max();
         let next = self.next_term.map_or(self.old_term.started_at, |next| next.started_at);
-        self.step_down().map(|(time, _)| time).or(last_contact).unwrap_or(next)
+        self.step_down_record().map(|(time, _)| time).or(last_contact).unwrap_or(next)
     }
 
     /// Returns when the leadership ended from the followers' point of view. A paused leader steps
@@ -173,9 +175,10 @@ impl<'a> TermEnd<'a> {
 
     /// Returns whether the records show that the leadership has ended.
     pub(super) fn has_ended(&self) -> bool {
-        if self.next_term.is_some() || self.step_down().is_some() {
+        if self.next_term.is_some() || self.step_down_record().is_some() {
             return true;
         }
+        // If the leader recorded its election, it would also have recorded a step-down.
         let became_leader = RecordKind::BecameLeader { term: self.old_term.term };
         if self.leader_records().any(|record| record.kind == became_leader) {
             return false;

@@ -41,7 +41,7 @@ fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
         Cause::DiskFull,
         Cause::DiskHung,
     ];
-    let step_down = term_end.step_down().map(|(_, step_down)| step_down);
+    let step_down = term_end.step_down_record().map(|(_, step_down)| step_down);
     let self_reported = step_down.filter(|step_down| FAILURES.contains(&step_down.cause));
     let cause =
         self_reported.map(|step_down| step_down.cause).or_else(|| term_end.transfer_cause())?;
@@ -82,7 +82,7 @@ fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
 /// its clock jumped. A paused leader sends nothing, so if a follower received a message from it
 /// shortly before the timers fired, the cause is a clock jump.
 fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (step_down_at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down_record()?;
     let silence_ms = longest_silence(step_down);
     let timer_delays = term_end.leader_records().filter_map(|record| match record.kind {
         RecordKind::TimersLate { delay_ms, suspended }
@@ -117,7 +117,7 @@ fn leadership_transfer(term_end: &TermEnd<'_>) -> Option<Finding> {
     let cause = term_end.transfer_cause()?;
     let target = term_end.next_term.map_or_else(String::new, |next| format!(" to {}", next.leader));
     let text = match cause {
-        Cause::Transfer => match term_end.requested_by(cause) {
+        Cause::Transfer => match term_end.admin_requester(cause) {
             Some(caller) => format!("{caller} requested a leadership transfer{target}"),
             None => format!("it was asked to transfer leadership{target}"),
         },
@@ -135,11 +135,11 @@ fn leadership_transfer(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 /// Matches if the leader recorded a cause that needs no further evidence.
 fn self_reported_cause(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (_, step_down) = term_end.step_down()?;
+    let (_, step_down) = term_end.step_down_record()?;
     let text = match step_down.cause {
         Cause::ShutDown => "it was shut down".to_owned(),
         Cause::Removed => describe_removal(term_end),
-        Cause::ResetPeers => match term_end.requested_by(step_down.cause) {
+        Cause::ResetPeers => match term_end.admin_requester(step_down.cause) {
             Some(caller) => format!("{caller} forced a new configuration"),
             None => "a new configuration was forced".to_owned(),
         },
@@ -155,7 +155,7 @@ fn self_reported_cause(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 fn describe_removal(term_end: &TermEnd<'_>) -> String {
     let caller_suffix = term_end
-        .requested_by(Cause::Removed)
+        .admin_requester(Cause::Removed)
         .map_or_else(String::new, |caller| format!(" by {caller}"));
     format!("it was removed from the group{caller_suffix}")
 }
@@ -163,7 +163,7 @@ fn describe_removal(term_end: &TermEnd<'_>) -> String {
 /// Matches if the leader has no step-down record, and a follower found the leader's port closed.
 fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
     let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
-    (term_end.step_down().is_none()
+    (term_end.step_down_record().is_none()
         && term_end.follower_views().any(|follower| saw_closed_port(&follower)))
     .then(|| {
         let text = "its process exited without shutting down (killed, crashed or out of memory)";
@@ -173,14 +173,14 @@ fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
 
 /// Matches if the last request to an unresponsive peer failed because a certificate was rejected.
 fn certificate_rejected(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (_, step_down) = term_end.step_down()?;
+    let (_, step_down) = term_end.step_down_record()?;
     let error = step_down.certificate_error.as_ref()?;
     Some((Cause::Tls, format!("a TLS certificate was rejected: {error}")))
 }
 
 /// Matches if messages between the leader and its peers arrived in one direction only.
 fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (step_down_at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down_record()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
     // A leader that gets no responses retries infrequently. Even a peer that it can reach may
@@ -253,7 +253,7 @@ fn is_inbound_only(
 
 /// Matches if the leader lost contact with a quorum, or saw a higher term.
 fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
-    let (step_down_at, step_down) = term_end.step_down()?;
+    let (step_down_at, step_down) = term_end.step_down_record()?;
     if !matches!(step_down.cause, Cause::QuorumLost | Cause::HigherTerm) {
         return None;
     }
@@ -280,7 +280,7 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
 /// Matches if the leader has no step-down record, and a follower lost contact with it.
 fn leader_unresponsive(term_end: &TermEnd<'_>) -> Option<Finding> {
     let lost_contact = |follower: FollowerView<'_>| follower.cause == Cause::Unresponsive;
-    (term_end.step_down().is_none() && term_end.follower_views().any(lost_contact)).then(|| {
+    (term_end.step_down_record().is_none() && term_end.follower_views().any(lost_contact)).then(|| {
         let text = "it stopped responding and has not reported a cause: its process, machine or \
          network link is down";
         (Cause::Unresponsive, text.to_owned())

@@ -248,8 +248,8 @@ impl NodeDriver {
                 let rejection = self.node.rejection(reason.status());
                 self.complete(task.done, task.context, Outcome::Rejected(rejection));
             }
-            Effect::OrphanPending { reason } => self.orphan_pending(reason.status()),
-            Effect::DropUnexecuted(effects) => drop(effects),
+            Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
+            Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
             Effect::RetryDisk => self.schedule_disk_retry(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
@@ -316,7 +316,7 @@ impl NodeDriver {
     /// The FSM worker learns whether these tasks were committed from the entries that it applies
     /// next. Without a quorum it may never apply another entry, so after `rpc_default_timeout` it
     /// completes the remaining tasks with an unknown outcome.
-    fn orphan_pending(&mut self, reason: Status) {
+    fn orphan_pending_tasks(&mut self, reason: Status) {
         self.proposal_tracker.clear();
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };

@@ -23,8 +23,8 @@ pub(crate) const POISON_COMMAND: &str = "bad";
 #[derive(Clone, Default)]
 pub(crate) struct TextMachine {
     pub(crate) text: Arc<Mutex<String>>,
-    pub(crate) saves: Gate,
-    pub(crate) loads: Gate,
+    pub(crate) save_gate: Gate,
+    pub(crate) load_gate: Gate,
 }
 
 /// Blocks a state machine until the test releases it.
@@ -57,21 +57,22 @@ impl StateMachine for TextMachine {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let (text, saves) = (self.text.lock().unwrap().clone(), self.saves.clone());
+        let (text, save_gate) = (self.text.lock().unwrap().clone(), self.save_gate.clone());
         Some(SaveSnapshot::new(move |writer| {
-            saves.wait_if_closed();
+            save_gate.wait_if_closed();
             Ok(writer.write("state", text.as_bytes())?)
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        self.loads.wait_if_closed();
+        self.load_gate.wait_if_closed();
         *self.text.lock().unwrap() = String::from_utf8(snapshot.read("state")?)?;
         Ok(())
     }
 }
 
 pub(crate) struct Follower {
+    /// The follower's transport, through which the test plays the leader.
     pub(crate) leader: ScriptedTransport,
     pub(crate) machine: TextMachine,
     pub(crate) service: RaftGroupService,

@@ -84,17 +84,17 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.run_until(started + duration.mul_f64(0.15)).await?;
 
     let old_leader = current_leader(harness, leader).await?;
-    let write_pause = harness.transfer().await?;
-    let victim = harness.wait_for_leader().await?;
+    let write_pause = harness.transfer_leadership().await?;
+    let new_leader = harness.wait_for_leader().await?;
     harness.report(&format!(
         "leadership transferred from {} to {}; writes paused for {}",
         harness.address(old_leader),
-        harness.address(victim),
+        harness.address(new_leader),
         format_duration(write_pause)
     ));
     harness.run_until(started + duration.mul_f64(0.3)).await?;
 
-    let victim = current_leader(harness, victim).await?;
+    let victim = current_leader(harness, new_leader).await?;
     let failover = kill_leader(harness, victim).await?;
     check_linearizable_read(harness, &mut client, initial_value).await?;
     harness.run_until(started + duration.mul_f64(0.5)).await?;
@@ -109,13 +109,13 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.run_until(started + duration).await?;
 
     let elapsed = started.elapsed();
-    let unresolved = workload.stop().await;
+    let unresolved_writes = workload.stop().await;
     harness.report("workload finished; verifying the counter against the acknowledged writes");
-    let verdict = harness.verify(initial_value, &unresolved).await?;
+    let verdict = harness.verify(initial_value, &unresolved_writes).await?;
     harness.report("killing all three servers (SIGKILL), then restarting and verifying again");
     harness.cluster.kill_all().await?;
     harness.start().await?;
-    let verdict_after_restart = harness.verify(initial_value, &unresolved).await?;
+    let verdict_after_restart = harness.verify(initial_value, &unresolved_writes).await?;
     harness.close_display();
     report_stats(harness, elapsed, [write_pause, failover, catch_up_time]).await;
     Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))

@@ -171,7 +171,7 @@ impl Harness {
     ///
     /// # Errors
     /// Returns an error if no transfer succeeds within 30 seconds.
-    pub async fn transfer(&mut self) -> io::Result<Duration> {
+    pub async fn transfer_leadership(&mut self) -> io::Result<Duration> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
         // Reset the measurement.
         self.workload_stats.take_longest_gap();

@@ -54,7 +54,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         }
         AppendKind::Probe => {
             // An empty `data` field distinguishes a probe from a heartbeat, which has none.
-            put_varint_field(&mut fields, 0x4a, 0);
+            put_varint_field(&mut fields, 0x4a, /* length */ 0);
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Entries => {

@@ -11,7 +11,8 @@ fn both_sides_report_tls_mismatch() {
         let error = ping(&fixture.plain_client(), &port.endpoint).await.unwrap_err();
         assert!(error.contains("the server requires TLS"), "{error}");
         port.expect_log("this port requires TLS, but received plaintext bolt").await;
-        let call = fixture.plain_client().call(&port.endpoint, append(1, 3), TIMEOUT).await;
+        let request = append(/* first_index */ 1, /* count */ 3);
+        let call = fixture.plain_client().call(&port.endpoint, request, TIMEOUT).await;
         assert!(
             matches!(call, Err(RpcError::NotConnected { .. })),
             "the call must fail as not sent: {call:?}"
@@ -57,11 +58,12 @@ fn accepts_tls_and_plaintext_during_migration() {
         let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
-        // End the migration: the original settings do not accept plaintext.
+        // End the migration by switching to `files`, the original TLS settings, which do not accept
+        // plaintext.
         net.change(files).unwrap();
         wait_until("plaintext connections are closed", || {
-            port.listener.stats().connections.members == 1
             // Only the TLS client is still connected.
+            port.listener.stats().connections.members == 1
         })
         .await;
         ping(&clients[0], &port.endpoint).await.unwrap();

@@ -17,8 +17,8 @@ use crate::disk::{Disk, DiskFile};
 /// An immutable snapshot directory.
 pub(crate) struct FileSnapshot {
     disk: Arc<dyn Disk>,
-    /// The snapshot's metadata and file list, which are stored in the file `TABLE_NAME`.
     dir: PathBuf,
+    /// The snapshot's metadata and file list, which are stored in the file `TABLE_NAME`.
     table: SnapshotTable,
 }
 

@@ -227,14 +227,14 @@ pub struct Checker {
     /// The state shared by the checks.
     pub facts: Facts,
     /// Counts the rare states that the run reached.
-    pub tracker: CoverageTracker,
+    pub coverage_tracker: CoverageTracker,
     checks: Vec<Box<dyn Check + Send>>,
 }
 
 impl Checker {
     /// Creates a checker with all checks.
     pub fn new(facts: Facts) -> Self {
-        Self { tracker: CoverageTracker::default(), checks: all_checks(facts.nodes.len()), facts }
+        Self { coverage_tracker: CoverageTracker::default(), checks: all_checks(facts.nodes.len()), facts }
     }
 
     /// Runs all checks on an observation, then updates the facts.
@@ -246,7 +246,7 @@ impl Checker {
         for check in &mut self.checks {
             check.observe(observation, &self.facts)?;
         }
-        self.tracker.observe(observation, &self.facts);
+        self.coverage_tracker.observe(observation, &self.facts);
         self.facts.update(observation);
         Ok(())
     }

@@ -13,7 +13,7 @@ pub(super) trait Table: Default {
     const NAMES: &'static [&'static str];
 
     /// Parses `text` and assigns it to the option `name`. Returns `None` if there is no such
-    /// option.
+    /// option. A successful assignment returns a warning if the option has no effect.
     fn assign(
         &mut self,
         name: &str,
@@ -33,6 +33,7 @@ pub(super) trait Table: Default {
 /// The validation rule of one option.
 pub(super) struct Rule<L> {
     pub(super) name: &'static str,
+    /// The range or set of allowed values.
     pub(super) limit: L,
     /// The reason for the limit, which is appended to the error message. May be empty.
     pub(super) because: &'static str,

@@ -105,6 +105,7 @@ impl Routes {
             (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
         };
         match request.uri().path() {
+            // The page refreshes itself unless the query has `live=0`.
             "/" => self.page(group, query.get("live").is_none_or(|value| value != "0")).await,
             "/page.css" => (StatusCode::OK, "text/css; charset=utf-8", page::STYLE.to_owned()),
             "/page.js" => {
@@ -153,18 +154,18 @@ impl Routes {
 
     /// Returns the requested group if it is known, or all groups if none was requested.
     fn selected_groups(&self, group: Option<&str>) -> Vec<GroupId> {
-        let mut names = self.groups.group_ids();
-        names.retain(|name| group.is_none_or(|group| name.as_ref() == group));
-        names
+        let mut group_ids = self.groups.group_ids();
+        group_ids.retain(|name| group.is_none_or(|group| name.as_ref() == group));
+        group_ids
     }
 
     async fn page(&self, group: Option<&str>, auto_refresh: bool) -> Reply {
-        let names = self.selected_groups(group);
+        let group_ids = self.selected_groups(group);
         let mut overviews = Vec::new();
-        for name in &names {
+        for name in &group_ids {
             overviews.push(self.groups.overview(name).await);
         }
-        let html = match (&names[..], &overviews[..]) {
+        let html = match (&group_ids[..], &overviews[..]) {
             ([], _) => page::no_nodes(group, auto_refresh),
             ([name], [overview]) => {
                 let diagnoses = self.groups.diagnoses(name);

@@ -15,6 +15,9 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
+// In these handlers, `step` holds the current time and collects the effects that the node driver
+// executes afterwards. `self.conf` is the latest configuration entry, and `self.conf.conf` is its
+// (new) configuration.
 impl NodeState {
     pub(in crate::raft) fn change_role(
         &mut self,
@@ -80,6 +83,7 @@ impl NodeState {
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
+            // Rank 0 has the shortest delay.
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }
@@ -144,7 +148,7 @@ impl NodeState {
         // A leader is known, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
-        self.election.priority = Priority::new(&self.setup, &self.conf, None);
+        self.election.priority = Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         self.leader = Some(leader.clone());
         step.notify_fsm(FsmNotice::StartFollowing { leader, term, reason });
     }
@@ -192,9 +196,9 @@ impl NodeState {
         self.election.pre_vote = None;
         self.cancel_deferred_messages(step);
         self.abandon_snapshot_job(step);
-        self.discard_unwritten();
+        self.discard_unwritten_changes();
         let abandoned_effects = std::mem::take(&mut step.effects);
-        step.push(Effect::DropUnexecuted(abandoned_effects));
+        step.push(Effect::DropUnexecutedEffects(abandoned_effects));
         step.push(Effect::RespondReads { responders: readers, result: Err(reason.clone()) });
         let status = reason.status();
         let to = (self.role, self.term);
@@ -202,9 +206,9 @@ impl NodeState {
         step.record(LogEvent::NodeFailed(status.clone()));
         for timer in TimerKind::ALL {
             step.update_timer(timer, TimerAction::Stop);
-            // The next leader decides whether the pending tasks commit.
         }
-        step.push(Effect::OrphanPending { reason });
+        // The next leader decides whether the pending tasks commit.
+        step.push(Effect::OrphanPendingTasks { reason });
         step.notify_fsm(FsmNotice::Error(status.clone()));
         self.error = Some(status);
     }

@@ -102,10 +102,10 @@ pub(crate) enum Effect {
     Rejected { task: Task, reason: Reason },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
     /// committed become *orphans*: whether they commit now depends on the next leader.
-    OrphanPending { reason: Reason },
+    OrphanPendingTasks { reason: Reason },
     /// Drops these effects without executing them. Dropping them runs application destructors, so
     /// it is left to the node driver, which does it outside the node lock.
-    DropUnexecuted(Vec<Self>),
+    DropUnexecutedEffects(Vec<Self>),
     /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout. The
     /// delay grows with `rank`, so that members of higher priority campaign first.
     CampaignEarly { rank: u32 },
@@ -140,8 +140,8 @@ impl Effect {
             Self::Fsm(_) => ("before fsm notice", "after fsm notice"),
             Self::Accepted(_) => ("before accepted", "after accepted"),
             Self::Rejected { .. } => ("before rejected", "after rejected"),
-            Self::OrphanPending { .. } => ("before orphan pending", "after orphan pending"),
-            Self::DropUnexecuted(_) => ("before abandoned", "after abandoned"),
+            Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),
+            Self::DropUnexecutedEffects(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),
             Self::RetryDisk => ("before retry disk", "after retry disk"),
             Self::Timer(..) => ("before timer", "after timer"),
@@ -197,12 +197,12 @@ impl Write {
     ///
     /// Only the last of consecutive metadata writes matters, so the queue does not grow if the term
     /// keeps rising while the disk is stalled or full.
-    pub(crate) const fn replaces(&self, previous: &Self) -> bool {
+    pub(crate) const fn makes_obsolete(&self, previous: &Self) -> bool {
         matches!((previous, self), (Self::Meta(_), Self::Meta(_)))
     }
 
     /// Removes the first `entries` entries from an append, because they are already written.
-    pub(crate) fn skip(&mut self, entries: usize) {
+    pub(crate) fn skip_entries(&mut self, entries: usize) {
         if let Self::Log(LogChange::Append(slice)) = self
             && entries > 0
         {

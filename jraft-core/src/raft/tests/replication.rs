@@ -89,8 +89,8 @@ fn idle_replicator_sends_new_entries_in_one_request() {
     let progress = |group: &Group| {
         let replicator = group.state(0).replicator(&peer(1));
         (replicator.matched().0, replicator.next_index().0, replicator.inflight_count())
-        // Entry 11 is the first entry of the leader's term.
     };
+    // Entry 11 is the first entry of the leader's term.
     assert_eq!(progress(&group), (0, 11, 1));
     group.propose(0, 1);
     assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)], "entries must wait for the probe");

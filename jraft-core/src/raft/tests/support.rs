@@ -378,7 +378,7 @@ impl Group {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }
             // The leader stepped down, so it cannot know whether its pending tasks commit.
-            Effect::OrphanPending { reason } => {
+            Effect::OrphanPendingTasks { reason } => {
                 for task in std::mem::take(&mut member.pending_tasks) {
                     self.checker.stats.unknown_outcomes += 1;
                     complete_task(task.done, Outcome::Unknown(reason.status()));
@@ -393,7 +393,7 @@ impl Group {
             Effect::RespondReads { responders, result: response } => {
                 self.complete_reads(i, responders, &response)
             }
-            Effect::DropUnexecuted(effects) => drop(effects),
+            Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::Timer(kind, TimerAction::Stop) => drop(member.timers.remove(&kind)),
             Effect::Timer(kind, TimerAction::Restart) => self.start_timer(i, kind, Duration::ZERO),
             Effect::Timer(kind, TimerAction::RestartWithElapsed(elapsed)) => {

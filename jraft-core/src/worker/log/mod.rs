@@ -160,7 +160,7 @@ impl Command {
                 Self::Write { slot: next_slot, writes: next_writes },
             ) if *slot == next_slot => {
                 for (write, write_id) in next_writes {
-                    if writes.last().is_some_and(|(last, _)| write.replaces(last)) {
+                    if writes.last().is_some_and(|(last, _)| write.makes_obsolete(last)) {
                         writes.pop();
                     }
                     writes.push((write, write_id));

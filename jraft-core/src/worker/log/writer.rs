@@ -23,8 +23,9 @@ use crate::worker::{Inbox, storage_error_status};
 /// batch. This bounds the latency of a large batch.
 const SYNC_BYTES: usize = 4 << 20;
 
-/// Converts a disk-full error from an fsync into a fatal error. A write that fails on a full disk
-/// can be retried, but an fsync cannot: after it fails, the contents of the disk are unknown.
+/// Converts a disk-full error from an fsync into a fatal error. A write that fails because the disk
+/// is full can be retried. A failed fsync cannot, because the contents of the disk are then
+/// unknown.
 fn into_fatal(error: StorageError) -> StorageError {
     if error.is_full() { StorageError::Other(error.to_string()) } else { error }
 }
@@ -239,7 +240,7 @@ impl LogWorker {
             Err(error) if error.is_full() => {
                 if let StorageError::Full { appended, .. } = error {
                     // Do not retry the entries that were appended before the disk filled up.
-                    write.skip(appended);
+                    write.skip_entries(appended);
                 }
                 self.defer_until_space(slot, write, write_id);
                 self.notify(slot, Event::DiskFull(write_id, error.to_string()));
@@ -255,7 +256,7 @@ impl LogWorker {
         if self
             .deferred_writes
             .last()
-            .is_some_and(|(write_slot, last, _)| *write_slot == slot && write.replaces(last))
+            .is_some_and(|(write_slot, last, _)| *write_slot == slot && write.makes_obsolete(last))
         {
             self.deferred_writes.pop();
         }

@@ -43,7 +43,8 @@ struct Download<'a> {
 }
 
 impl Fetcher {
-    /// Downloads the snapshot that ends at `last` into a sealed draft.
+    /// Downloads the snapshot that ends at `last` into a draft (an unpublished snapshot), and seals
+    /// the draft to mark it as complete.
     pub(super) async fn fetch(
         &self,
         snapshot_thread: &SnapshotThread,
@@ -154,7 +155,7 @@ impl Download<'_> {
                 && file.checksum == local_file.checksum
                 && copy_local_file(&*local_snapshot, &file.name, &mut io::sink(), &mut checksum)
                     .is_ok()
-                && local_file.size_and_crc.is_none_or(|content| content == checksum.size_and_crc())
+                && local_file.size_and_crc.is_none_or(|expected| expected == checksum.size_and_crc())
         };
         is_same.then_some(local_snapshot)
     }
@@ -232,10 +233,10 @@ impl Download<'_> {
         window: u64,
         in_flight: &mut VecDeque<InFlight>,
     ) {
-        let chunk = self.fetcher.chunk_bytes;
+        let chunk_bytes = self.fetcher.chunk_bytes;
         let sent_at = self.fetcher.env.clock.now();
         while (in_flight.len() as u64) < window {
-            let offset = received_bytes + in_flight.len() as u64 * chunk;
+            let offset = received_bytes + in_flight.len() as u64 * chunk_bytes;
             if offset > received_bytes && size.is_none_or(|size| offset >= size) {
                 return;
             }
@@ -243,7 +244,7 @@ impl Download<'_> {
             in_flight.push_back(InFlight {
                 sent_at,
                 position,
-                chunk: self.request_chunk(name, offset, chunk),
+                chunk: self.request_chunk(name, offset, chunk_bytes),
             });
         }
     }
@@ -334,6 +335,7 @@ impl Download<'_> {
         tokio::select! {
             biased;
             () = stopped => {
+                // The wording is SOFAJRaft's.
                 let text = "Cancel the copier manually.";
                 Err(Status::new(RaftError::ECANCELED, text))
             }

@@ -108,7 +108,7 @@ fn fork_is_independent() {
 }
 
 #[test]
-fn removed_file_is_kept_until_closed_and_removal_is_durable() {
+fn removed_file_is_freed_once_closed_and_durably_unlinked() {
     let disk = SimDisk::new(1);
     let file_count = |disk: &SimDisk| disk.state.lock().image.files.len();
     let handle = create_durable_file(&disk, "f", b"one");

@@ -317,7 +317,7 @@ impl Links {
     }
 
     /// Decides the delivery of a message sent at `now`.
-    pub fn delivery(&mut self, header: MessageHeader, now: u64) -> Delivery {
+    pub fn decide_delivery(&mut self, header: MessageHeader, now: u64) -> Delivery {
         self.stats.sent += 1;
         if let Some(count) = self.stats.requests.get_mut(header.kind as usize) {
             *count += 1;

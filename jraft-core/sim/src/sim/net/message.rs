@@ -89,8 +89,8 @@ impl Inbox {
         }
     }
 
-    /// Returns the next request. Always yields first, so that a full inbox cannot starve other
-    /// tasks.
+    /// Returns the next request. Always yields before it returns, so that a busy inbox cannot
+    /// starve other tasks.
     async fn pop(&self) -> Rpc {
         let mut is_first_poll = true;
         std::future::poll_fn(|context| {
@@ -141,14 +141,14 @@ impl MessageNet {
         let is_powered_off = last_pid.is_some_and(|pid| links.is_powered_off(pid, &self.executor));
         let is_cut = links.is_cut(from, to) || links.is_cut(to, from);
         drop(links);
-        !is_cut && !is_powered_off && self.port(to).is_none()
+        !is_cut && !is_powered_off && self.listening_port(to).is_none()
     }
 
     fn node_at(&self, to: &Endpoint) -> Option<usize> {
         self.peers.iter().position(|peer| peer.endpoint() == to)
     }
 
-    fn port(&self, node: usize) -> Option<Port> {
+    fn listening_port(&self, node: usize) -> Option<Port> {
         let port = self.ports.lock()[node].clone();
         port.filter(|port| self.executor.is_alive(port.pid))
     }
@@ -177,12 +177,13 @@ impl MessageNet {
     fn send(self: &Arc<Self>, rpc: Rpc) {
         let now = self.executor.now();
         let header = rpc.header;
+        // Add the message to the hash of the run, which is used to detect nondeterminism.
         self.executor
             .add_to_digest(header.term ^ (header.index << 20) ^ ((header.kind as u64) << 56));
         let delivery = {
             let mut links = self.links.lock();
             links.stats.entry_bytes += rpc.request.entry_bytes();
-            links.delivery(header, now)
+            links.decide_delivery(header, now)
         };
         match delivery {
             Delivery::Lost => self.report_loss(&rpc, "message lost"),
@@ -212,7 +213,7 @@ impl MessageNet {
         if self.links.lock().is_cut(from, to) {
             return self.report_loss(&rpc, "link cut");
         }
-        match self.port(to) {
+        match self.listening_port(to) {
             Some(port) => port.inbox.push(rpc),
             None => self.report_loss(&rpc, "no listener"),
         }
@@ -246,7 +247,7 @@ impl MessageNet {
 
     fn send_response(self: &Arc<Self>, rpc: Rpc, response: RpcResult) {
         let header = rpc.header.response_header();
-        let delivery = self.links.lock().delivery(header, self.executor.now());
+        let delivery = self.links.lock().decide_delivery(header, self.executor.now());
         match delivery {
             Delivery::Lost => {}
             Delivery::Held => {

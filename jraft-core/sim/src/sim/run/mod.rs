@@ -135,7 +135,7 @@ fn report(world: &World) -> Report {
     }
     world.nodes.iter().for_each(|node| faults.add(&node.armed_faults.lock().injected));
     let operations = world.history.counts();
-    let mut coverage = world.observer.checker.lock().tracker.coverage.clone();
+    let mut coverage = world.observer.checker.lock().coverage_tracker.coverage.clone();
     let callback_outcomes = world.history.callback_outcomes();
     coverage.committed += operations.succeeded;
     coverage.unknown += callback_outcomes.unknown;

@@ -93,7 +93,7 @@ impl NodeState {
         // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version(step.now);
         // The next leader decides whether the tasks that are still uncommitted (orphans) commit.
-        step.push(Effect::OrphanPending {
+        step.push(Effect::OrphanPendingTasks {
             reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
         });
         // In the `Transferring` role, the state machine was notified when the transfer began.

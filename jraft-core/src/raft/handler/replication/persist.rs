@@ -109,8 +109,8 @@ impl NodeState {
     }
 
     /// Discards the changes for which no write has been issued yet.
-    pub(in crate::raft::handler) fn discard_unwritten(&mut self) {
+    pub(in crate::raft::handler) fn discard_unwritten_changes(&mut self) {
         (self.persist.meta_changed, self.persist.membership_changed) = (false, false);
-        self.log.discard_unwritten();
+        self.log.discard_unwritten_changes();
     }
 }

@@ -57,7 +57,7 @@ impl Leadership {
         let is_responsive = self.responsive_filter(now);
         let responsive_peers =
             self.replicators.values().filter(|replicator| is_responsive(replicator));
-        responsive_peers.filter_map(Replicator::needs_log_after).min()
+        responsive_peers.filter_map(Replicator::log_needed_after).min()
     }
 
     /// Returns a predicate for peers that responded within two election timeouts.
@@ -68,7 +68,7 @@ impl Leadership {
 
     /// Aborts each snapshot install whose peer is unresponsive and whose snapshot ends before
     /// `compacted_index`, up to which the log was just compacted. After such an install, the peer
-    /// would immediately need a second snapshot. It is sent a newer snapshot instead.
+    /// would immediately need a second snapshot, so the leader sends it a newer snapshot instead.
     pub(super) fn abort_stale_installs(&mut self, compacted_index: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_replicator_version();
@@ -84,6 +84,10 @@ impl Leadership {
         }
     }
 
+    /// Handles the response to an InstallSnapshot request. `version` is the version that the peer's
+    /// replicator had when the request was sent; if the replicator has been reset since, the
+    /// response is ignored. `last` is the snapshot's last index. `Err(None)` is a response of the
+    /// wrong type.
     fn on_snapshot_response(
         &mut self,
         sent: &SentRequest,

@@ -180,7 +180,7 @@ impl Log {
 
     /// Ensures that entries for which no write has been issued yet are never persisted. Called
     /// after the node has failed.
-    pub(crate) fn discard_unwritten(&mut self) {
+    pub(crate) fn discard_unwritten_changes(&mut self) {
         self.last_submitted = self.last().index;
     }
 

@@ -251,7 +251,7 @@ impl Replicator {
 
     /// Returns the index after which the peer still needs the log, or `None` if it needs a
     /// snapshot.
-    pub(crate) fn needs_log_after(&self) -> Option<LogIndex> {
+    pub(crate) fn log_needed_after(&self) -> Option<LogIndex> {
         match self.state {
             ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),

@@ -221,7 +221,7 @@ async fn run_round(
     harness.run_for(Duration::from_millis(200 + uptime_draw % 800)).await?;
     let leader = harness.wait_for_leader().await?;
     if args.mode == Mode::Transfer {
-        let gap = harness.transfer().await?;
+        let gap = harness.transfer_leadership().await?;
         let (from, to) = (harness.address(leader), harness.wait_for_leader().await?);
         let (to, gap_text) = (harness.address(to), format_duration(gap));
         harness.report(&format!(
