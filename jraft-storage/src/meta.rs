@@ -46,6 +46,7 @@ impl FileMetaStorage {
         }
         let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;
         let result = decode(&bytes);
+        // An earlier version of this library had a command to skip an entry, and recorded it here.
         if let Err(DecodeMetaError::SkippedEntry(index)) = result {
             return Err(StorageError::Other(format!(
                 "{} lists entry {index} for `jraft-admin skip`, which this version does not \
@@ -75,6 +76,7 @@ impl FileMetaStorage {
 
     fn corruption_error(&self, reason: String) -> StorageError {
         let file = self.path.clone();
+        // The empty group name, index 0 and offset 0 all mean "unknown".
         let group = String::new();
         let index = 0.into();
         StorageError::Corrupt { file, offset: 0, group, index, reason }

@@ -10,8 +10,8 @@
 # Requires Rust, and disk space for seven times the state size. Takes 4 minutes; keep the machine
 # idle. Environment variables, with their defaults:
 #   IN_FLIGHT (1024)   maximum number of proposals in flight
-#   RATE (100000000)   limit of the snapshot transfer in bytes per second, or 0 for none; limited
-#                      by default because the members share a disk and CPUs
+#   RATE (100000000)   rate limit of the snapshot transfer in bytes per second, or 0 for none. The
+#                      default sets a limit because the members share a disk and CPUs.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh # defines `stop SIGNAL`, which kills $pids and removes $data

@@ -102,12 +102,12 @@ pub fn request_frame(request: &RaftRequest, id: i32) -> Vec<u8> {
     encode_request(request, wall_ms).to_frame(id, timeout_ms).to_vec()
 }
 
-/// Builds a frame from its class name, header and content.
+/// Builds a request frame. `class` is the Java class name that identifies the message type.
 pub fn frame(class: &[u8], header: &[u8], content: &[u8]) -> Vec<u8> {
     let [class, header, content] = [class, header, content].map(Bytes::copy_from_slice);
-    let (id, one_way, serializer, timeout_ms) = (7, false, 1, 5000);
+    let (id, one_way, hessian_codec, timeout_ms) = (7, false, 1, 5000);
     let request =
-        RequestFrame { id, one_way, codec: serializer, timeout_ms, class, header, content };
+        RequestFrame { id, one_way, codec: hessian_codec, timeout_ms, class, header, content };
     let mut out = BytesMut::new();
     codec().encode(Frame::Request(request), &mut out).unwrap();
     out.to_vec()

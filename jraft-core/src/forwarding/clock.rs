@@ -74,7 +74,7 @@ impl LeaderClock {
 
     /// Returns the group time if this node is leader, has clock readings from a quorum, and all
     /// members support timestamps.
-    pub(super) fn time(&self, node: &Node) -> Option<GroupTime> {
+    pub(super) fn group_time(&self, node: &Node) -> Option<GroupTime> {
         let time = GroupTime(node.inner().group_time_ms());
         (time != GroupTime(0) && self.all_members_support_current_protocol(node)).then_some(time)
     }
@@ -85,7 +85,7 @@ impl LeaderClock {
         if self.has_recent_timestamp(now) {
             return command;
         }
-        let Some(time) = self.time(node) else { return command };
+        let Some(time) = self.group_time(node) else { return command };
         self.last_timestamp_at.store(now.as_nanos(), Ordering::Relaxed);
         envelope::with_time(&command, time).into()
     }
@@ -102,7 +102,7 @@ impl LeaderClock {
     pub(super) fn needs_timestamp_but_lacks_time(&self, node: &Node) -> bool {
         !self.has_recent_timestamp(node.inner().env.clock.now())
             && self.all_members_support_current_protocol(node)
-            && self.time(node).is_none()
+            && self.group_time(node).is_none()
     }
 
     /// Sets or clears the alarm. Returns `true` if the caller should call
@@ -145,7 +145,7 @@ impl LeaderClock {
     /// [`TICK_INTERVAL`].
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
-        let Some(now) = self.time(node) else { return env.sleep(TICK_INTERVAL).await };
+        let Some(now) = self.group_time(node) else { return env.sleep(TICK_INTERVAL).await };
         let alarm = self.alarm.load(Ordering::Acquire);
         let remaining = GroupTime(alarm) - now;
         if !remaining.is_zero() {

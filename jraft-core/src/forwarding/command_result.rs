@@ -33,7 +33,8 @@ pub(super) enum CommandResult {
 impl CommandResult {
     pub(super) fn from_outcome(outcome: Outcome) -> Self {
         match outcome {
-            // The reply is either a ready-made `CommandResult` or the state machine's own reply.
+            // If the forwarding layer has already replaced the reply with a `CommandResult`, use
+            // that. Otherwise the reply is the state machine's own.
             Outcome::Committed(mut committed) => match committed.reply.take::<Self>() {
                 Some(result) => result,
                 None => match reply_bytes(committed.reply) {

@@ -56,7 +56,7 @@ impl Requirements {
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
         let node_impl = leader.node.inner();
         let clock = &leader.forwarding.clock;
-        if let Some((id, now)) = self.request_id.zip(clock.time(&leader.node))
+        if let Some((id, now)) = self.request_id.zip(clock.group_time(&leader.node))
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
             let skew = id.created_at() - now;
@@ -167,7 +167,7 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
                 return;
             }
             let version = version_to_record(&leader);
-            if let Some(time) = forwarding.clock.time(&leader.node)
+            if let Some(time) = forwarding.clock.group_time(&leader.node)
                 && (version > forwarding.recorded_app_version()
                     || !forwarding.clock.is_protocol_version_recorded())
             {

@@ -195,7 +195,7 @@ impl Shared {
         }
         if state.due.is_empty() {
             let now = self.clock.now();
-            state.lag_tracker.record(now, &*self.clock);
+            state.lag_tracker.record_wakeup(now, &*self.clock);
             state.wheel.advance(now, &mut state.due);
             state.due.reverse();
         }

@@ -54,7 +54,8 @@ impl TrafficClass {
 
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
-        // Each connection gets its own signals, followed by those of the other connection.
+        // The two connections notify each other when the endpoint seems to fail or recover. Each
+        // gets the array `[own signals, the other connection's signals]`.
         let bulk_signals = Arc::<LivenessSignals>::default();
         let urgent_signals = Arc::<LivenessSignals>::default();
         let connection =

@@ -50,7 +50,7 @@ fn generates_new_id_after_losing_log_and_metadata() {
     for name in ["log", "raft_meta", "snapshot"] {
         drop(std::fs::remove_dir_all(dir.path().join(name)));
     }
-    assert_ne!(id(), old_id, "data loss must change the incarnation");
+    assert_ne!(id(), old_id, "data loss must change the directory's ID");
 }
 
 #[test]
@@ -169,6 +169,7 @@ fn recovers_from_crash_during_first_start_and_vote() {
     };
     let mut op_count = 0;
     loop {
+        // `Tear(seed)` is a power loss that keeps a random subset of the unsynced changes.
         let crashes = (0..8).map(Crash::Tear).chain([Crash::Kill, Crash::LoseUnsynced]);
         let mut completed = true;
         for crash in crashes {

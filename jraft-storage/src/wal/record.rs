@@ -24,14 +24,14 @@ const HAS_PEERS: u8 = 2;
 /// The type of a record. All kinds except `Entry` are control records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A Raft log entry. The code on disk is the number of its entry type.
+    /// A Raft log entry. Its kind is stored on disk as the numeric value of the `EntryType`.
     Entry(EntryType),
     /// The first record of a segment, which links it to the previous segment. The `index` field
-    /// holds that segment's end offset, the `term` field holds its last checksum, and the extra
-    /// fields hold its sequence number.
+    /// holds the previous segment's end offset, the `term` field holds that segment's last
+    /// checksum, and the extra fields hold that segment's sequence number.
     Link,
     /// A group's state at this point in the log. The `index` field holds the group's first index,
-    /// the `term` field holds its next index, and the payload is its name.
+    /// the `term` field holds the group's next index, and the payload is the group's name.
     State,
     /// Removes the entries before `index`.
     TruncatePrefix,
@@ -70,7 +70,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) kind: Kind,
-    /// Number of the Raft group within this log.
+    /// The number that identifies the record's Raft group within this log.
     pub(super) group: u32,
     pub(super) index: u64,
     pub(super) term: u64,
@@ -276,7 +276,8 @@ fn peers_length(peers: &EntryPeers) -> usize {
 }
 
 /// Encodes the four lists of `peer_lists`, each as a count followed by length-prefixed peer
-/// strings. The members' incarnations follow, 8 bytes each, without a count.
+/// strings. The members' incarnations (the IDs of their data directories) follow, 8 bytes each,
+/// without a count.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
     let number =
         |n: usize| u32::try_from(n).expect("the size is at most MAX_PEERS_BYTES").to_le_bytes();

@@ -11,7 +11,7 @@ seconds=${1:-60}
 begin_case "for $seconds s"
 set_up_three_hosts
 start_counter
-leader_id=$(leader) follower=$(leader | awk '{print $1 % 3 + 1}')
+leader_id=$(leader) follower=$(leader | awk '{print $1 % 3 + 1}') # members are numbered 1 to 3
 reset_connections() { in_namespace "${ns[$leader_id]}" ss -HK state established dst "${host[$follower]%:*}" 2>/dev/null | grep -q .; }
 retry_for 5 reset_connections || abort "this kernel cannot reset connections (ss -K)"
 initial_step_downs=$(count_step_downs)

@@ -28,7 +28,7 @@ pub(super) fn appended_conf<'a>(
     let is_from_current_term = view.role().is_leader_like() && new.id.term == view.term();
     // `facts.confs` holds the configurations seen in earlier inspections, by log ID.
     (is_from_current_term && facts.confs.get(new.id).is_none())
-        .then(|| (new, facts.newest_conf(view, new.id.index.prev())))
+        .then(|| (new, facts.newest_conf_up_to(view, new.id.index.prev())))
 }
 
 /// Returns whether `conf` is the first entry of its term.
@@ -107,7 +107,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, conf, peer};
     use super::*;
 
-    /// Returns a leader of term 3. `log` lists the term of each entry, starting at index 1.
+    /// Returns a leader of term 3 with the commit index `committed`. `log` lists the term of each
+    /// entry, starting at index 1.
     fn leader(conf: ConfigurationEntry, log: &[u64], committed: u64) -> FakeNode {
         FakeNode { conf, ..FakeNode::new(Role::Leader, 3, log).committed(committed) }
     }

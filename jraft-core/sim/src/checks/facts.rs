@@ -187,7 +187,7 @@ impl Facts {
     }
 
     /// Returns the newest configuration up to `index` in a node's log.
-    pub fn newest_conf(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
+    pub fn newest_conf_up_to(&self, view: &dyn NodeView, index: LogIndex) -> &ConfigurationEntry {
         let is_in_node_log = |id: LogId| match view.term_at(id.index) {
             // The entry was compacted, so it was in this node's log only if it is committed.
             None if id.index < view.first_log_index() => self.is_committed(id),
@@ -203,7 +203,7 @@ impl Facts {
         index: LogIndex,
     ) -> &'a ConfigurationEntry {
         let newest = view.conf();
-        if newest.id.index <= index { newest } else { self.newest_conf(view, index) }
+        if newest.id.index <= index { newest } else { self.newest_conf_up_to(view, index) }
     }
 
     /// Returns the configuration in effect after the committed entry at `index`.

@@ -16,6 +16,7 @@ use super::{Check, Observation, Verdict};
 /// A snapshot that a leader has sent to a node.
 struct Install {
     term: Term,
+    /// The last entry that the snapshot includes.
     last: LogId,
     /// When the leader last received a response from the node.
     last_contact: u64,
@@ -129,6 +130,10 @@ mod tests {
 
     /// Returns a group in which node 0 has installed a snapshot up to index 7 from node 1, the
     /// leader of term 3. The request is sent twice, because a retry is not a violation.
+    ///
+    /// The arguments of `install` are the leader, its term, and the `(index, term)` of the
+    /// snapshot's last entry. Those of `append` are the leader, its term, the `(index, term)` of
+    /// the preceding entry, and the terms of the new entries.
     fn world() -> World<Installs> {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));

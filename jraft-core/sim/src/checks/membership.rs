@@ -36,7 +36,7 @@ impl Check for Membership {
 }
 
 fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    let (current, newest) = (view.conf(), facts.newest_conf(view, view.last_log().index));
+    let (current, newest) = (view.conf(), facts.newest_conf_up_to(view, view.last_log().index));
     // `facts` is updated after the checks, so it may not have recorded the node's newest
     // configuration entry yet.
     let is_unrecorded = current.id.index > view.snapshot().index

@@ -44,7 +44,7 @@ fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>
     // A control entry is one that the library proposes itself. This call fails unless every member
     // runs a version that supports such entries.
     let submission = Requirements::for_control_entry().check(leader).map(|()| {
-        let group_time = leader.forwarding.clock.time(&leader.node).unwrap_or_default();
+        let group_time = leader.forwarding.clock.group_time(&leader.node).unwrap_or_default();
         leader.node.submit(envelope::hash_check(group_time).into())
     });
     async move {

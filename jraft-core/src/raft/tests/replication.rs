@@ -28,7 +28,7 @@ use crate::raft::state::snapshot::OpenedSnapshot;
 /// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
 /// election, and the leader's first probes are in flight.
 fn group_with_probes_in_flight(size: usize) -> Group {
-    let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1; 10]) };
+    let image = DiskImage { meta: meta_with_vote(/* term */ 1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -92,11 +92,11 @@ fn idle_replicator_sends_new_entries_in_one_request() {
     };
     // Entry 11 is the first entry of the leader's term.
     assert_eq!(progress(&group), (0, 11, 1));
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     assert_eq!(in_flight(&group), [(AppendKind::Probe, 10, 0)], "entries must wait for the probe");
     group.settle();
     assert_eq!(progress(&group), (12, 13, 0));
-    group.propose(0, 10);
+    group.propose(0, /* count */ 10);
     assert_eq!(in_flight(&group), [(AppendKind::Entries, 12, 10)]);
     assert_eq!(progress(&group), (12, 23, 1));
     group.settle();
@@ -111,6 +111,7 @@ fn heartbeats_continue_after_any_response() {
         group.fire(0, TimerKind::Heartbeat);
         let mut heartbeats = group.take(|packet| packet.kind() == "Heartbeat");
         assert_eq!(heartbeats.len(), 1);
+        // The response has term 2, and reports 11 as the follower's last index.
         group.respond(heartbeats.remove(0), Ok(append_response(2, success, Some(11))));
         group.settle();
         assert_timers_match_roles(&group);
@@ -147,7 +148,7 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     let mut sent = group.take(is_timeout_now);
     assert_eq!(sent.len(), 1);
     group.lose(sent.remove(0));
-    group.deliver(0);
+    group.deliver(/* queue position */ 0);
     assert!(group.net.is_empty());
     assert_eq!(group.state(0).role(), Role::Shutting);
 }
@@ -241,7 +242,7 @@ impl CompactedLeader {
     ) -> Vec<SentRequest> {
         let mut step = Step { now: self.now, effects: Vec::new() };
         handler(&mut self.state, &mut step);
-        self.state.on_iteration_end(LogIndex(11), &mut step);
+        self.state.on_iteration_end(/* applied */ LogIndex(11), &mut step);
         self.state.finish_step(&mut step);
         let mut requests = Vec::new();
         for effect in step.effects {

@@ -22,6 +22,7 @@ pub(in crate::service) struct Listeners {
     manager: Arc<NodeManager>,
 }
 
+/// An open listener, with the request processors of the nodes that share it.
 struct Port {
     transport: Transport,
     node_count: usize,

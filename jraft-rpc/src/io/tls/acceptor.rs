@@ -54,13 +54,13 @@ impl TlsAcceptor {
         let mut first_bytes = [0; SNIFF_BYTES];
         let len = stream.read(&mut first_bytes).await?;
         let first_bytes = &first_bytes[..len];
-        let current = self.shared.active_config();
+        let active_config = self.shared.active_config();
         match first_bytes {
             [] => Err(io::ErrorKind::UnexpectedEof.into()),
             [TLS_HANDSHAKE, ..] => {
-                self.authenticate(stream, first_bytes, client_addr, &current).await
+                self.authenticate(stream, first_bytes, client_addr, &active_config).await
             }
-            [BOLT_V1 | BOLT_V2, ..] if current.files.plain == PlainRule::Accept => {
+            [BOLT_V1 | BOLT_V2, ..] if active_config.files.plain == PlainRule::Accept => {
                 self.plaintext_connections.add(1);
                 let (rest, write_half) = tokio::io::split(stream);
                 let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
@@ -68,7 +68,7 @@ impl TlsAcceptor {
                 // A plaintext client has no certificates and no identity, and never expires.
                 let credentials = PeerCredentials::new(Vec::new(), Side::Client, None, u64::MAX);
                 Ok(Authenticated {
-                    stream: self.shared.register_revocable(&current, credentials, stream),
+                    stream: self.shared.register_revocable(&active_config, credentials, stream),
                     peer: None,
                 })
             }
@@ -93,9 +93,9 @@ impl TlsAcceptor {
         stream: Box<dyn Stream>,
         first_bytes: &[u8],
         client_addr: &str,
-        current: &Arc<ActiveConfig>,
+        active_config: &Arc<ActiveConfig>,
     ) -> io::Result<Authenticated> {
-        let configs = &current.configs;
+        let configs = &active_config.configs;
         let config = if self.allows_anonymous {
             &configs.optional_client_auth_server
         } else {
@@ -116,23 +116,24 @@ impl TlsAcceptor {
             };
             return Ok(Authenticated { stream: Box::new(stream), peer: Some(peer) });
         };
-        let identity = Arc::new(identify(&leaf, &current.files));
+        let identity = Arc::new(identify(&leaf, &active_config.files));
         if identity.is_member {
             self.limiter.record_member_host(client_addr);
         }
         self.successful_handshakes.add(1);
-        let expiry_secs = current.configs.trust_store.expiry_secs(&leaf);
+        let expiry_secs = active_config.configs.trust_store.expiry_secs(&leaf);
         let credentials = PeerCredentials::new(
             certificates,
             Side::Client,
             Some(Arc::clone(&identity)),
             expiry_secs,
         );
-        let stream = self.shared.register_revocable(current, credentials, Box::new(stream));
-        let hosts = current.files.bind_names.then(|| CertifiedHosts::new(leaf));
+        let stream = self.shared.register_revocable(active_config, credentials, Box::new(stream));
+        // With `bind_names`, a member may use only a peer ID whose host its certificate names.
+        let hosts = active_config.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
-        let is_listed_member = identity.is_member && !current.files.members.is_empty();
+        let is_listed_member = identity.is_member && !active_config.files.members.is_empty();
         Ok(Authenticated {
             stream,
             peer: Some(PeerIdentity { identity, host_check, is_listed_member }),
@@ -163,7 +164,7 @@ impl Acceptor for TlsAcceptor {
             [] => default.to_owned(),
             names => names.join(", "),
         };
-        let members = join_or_default(&files.members, "every certificate of the trusted CAs");
+        let members = join_or_default(&files.members, "every certificate signed by a trusted CA");
         let admins = join_or_default(&files.admins, "every member");
         let plain = match files.plain {
             PlainRule::Reject => "",

@@ -9,8 +9,8 @@ use std::fmt;
 pub struct AppStats {
     /// The number of simulated groups.
     pub groups: u64,
-    /// The number of times that an application's timer fired, at the replicated time that it
-    /// requested.
+    /// The number of times that the application was woken because the time that it requested with
+    /// `wake_at` had come.
     pub wakeups: u64,
     /// The number of completed client sessions. `None` unless the test supplies its own client
     /// code.

@@ -35,13 +35,14 @@ use crate::checks::progress::check_converged;
 /// How long clients keep running after the faults end, in a run that tests a user's application
 /// (see [`run_app`]).
 const APP_RECOVERY_NANOS: u64 = 500_000_000;
+const NANOS_PER_MICRO: u64 = 1000;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The violation, if there was one.
     pub violation: Option<String>,
-    /// A hash of all events. A plan has the same digest on any machine.
+    /// A hash of all events. Running the same plan gives the same digest on any machine.
     pub digest: u64,
     /// The simulated duration in nanoseconds.
     pub time: u64,
@@ -192,7 +193,7 @@ impl Drop for HookGuard {
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
     for event in &plan.events {
         let (weak_world, action) = (Arc::downgrade(world), event.action.clone());
-        world.executor.schedule_after(event.at * 1000, move || {
+        world.executor.schedule_after(event.at * NANOS_PER_MICRO, move || {
             if let Some(world) = weak_world.upgrade() {
                 world.inject(&action);
             }
@@ -267,12 +268,13 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     if let Some(number) = world.history.first_with_pending_callback(is_alive) {
         world.executor.fail(format!("I-29: the callback of operation {number} is still pending"));
     }
+    // If the plan asks for it, kill a majority and test recovery with a forced configuration.
     quorum_loss::run(world);
     shut_down_all(world);
 }
 
-/// Starts every node that is down, unless its disk is corrupt. Wait conditions call this function
-/// each time that they are evaluated, because a node that was still shutting down when the faults
+/// Starts every node that is down, unless its disk is corrupt. Call this function repeatedly while
+/// waiting for the group to recover, because a node that was still shutting down when the faults
 /// ended can only be started later.
 pub(crate) fn restart_down_nodes(world: &Arc<World>) {
     nodes_with_intact_disks(world).for_each(|node| world.ensure_running(node));
@@ -324,6 +326,7 @@ fn has_lost_quorum(world: &World) -> bool {
     let voters = world.voter_count();
     let is_bootstrapped = world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_some();
     let required = if is_bootstrapped { voters / 2 + 1 } else { voters };
+    // The voters have the lowest node numbers.
     nodes_with_intact_disks(world).filter(|&node| node < voters).count() < required
 }
 

@@ -44,7 +44,7 @@ struct Request {
     attempts: u32,
     rejections: u32,
     /// The ID of the log entry at which the request was applied.
-    applied_at: Option<LogId>,
+    applied_entry: Option<LogId>,
     /// The output of the state machine, and the time at which the request was first applied.
     output: Option<(Output, u64)>,
     reply: Option<(LogIndex, Output)>,
@@ -103,11 +103,11 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
         tracked.output.get_or_insert((output, now));
-        let first = *tracked.applied_at.get_or_insert(at);
+        let first = *tracked.applied_entry.get_or_insert(at);
         if first != at {
             return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
         }
-        tracked.check_rejection(request)
+        tracked.check_not_applied_if_rejected(request)
     }
 
     /// Returns the output of a request and the time at which it was first applied, or `None` if it
@@ -118,7 +118,7 @@ impl RequestTracker {
 
     /// Returns the entry at which a request was applied.
     pub fn applied_entry_id(&self, request: u64) -> Option<LogId> {
-        self.0.lock().by_number.get(&request)?.applied_at
+        self.0.lock().by_number.get(&request)?.applied_entry
     }
 
     /// Records a rejected attempt, and returns whether all attempts were rejected.
@@ -129,7 +129,7 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(attempt.request).or_default();
         tracked.rejections += 1;
-        tracked.check_rejection(attempt.request)?;
+        tracked.check_not_applied_if_rejected(attempt.request)?;
         Ok(tracked.rejections == tracked.attempts)
     }
 
@@ -152,7 +152,7 @@ impl RequestTracker {
                  {actual:?}"
             ));
         }
-        match tracked.applied_at.filter(|applied| applied.index != at) {
+        match tracked.applied_entry.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
                 "I-39: request {request} returned index {at}, but was applied at {applied}"
             )),
@@ -205,8 +205,8 @@ impl RequestTracker {
 }
 
 impl Request {
-    fn check_rejection(&self, request: u64) -> CheckResult {
-        match self.applied_at {
+    fn check_not_applied_if_rejected(&self, request: u64) -> CheckResult {
+        match self.applied_entry {
             Some(at) if self.attempts > 0 && self.rejections == self.attempts => {
                 Err(format!("I-26: request {request} was rejected, but applied at {at}"))
             }
@@ -266,11 +266,14 @@ mod tests {
     fn unknown_outcome_needs_reason() {
         let requests = RequestTracker::default();
         let status = Status::new(RaftError::ETIMEDOUT, "");
-        let attempt = requests.begin(7, None, PID, 10);
+        let attempt = requests.begin(7, None, PID, /* now */ 10);
+        // The last two arguments are `now` and `min_wait`: only 99 of 100 ns have elapsed.
         assert_violates(requests.check_unknown_outcome(attempt, &status, 109, 100), "I-40");
         requests.check_unknown_outcome(attempt, &status, 110, 100).unwrap();
+        // A snapshot load during the attempt is a valid reason, even before `min_wait` has elapsed.
         requests.record_snapshot_load(0, 20);
         requests.check_unknown_outcome(attempt, &status, 30, 100).unwrap();
+        // Once the group is healthy, having waited for `min_wait` is no longer a valid reason.
         requests.mark_healthy(50);
         assert_violates(
             requests.check_unknown_outcome(requests.begin(8, None, PID, 50), &status, 200, 100),

@@ -59,8 +59,8 @@ impl Service {
     }
 }
 
-/// A request processor that ignores its requests. It is registered only to obtain the `Node` before
-/// the service starts.
+/// A request processor that ignores its requests. The simulator registers it only because the
+/// closure that creates a processor receives the `Node` before the service starts.
 pub(crate) struct NoopProcessor;
 
 impl UserProcessor for NoopProcessor {

@@ -46,7 +46,7 @@ impl NodeState {
     /// Records an event if the local disk has stalled, or a peer has become unresponsive.
     fn record_stalls(&mut self, step: &mut Step) {
         let limit = self.timing().leader_lease / 2;
-        if let Some(elapsed) = self.health.disk.detect_stall(limit, step.now) {
+        if let Some(elapsed) = self.health.disk.detect_stalled_write(limit, step.now) {
             step.record(LogEvent::DiskStalled(elapsed));
         }
         let Some(leadership) = &mut self.leadership else { return };

@@ -39,7 +39,7 @@ struct TimedWrite {
 struct DiskLag {
     started_at: MonoTime,
     /// The time of the last commit in that period.
-    last_commit: MonoTime,
+    last_commit_at: MonoTime,
 }
 
 /// The disk-full condition.
@@ -47,20 +47,20 @@ struct DiskLag {
 pub(crate) struct FullDisk {
     /// The condition ends when this write is durable.
     pub(crate) blocked_write: WriteId,
-    /// The error for rejected proposals and entries.
+    /// The error with which proposals and the leader's entries are rejected while the disk is full.
     pub(crate) reason: Status,
 }
 
 impl DiskWatchdog {
     /// Records that a follower has persisted entries that are not durable locally.
     pub(crate) fn record_peer_ahead_of_own_disk(&mut self, now: MonoTime) {
-        self.lag.get_or_insert(DiskLag { started_at: now, last_commit: now });
+        self.lag.get_or_insert(DiskLag { started_at: now, last_commit_at: now });
     }
 
     /// Records the commit of entries that are not durable locally.
     pub(crate) fn record_commit_without_own_disk(&mut self, now: MonoTime) {
         self.record_peer_ahead_of_own_disk(now);
-        self.lag = self.lag.map(|lag| DiskLag { last_commit: now, ..lag });
+        self.lag = self.lag.map(|lag| DiskLag { last_commit_at: now, ..lag });
     }
 
     /// Starts timing a write, unless one is already being timed.
@@ -82,7 +82,7 @@ impl DiskWatchdog {
 
     /// Returns how long the timed write has been in progress, if that exceeds `limit`. Reports each
     /// write only once.
-    pub(crate) fn detect_stall(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
+    pub(crate) fn detect_stalled_write(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
         let timed_write =
             self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
         let elapsed = now.since(timed_write.started_at);
@@ -103,7 +103,7 @@ impl DiskWatchdog {
     /// The result distinguishes two cases: if only the local disk stalls, commits continue, but if
     /// all disks stall, they stop.
     pub(crate) fn time_group_kept_committing(&self) -> Duration {
-        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit.since(lag.started_at))
+        self.lag.map_or(Duration::ZERO, |lag| lag.last_commit_at.since(lag.started_at))
     }
 
     /// Blocks campaigns until the disk completes a write.
