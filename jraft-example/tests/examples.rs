@@ -76,7 +76,7 @@ impl ConsoleMember {
         panic!("{command}: {errors:?}");
     }
 
-    /// Adds `number` exactly once, and checks that the member prints `total`.
+    /// Adds `number` to the counter exactly once, and checks that the resulting total is `total`.
     async fn add(&mut self, number: i64, total: i64) {
         for _ in 0..10 {
             let response =
@@ -141,15 +141,15 @@ async fn counter_survives_loss_of_one_process() {
     };
     let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
 
-    members[0].add(5, 5).await;
-    members[1].add(10, 15).await;
+    members[0].add(5, /* total */ 5).await;
+    members[1].add(10, /* total */ 15).await;
     assert_eq!(members[2].total("get").await, 15);
     let response = members[2].request("five").await.expect("the member must keep running");
     assert_eq!(response, "invalid digit found in string");
 
     members[0].child.kill().await.unwrap();
     assert_eq!(members[1].total("get").await, 15, "no write may be lost");
-    members[2].add(100, 115).await;
+    members[2].add(100, /* total */ 115).await;
 
     members[0] = start(0);
     assert_eq!(members[0].total("get").await, 115, "the restarted member must catch up");
@@ -186,6 +186,7 @@ impl HttpMember {
     /// also after an unknown outcome (504), because all requests of these tests are idempotent.
     async fn send_with_headers(&self, headers: &str, request: &str, body: &str) -> (u16, String) {
         for _ in 0..200 {
+            // Bytes 9..12 of a response are its status code, as in `HTTP/1.1 200 OK`.
             match self.try_send(headers, request, body).await {
                 Ok(response) if !matches!(response.get(9..12), Some("503" | "504")) => {
                     let (head, body) = response.split_once("\r\n\r\n").unwrap();
@@ -265,7 +266,7 @@ async fn locks_expire_and_retries_are_idempotent() {
     assert_eq!(members[1].send("PUT /locks/printer/bob/1", "").await.0, 200);
 
     // Bob's lock expires without further commands, even if a member crashes meanwhile. `GET /free`
-    // waits until it has.
+    // responds only once the lock is free.
     drop(members.remove(0));
     assert_eq!(members[0].send("GET /free/printer", "").await, (200, "free\n".to_owned()));
     let carol = members[1].send("PUT /locks/printer/carol/600", "").await;
@@ -313,6 +314,7 @@ async fn kv_prints_readable_error_when_node_fails() {
         .unwrap();
     let mut lines = BufReader::new(member.stdout.take().unwrap()).lines();
     assert!(lines.next_line().await.unwrap().unwrap().starts_with("listening on"));
+    // Moving the data directory away makes the node fail.
     std::fs::rename(&data, dir.path().join("gone")).unwrap();
     let output = real_time::timeout(Duration::from_secs(30), member.wait_with_output()).await;
     let output = output.expect("timed out waiting for exit").unwrap();

@@ -1,5 +1,7 @@
-//! Tests for admission and eviction at a port's connection limit. Each admitted connection occupies
-//! one *slot*. A *silent* connection has sent nothing, and is not admitted yet.
+//! Tests for admission and eviction at a port's connection limit. A port has `max_connections`
+//! *slots* for clients, and each admitted client occupies one. A connection stops counting towards
+//! the limit once the server recognizes it as a group member's. A *silent* connection has sent
+//! nothing, and is not admitted yet.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,7 +32,8 @@ fn ping() -> Vec<u8> {
     to_frame(&RaftRequest::Ping, /* timeout_ms */ 1000)
 }
 
-/// Returns a request to which the test application never responds, because its body is `keep`.
+/// Returns a request that stays in flight: the test application never responds to a request whose
+/// body is `keep`.
 fn unanswered_request() -> Vec<u8> {
     encode_user_request(UserMessage::new("test.Echo", "keep"))
         .to_frame(/* id */ 2, /* timeout_ms */ 60_000)
@@ -69,15 +72,16 @@ fn evicts_longest_idle_client_and_ignores_silent_connections() {
         let _silent_clients =
             [server.connect_raw().await, server.connect_raw().await, server.connect_raw().await];
         wait_ms(2000).await;
-        // Four clients are admitted so far. Three new ones get the free slots, and the fourth
-        // evicts the client that has been idle longest.
+        // Four clients occupy four of the seven slots; the member needs none. Three new clients get
+        // the free slots, and a fourth evicts the client that has been idle longest.
         for _ in 0..4 {
             let mut new_client = server.connect_raw().await;
             assert!(is_open(&mut new_client).await);
             assert!(is_open(&mut new_client).await);
             std::mem::forget(new_client); // keeps the connection open
         }
-        // The silent connections are still open, and count as unidentified.
+        // The three silent connections are still open. `unidentified` counts the connections that
+        // are not admitted yet.
         assert_eq!(server.listener.stats().connections.unidentified, 3);
         let [oldest_client, other_clients @ ..] = &mut clients;
         assert!(!is_open(oldest_client).await);
@@ -167,7 +171,8 @@ fn busy_clients_leave_slots_for_members() {
     run_paused(async {
         let server = server(/* max_connections */ 8, Arc::new(PipeNet::new())).await;
         let mut busy_clients = Vec::new();
-        // At most 7 of the 8 slots may have an application request in flight.
+        // At most 7 of the 8 slots may have an application request in flight. The last slot stays
+        // available, because a member's new connection needs one until it is recognized.
         for _ in 0..7 {
             let mut raw_client = server.connect_raw().await;
             raw_client.send(&unanswered_request()).await;
@@ -216,7 +221,7 @@ fn silent_connections_do_not_delay_calls() {
             let result =
                 client.invoke(&server.endpoint, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
             assert!(result.is_ok(), "{result:?}");
-            let vote = client.call(&server.endpoint, vote("counter", round), TIMEOUT).await;
+            let vote = client.call(&server.endpoint, vote("counter", /* term */ round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
             assert_eq!(
                 member.call(&server.endpoint, append(round, 1), TIMEOUT).await,

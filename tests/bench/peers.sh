@@ -9,8 +9,12 @@
 # Takes about 8 minutes; keep the machine idle meanwhile.
 #
 # Requires Rust, Go, a JDK (11 or newer) and Maven.
-# Environment: ROUNDS (3), LOAD_SECONDS (3), WARMUP of the JVMs in seconds (20),
-#              IN_FLIGHT ("1 64 1024"), JRAFT_BENCH (a prebuilt jraft-bench)
+# Environment variables, with their defaults:
+#   ROUNDS (3)               runs for each combination of library and IN_FLIGHT value
+#   LOAD_SECONDS (3)         measured duration of each run
+#   WARMUP (20)              warm-up time of the JVMs, in seconds
+#   IN_FLIGHT ("1 64 1024")  numbers of concurrent proposals to measure
+#   JRAFT_BENCH              path of a prebuilt jraft-bench; built from source if unset
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh

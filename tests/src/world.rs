@@ -38,6 +38,7 @@ pub struct World(Arc<Inner>);
 struct Inner {
     env: Env,
     net: Arc<dyn Net>,
+    /// Generates a random seed for each simulated process.
     seeds: Mutex<Box<dyn FnMut() -> u64 + Send>>,
     executor: Executor,
 }
@@ -72,16 +73,16 @@ impl World {
     /// The nodes run on a background thread. Their clock follows real time, except that it stops
     /// while that thread is descheduled or blocked.
     pub fn with_tcp() -> Self {
-        let (started, env) = mpsc::channel();
+        let (env_sender, env_receiver) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::spawn(move || {
             paused_runtime().block_on(async {
                 paced_clock::pace_clock();
-                started.send(new_env(real_time::random(), SystemTime::now())).unwrap();
+                env_sender.send(new_env(real_time::random(), SystemTime::now())).unwrap();
                 let _ = stopped.await;
             });
         });
-        let mut env = env.recv().unwrap();
+        let mut env = env_receiver.recv().unwrap();
         env.clock = Arc::new(RealWallClock(env.clock));
         Self::new(env, Arc::new(TcpNet), Executor::Paced(Some((stop, thread))))
     }

@@ -51,7 +51,8 @@ fn undocumented_invariants(files: &[Source]) -> Vec<String> {
 #[test]
 fn every_invariant_is_documented() {
     assert_clean(&undocumented_invariants(repository()));
-    // The unknown ID is split, so that the check does not find it in this file.
+    // The undocumented ID is split into two literals, so that the check does not find it in this
+    // file.
     let unknown = concat!("// I-1, I-2 and I", "-999, but not API", "-999");
-    assert_finds(1, "x.rs", unknown, undocumented_invariants);
+    assert_finds(/* expected */ 1, "x.rs", unknown, undocumented_invariants);
 }

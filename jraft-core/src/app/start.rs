@@ -35,7 +35,7 @@ impl RaftGroupBuilder {
             periodic_hash_check: true,
         };
         let service = self.start_forwarding_node(Box::new(machine), app_info).await?;
-        Ok(service.map(|raw| AppHandle::new(raw, state)))
+        Ok(service.map(|raw_handle| AppHandle::new(raw_handle, state)))
     }
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Faults {
     failure: Option<Failure>,
     /// Whether the next file sync fails and drops its dirty pages. Set by
     /// `SimDisk::fail_next_sync_and_drop_pages`.
-    pub(super) lose_next_sync: bool,
+    pub(super) drop_pages_on_next_sync: bool,
 }
 
 struct Failure {
@@ -66,7 +66,7 @@ struct Failure {
 impl Faults {
     /// Clears the faults that do not outlive the process.
     pub(super) fn clear_after_crash(&mut self) {
-        (self.failure, self.lose_next_sync) = (None, false);
+        (self.failure, self.drop_pages_on_next_sync) = (None, false);
     }
 
     pub(super) fn fail_after(&mut self, remaining_ops: usize, filter: fn(&Op) -> bool) {
@@ -80,7 +80,7 @@ impl Faults {
         {
             return Some(HookAction::Fail(io::ErrorKind::Other));
         }
-        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.lose_next_sync);
+        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.drop_pages_on_next_sync);
         drops_pages.then_some(HookAction::FailAndDropPages(io::ErrorKind::Other))
     }
 }

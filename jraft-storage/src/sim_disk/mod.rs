@@ -181,7 +181,7 @@ impl SimDisk {
     /// Makes the next file sync fail and lose the unsynced writes, as with
     /// [`HookAction::FailAndDropPages`].
     pub fn fail_next_sync_and_drop_pages(&self) {
-        self.state.lock().faults.lose_next_sync = true;
+        self.state.lock().faults.drop_pages_on_next_sync = true;
     }
 
     /// Runs a mutating operation, subject to crashes and injected faults.

@@ -21,12 +21,13 @@ use crate::disk::{Context, DiskFile, parent_dir};
 pub(super) struct FileDraft {
     root: SnapshotRoot,
     dir: PathBuf,
-    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage shares this `Arc`
-    /// until it starts another draft.
+    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage holds a clone of
+    /// this `Arc` until it starts another draft.
     sealed_table: Arc<OnceLock<SnapshotTable>>,
     /// Whether `seal` has been called. A failed `seal` must not be retried: a failed fsync marks
     /// dirty pages clean, so a second fsync could succeed although data was lost.
     seal_attempted: bool,
+    /// Whether this draft is a download, whose files are kept on drop for a later attempt.
     can_resume: bool,
 }
 

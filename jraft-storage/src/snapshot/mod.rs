@@ -119,7 +119,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         }
         let mut opened_snapshot =
             OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
-        opened_snapshot.older = self.root.indexes(PUBLISHED_PREFIX)?;
+        opened_snapshot.older = self.root.indexes_newest_first(PUBLISHED_PREFIX)?;
         opened_snapshot.older.retain(|index| *index < self.newest);
         Ok(opened_snapshot)
     }
@@ -172,7 +172,7 @@ impl SnapshotStorage for FileSnapshotStorage {
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
         // The indexes are in descending order, so `skip` retains the newest snapshots.
-        let published = self.root.indexes(PUBLISHED_PREFIX)?.into_iter();
+        let published = self.root.indexes_newest_first(PUBLISHED_PREFIX)?.into_iter();
         for index in published.filter(|index| *index <= self.newest).skip(self.max_snapshots) {
             if !self.readers.contains_key(&index) {
                 self.root.remove_throttled(&self.root.dir(PUBLISHED_PREFIX, index), on_freed)?;

@@ -21,7 +21,7 @@ pub(super) fn find_newest_intact(
     log: &Logger,
 ) -> Result<Option<FileSnapshot>, StorageError> {
     let mut corrupt_snapshots = Vec::new();
-    for index in root.indexes(PUBLISHED_PREFIX)? {
+    for index in root.indexes_newest_first(PUBLISHED_PREFIX)? {
         match FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index) {
             Ok(snapshot) => {
                 quarantine(root, &corrupt_snapshots, log)?;
@@ -44,7 +44,7 @@ fn quarantine(
     log: &Logger,
 ) -> Result<(), StorageError> {
     let Some((newest, others)) = corrupt_snapshots.split_first() else { return Ok(()) };
-    for index in root.indexes(CORRUPT_PREFIX)? {
+    for index in root.indexes_newest_first(CORRUPT_PREFIX)? {
         root.remove(&root.dir(CORRUPT_PREFIX, index))?;
     }
     for snapshot in others {

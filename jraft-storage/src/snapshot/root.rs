@@ -55,7 +55,7 @@ impl SnapshotRoot {
     }
 
     /// Returns the indexes of the directories with `prefix`, in descending order.
-    pub(super) fn indexes(&self, prefix: &str) -> Result<Vec<LogIndex>, StorageError> {
+    pub(super) fn indexes_newest_first(&self, prefix: &str) -> Result<Vec<LogIndex>, StorageError> {
         let names = self.disk.list(&self.path).context("list", &self.path)?;
         let index = |name: &OsString| {
             let name = name.to_str()?;

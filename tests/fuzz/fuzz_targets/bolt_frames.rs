@@ -1,4 +1,5 @@
-//! Decodes a byte stream as bolt frames, and each frame as a Raft message.
+//! Decodes a byte stream as frames of bolt (SOFAJRaft's RPC protocol), and each frame as a Raft
+//! message.
 //!
 //! The result must not depend on how the stream is split into reads. Frames and requests must
 //! survive a round trip through their encoders.

@@ -59,8 +59,8 @@ impl Node {
         }
     }
 
-    /// Logs which caller requested `action`, and adds that to the flight recorder for diagnosing a
-    /// later leader change.
+    /// Logs which caller requested `action`. Also adds the event to the flight recorder (the node's
+    /// history of recent events), for diagnosing a later leader change.
     fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };

@@ -25,8 +25,8 @@ impl NodeState {
                 self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
-            // The leader's port refused a connection. The result is this node's rank in the order
-            // in which the members campaign, or `None` if the leader may still be alive.
+            // The leader's port refused a connection. `rank` determines how long this node waits
+            // before it campaigns. There is no rank if the leader may still be alive.
             Event::LeaderExited(leader, refused_at) => {
                 if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
                     step.push(Effect::CampaignEarly { rank });
@@ -40,6 +40,7 @@ impl NodeState {
                 self.on_full_disk(blocked_write, &reason, step);
                 step.push(Effect::RetryDisk);
             }
+            // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
                 Err(status) => self.on_error(&status, step),
@@ -55,8 +56,8 @@ impl NodeState {
                 }
             }
             Event::Reads(responders) => self.on_read_index(responders, step),
-            Event::SaveSnapshot(responder, applied) => {
-                self.on_snapshot_request(responder, applied, step)
+            Event::SaveSnapshot(responder, applied_index) => {
+                self.on_snapshot_request(responder, applied_index, step)
             }
             Event::Transfer { target, timeout, cause, responder } => {
                 self.on_transfer(target, timeout, cause, responder, step);

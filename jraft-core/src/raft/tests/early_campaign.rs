@@ -39,7 +39,7 @@ impl Group {
 
 #[test]
 fn exited_leader_is_replaced_in_next_term() {
-    for all_campaign in [false, true] {
+    for do_all_followers_campaign in [false, true] {
         let mut group = group_with_leader(5, NodeOptions::default());
         let term = group.state(0).term();
         group.crash(0);
@@ -47,7 +47,7 @@ fn exited_leader_is_replaced_in_next_term() {
             assert!(group.detect_leader_exit(i));
             assert!(!group.detect_leader_exit(i), "a repeated report must be ignored");
         }
-        let candidates = if all_campaign { 1..5 } else { 3..4 };
+        let candidates = if do_all_followers_campaign { 1..5 } else { 3..4 };
         candidates.clone().for_each(|i| assert!(group.campaign_early(i)));
         group.settle();
         assert_eq!(group.state(candidates.start).role(), Role::Leader);
@@ -108,6 +108,7 @@ fn newer_heartbeat_overrides_exit_detection() {
     assert_eq!(group.state(1).leader(), Some(&peer(0)));
 }
 
+/// The heartbeat arrives before the connection is refused, but is handled only afterwards.
 #[test]
 fn queued_request_does_not_override_exit_detection() {
     let mut group = group_with_leader(3, NodeOptions::default());

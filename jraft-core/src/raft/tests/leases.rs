@@ -1,4 +1,8 @@
-//! Leader leases: when a leader serves reads locally, and what its voters reject in the meantime.
+//! Leader leases: when a leader serves reads locally, and which vote requests the voters reject
+//! while its lease is valid.
+//!
+//! Before a leadership transfer, the leader *releases* its lease with a round of heartbeats, so
+//! that the successor need not wait for the lease to expire.
 
 use jraft_spi::message::{LeaseRequest, RaftRequest, RaftResponse};
 use jraft_spi::{ConfigurationChange, LogId, LogIndex, NodeOptions, ReadOnlyOption, Term};
@@ -23,7 +27,7 @@ fn options() -> NodeOptions {
 fn group_with_lease(size: usize) -> Group {
     let mut group = Group::with_options(size, options());
     group.elect(0);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     group.settle();
     assert_eq!(group.lease_index(), Some(2));
     group
@@ -141,8 +145,8 @@ fn follower_reads_use_leader_lease() {
 #[test]
 fn voter_bound_by_lease_rejects_late_vote_request() {
     let mut group = group_with_lease(3);
-    // Cut node 1 off from the leader until the lease that it granted expires. Node 2 keeps renewing
-    // its lease, so it must reject node 1's vote request.
+    // Cut node 1 off from the leader until the lease that node 1 granted expires. Node 2 keeps
+    // renewing the leader's lease, so it must reject node 1's vote request.
     group.cut_links = vec![(0, 1), (1, 0)];
     for _ in 0..10 {
         group.advance_ms(100);
@@ -202,7 +206,8 @@ fn persisted_lease_duration_is_cleared_after_expiry() {
 fn longer_lease_is_granted_only_after_its_duration_is_persisted() {
     let mut group = Group::new(3);
     group.pause_disk(1);
-    // Returns whether the response was sent before any disk write, and the granted lease number.
+    // Requests a lease of `ms` from node 1. Returns whether node 1 responded without waiting for
+    // its disk, and the sequence number of the lease that it granted.
     let mut request_lease = |ms: u64| {
         let (leader, follower, term, committed) = (0, 1, 1, 0);
         let mut heartbeat = append((leader, follower), term, LogId::NONE, &[], committed);
@@ -298,7 +303,7 @@ fn transfer_waits_for_restarted_target() {
     assert_eq!(
         group.state(0).role(),
         Role::Transferring,
-        "the transfer must wait for the lease that node 1 granted before its restart"
+        "the transfer must wait until the lease that node 1 granted before its restart expires"
     );
     group.advance_ms(499);
     group.heartbeat_round();
@@ -311,7 +316,8 @@ fn transfer_waits_for_restarted_target() {
 #[test]
 fn transfer_by_new_leader_waits_for_restarted_target() {
     let mut group = group_with_lease(3);
-    // A data directory ID shows the leader that node 1 is not SOFAJRaft, and so honors leases.
+    // Give node 1 a data directory ID. SOFAJRaft nodes have none, so the leader concludes that node
+    // 1 honors leases.
     group.members[1].directory_id = 1;
     group.restart(1);
     group.advance_ms(500);
@@ -335,7 +341,8 @@ fn transfer_by_new_leader_waits_for_restarted_target() {
 fn transfer_avoids_recently_restarted_member() {
     for restarted in 1..3 {
         let mut group = group_with_lease(3);
-        // A data directory ID shows the leader that the node is not SOFAJRaft, and honors leases.
+        // Give the node a data directory ID. SOFAJRaft nodes have none, so the leader concludes
+        // that the node honors leases.
         group.members[restarted].directory_id = 1;
         group.restart(restarted);
         group.advance_ms(500);
@@ -383,18 +390,19 @@ fn sofajraft_members_grant_no_lease() {
     let _response = group.transfer(0, Some(1));
     assert!(
         group.net.iter().any(is_timeout_now),
-        "TimeoutNow must be sent immediately without a lease"
+        "a leader that has no lease to release must send TimeoutNow immediately"
     );
 }
 
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::with_sofajraft_followers(&[1]);
-    // A data directory ID shows the leader that node 2 is not SOFAJRaft, and so honors leases.
+    // Give node 2 a data directory ID. SOFAJRaft nodes have none, so the leader concludes that node
+    // 2 honors leases.
     group.members[2].directory_id = 1;
     group.restart(2);
     group.advance_ms(1000);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     group.take(|packet| packet.to == 2);
     group.round_with_sofajraft(&[1]);
     group.fire(0, TimerKind::Heartbeat);

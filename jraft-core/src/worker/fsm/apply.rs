@@ -46,6 +46,8 @@ impl FsmWorker {
         self.resolve_orphans_and_applied_callbacks();
     }
 
+    /// Applies the entries in the inclusive range `from_disk`, which must be read from disk, and
+    /// then the in-memory entries in `slices`.
     async fn apply_all(
         &mut self,
         from_disk: Option<(LogIndex, LogIndex)>,
@@ -112,7 +114,8 @@ impl FsmWorker {
     fn apply_non_data_entry(&mut self, entry: &LogEntry) {
         // Of the non-data entries, only configuration entries have an effect.
         let Some(mut conf) = ConfigurationEntry::from_entry(entry) else { return };
-        // An entry from a SOFAJRaft leader lacks the cluster ID and the data directory IDs.
+        // An entry from a SOFAJRaft leader lacks the cluster ID and the data directory IDs, so take
+        // them from the previous configuration.
         conf.inherit_missing(&self.applied_conf);
         self.set_configuration(conf);
     }
@@ -140,6 +143,8 @@ impl FsmWorker {
             .collect();
         let host = Arc::clone(&self.host);
         let applied_before = self.applied;
+        // The state machine can mark entries as applied in the middle of the batch, with
+        // `Entries::commit`. `published` is the highest such index, and limits a rollback.
         let mut published = applied_before;
         let mut publish = |index: LogIndex| {
             published = published.max(index);
@@ -150,8 +155,8 @@ impl FsmWorker {
         sim_point!("before apply batch");
         let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
         sim_point!("after apply batch");
-        // The state machine has consumed the entries up to `yielded`. If it fails, it reports how
-        // many of those it rolled back.
+        // The state machine has consumed the entries up to index `yielded`. If it fails, its error
+        // reports how many of the consumed entries it rolled back.
         let yielded = entries.last_yielded();
         let remaining = entries.len();
         let yielded = yielded.map_or(applied_before, |id| id.index);
@@ -200,6 +205,7 @@ impl FsmWorker {
         }
     }
 
+    /// Sets the applied index, and reports it to the node.
     pub(in crate::worker) fn publish_applied(&mut self, index: LogIndex) {
         self.applied = index;
         self.host.set_applied(index);

@@ -45,14 +45,14 @@ pub(crate) enum SnapshotCommand {
     Save(JobId, ConfigurationEntry, SaveSnapshot),
     /// Runs any other step of a job, such as downloading or publishing the draft.
     Work(JobId, SnapshotWork),
-    /// Removes obsolete snapshots. Sent when a peer has finished a download, because a snapshot
-    /// cannot be removed while a peer is reading it.
+    /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
+    /// node, because a snapshot cannot be removed while a peer is reading it.
     Prune,
     /// Writes the node's flight recorder (its history of recent events) to a file.
     SaveRecords(RenderRecords),
 }
 
-/// Returns the name and the contents of a flight recorder file.
+/// A function that returns the name and the contents of a flight recorder file.
 pub(crate) type RenderRecords = Box<dyn FnOnce() -> (String, String) + Send>;
 
 /// A command that is never executed needs no cleanup, because the storage recovers from unfinished
@@ -242,9 +242,9 @@ impl SnapshotWorker {
     fn store_draft(&mut self, job_id: JobId, draft: Result<Draft, Status>) {
         let event = match draft {
             Ok(draft) => {
-                let end = draft.0.last.id.index;
+                let last_index = draft.0.last.id.index;
                 self.draft = Some((job_id, draft));
-                SnapshotEvent::Written(end)
+                SnapshotEvent::Written(last_index)
             }
             Err(status) => SnapshotEvent::Failed(status),
         };
@@ -278,6 +278,8 @@ impl SnapshotWorker {
             .map_err(|panic| save_error(panic_text(&*panic)))?
             .map_err(|error| save_error(error.to_string()))?;
         let mut files = writer.finish().map_err(|error| save_error(error.to_string()))?;
+        // The hashes let a peer that downloads this snapshot recognize the files that it already
+        // has.
         if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files) {
             for file in &mut files {
                 let hash =

@@ -1,5 +1,7 @@
 //! Tests for the sequence numbers of disk operations, and for the *unsynced floor*: the number of
 //! the oldest operation that a power loss could undo, or `u64::MAX` if there is none.
+//! `oldest_unsynced_op` returns this floor. The helpers that take a bare file name, such as `path`,
+//! place the file in `/d`.
 
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
@@ -8,7 +10,7 @@ use super::*;
 
 #[test]
 fn unsynced_floor_tracks_writes_and_fsyncs() {
-    let disk = SimDisk::new(1);
+    let disk = SimDisk::new(/* seed */ 1);
     assert_eq!((disk.last_op_number(), oldest_unsynced_op(&disk)), (0, u64::MAX));
     // Creating the file takes four operations: create, write, file fsync and directory fsync.
     let handle = create_durable_file(&disk, "f", b"one");
@@ -36,7 +38,7 @@ fn unsynced_floor_tracks_writes_and_fsyncs() {
 
 #[test]
 fn name_is_durable_after_directory_fsync() {
-    let disk = SimDisk::new(1);
+    let disk = SimDisk::new(/* seed */ 1);
     let handle = disk.create(&path("f")).unwrap();
     handle.write_at(0, b"one").unwrap();
     handle.sync_data().unwrap();
@@ -55,7 +57,7 @@ fn name_is_durable_after_directory_fsync() {
 
 #[test]
 fn unsynced_floor_covers_subdirectories() {
-    let disk = SimDisk::new(1);
+    let disk = SimDisk::new(/* seed */ 1);
     let floor_at = |dir: &str| disk.oldest_unsynced_op_under(Path::new(dir));
     disk.create(Path::new("/d/b/f")).unwrap();
     disk.create(Path::new("/d-x/f")).unwrap();
@@ -74,14 +76,14 @@ fn unsynced_floor_covers_subdirectories() {
         (5, 5, 5, u64::MAX)
     );
     disk.sync_dir(Path::new("/e")).unwrap();
-    assert_eq!(floor_at("/e/f"), 5, "the parent's entry must still be unsynced");
+    assert_eq!(floor_at("/e/f"), 5, "the entry of `/e` in `/` must still be unsynced");
     disk.sync_dir(Path::new("/")).unwrap();
     assert_eq!(floor_at("/e/f"), u64::MAX);
 }
 
 #[test]
 fn dropped_pages_stay_unsynced_until_rewritten() {
-    let disk = SimDisk::new(1);
+    let disk = SimDisk::new(/* seed */ 1);
     let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     let lost_op = disk.last_op_number();
@@ -109,7 +111,8 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     assert_eq!((disk.bytes(&path("f")), oldest_unsynced_op(&disk)), (b"two...".to_vec(), u64::MAX));
 }
 
-/// Compares the incrementally maintained floor with one computed from all files and names.
+/// Compares the floor that the disk maintains incrementally with one that is recomputed from all
+/// unsynced file writes, name changes and directory changes.
 #[test]
 fn unsynced_floor_matches_naive_computation() {
     for seed in 0..300 {

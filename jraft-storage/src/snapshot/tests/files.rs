@@ -1,8 +1,10 @@
 //! Tests for the order in which snapshot files are written, and for their retention and removal.
 //!
-//! A *draft* is a snapshot that is still being written. `seal` writes its file table and fsyncs it,
-//! and `publish` renames it into place. The boolean that `save` and `publish` take, and that
-//! `open_and_verify` returns, is `true` for a snapshot installed from the leader.
+//! A *draft* is a snapshot that is still being written, in the directory `temp` or, if it is a
+//! download, in `fetched`. `seal` writes the draft's file table and fsyncs all its files, and
+//! `publish` renames the draft into place. The boolean that `save` and `publish` take, and that
+//! `open_and_verify` returns, is `true` for a snapshot installed from the leader. The marker file
+//! `installing` persists that flag.
 //!
 //! A test snapshot is identified by its last log index: `files(20)` and `table(20)` are the files
 //! and the file table of the snapshot that ends at entry 20. `disk_with_snapshots` takes such
@@ -31,8 +33,8 @@ fn snapshot_is_durable_before_rename() {
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, true).unwrap();
-    let calls = disk.ops().split_off(op_count);
-    let position = |expected_op: Op| calls.iter().position(|op| *op == expected_op).unwrap();
+    let ops = disk.ops().split_off(op_count);
+    let position = |expected_op: Op| ops.iter().position(|op| *op == expected_op).unwrap();
     let path = |name: &str| Path::new(ROOT).join(name);
     let rename_position = position(Op::Rename(path("temp"), path("snapshot_20")));
     let steps = [
@@ -45,9 +47,9 @@ fn snapshot_is_durable_before_rename() {
         rename_position,
         position(Op::Remove(path("snapshot_10/data"))),
     ];
-    assert!(steps.is_sorted(), "{steps:?}: {calls:?}");
+    assert!(steps.is_sorted(), "{steps:?}: {ops:?}");
     assert_eq!(
-        (&calls[rename_position - 1], &calls[rename_position + 1]),
+        (&ops[rename_position - 1], &ops[rename_position + 1]),
         (&Op::SyncDir(ROOT.into()), &Op::SyncDir(ROOT.into()))
     );
     // `oldest_unsynced_op_under` returns `u64::MAX` if every operation is durable.
@@ -152,9 +154,9 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
     let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
-    let (draft, handle) = (draft(&mut storage, 20).unwrap(), disk.clone());
+    let (draft, hook_disk) = (draft(&mut storage, 20).unwrap(), disk.clone());
     disk.set_hook(Some(Arc::new(move |op, _| {
-        let renamed = handle.exists(&Path::new(ROOT).join("snapshot_20")).unwrap();
+        let renamed = hook_disk.exists(&Path::new(ROOT).join("snapshot_20")).unwrap();
         let should_fail = renamed && matches!(op, Op::SyncDir(_));
         if should_fail { HookAction::Fail(ErrorKind::Other) } else { HookAction::Proceed }
     })));
@@ -177,6 +179,7 @@ fn local_snapshot_clears_stale_install_marker() {
     // Fail the first rename of `temp`, and every operation after it.
     disk.fail_after(0, |op| matches!(op, Op::Rename(from, _) if from.ends_with("temp")));
     storage.publish(draft, true).map(drop).unwrap_err();
+    // Continue on a copy of the disk, which has the same content but no injected fault.
     let disk = disk.fork();
     assert!(names(&disk).contains(&"installing".to_owned()));
     let mut storage = storage_on(&disk);
@@ -190,7 +193,7 @@ fn local_snapshot_clears_stale_install_marker() {
 fn state_machine_can_write_draft_directory_directly() {
     let dir = tempfile::tempdir().unwrap();
     let mut storage =
-        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), /* max_snapshots */ 1, null_logger());
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -215,7 +218,7 @@ fn state_machine_can_write_draft_directory_directly() {
 
 /// An interrupted download leaves its files for the next attempt.
 #[test]
-fn resume_keeps_only_intact_required_files() {
+fn resume_keeps_only_intact_files_of_requested_snapshot() {
     let disk = disk_with_snapshots(&[10], 1);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
@@ -223,6 +226,8 @@ fn resume_keeps_only_intact_required_files() {
     for (name, bytes) in files(20) {
         draft.create(name).unwrap().write_all(&bytes).unwrap();
     }
+    // Add files that the snapshot does not list. Creating `empty/not` fails, because `empty` is a
+    // file.
     for name in ["other", "a/c/other", "empty/not"] {
         drop(draft.create(name).map(|mut file| file.write_all(b"?")));
     }
@@ -233,6 +238,7 @@ fn resume_keeps_only_intact_required_files() {
     let mut storage = storage_on(&disk);
     assert_eq!(open_and_verify(&mut storage), (10, false));
     let mut draft = storage.resume(&table(20).files).unwrap();
+    // Of the snapshot's files (`data`, `a/b/more` and `empty`), only the undamaged ones remain.
     assert_eq!(disk.list(&download_dir).unwrap(), ["data", "empty"]);
     let (name, bytes) = &files(20)[1];
     draft.create(name).unwrap().write_all(bytes).unwrap();
@@ -279,7 +285,7 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
     use std::os::unix::ffi::OsStrExt;
     let dir = tempfile::tempdir().unwrap();
     let mut storage =
-        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), 1, null_logger());
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), /* max_snapshots */ 1, null_logger());
     storage.open().unwrap();
     let create_non_utf8_file = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
@@ -303,7 +309,7 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
 fn seal_does_not_overwrite_hard_linked_table() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new());
-    let mut storage = FileSnapshotStorage::new(disk, dir.path(), 2, null_logger());
+    let mut storage = FileSnapshotStorage::new(disk, dir.path(), /* max_snapshots */ 2, null_logger());
     storage.open().unwrap();
     let old_snapshot = save(&mut storage, 10, false).unwrap();
     let table = old_snapshot.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);

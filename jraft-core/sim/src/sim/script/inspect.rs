@@ -8,7 +8,7 @@ use super::words::{Words, parse_kinds};
 
 const NO_OUTPUT: CommandResult = Ok(String::new());
 
-/// The columns of `status`. All but `members` are printed by default.
+/// The columns of the `status` command. All but `members` are printed by default.
 const COLUMNS: [&str; 7] = ["role", "term", "leader", "last", "committed", "applied", "members"];
 
 impl Scenario {

@@ -1,4 +1,5 @@
-//! Start and shutdown of a single-node group, concurrent with other calls.
+//! Start and shutdown of a single-node group, concurrent with other calls. `explore` runs each test
+//! under many thread schedules.
 
 use std::sync::Arc;
 
@@ -45,13 +46,13 @@ struct Fixture {
     completed: SharedCounter,
 }
 
-/// `start`, `shutdown`, `apply`, `propose` and `request_vote` do not call the node. Each returns a
-/// closure that does, for a test thread to run.
+/// The methods `start`, `shutdown`, `apply`, `propose` and `request_vote` do not call the node.
+/// Each returns a closure that makes the call, for a test thread to run.
 impl Fixture {
     fn open() -> Self {
-        let (env, _) = env();
+        let (env, _clock) = env();
         let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()));
-        let read_thread = reader::start(&env, "test", None);
+        let read_thread = reader::start(&env, "test", /* log_worker */ None);
         let shutdowns = SharedCounter::default();
         let parts = NodeParts {
             app_version: 1,
@@ -149,7 +150,7 @@ impl Fixture {
 
 #[test]
 fn concurrent_shutdowns_all_wait_for_completion() {
-    explore(300, || {
+    explore(/* schedules */ 300, || {
         let fixture = Fixture::open();
         let start = fixture.start();
         start();
@@ -167,7 +168,7 @@ fn concurrent_shutdowns_all_wait_for_completion() {
 
 #[test]
 fn shutdown_during_start_leaves_node_down() {
-    explore(300, || {
+    explore(/* schedules */ 300, || {
         let fixture = Fixture::open();
         run_concurrently([fixture.start(), fixture.shutdown(), fixture.apply(), fixture.propose()]);
         fixture.assert_shut_down();
@@ -176,7 +177,7 @@ fn shutdown_during_start_leaves_node_down() {
 
 #[test]
 fn shutdown_before_start_completes_accepted_tasks() {
-    explore(300, || {
+    explore(/* schedules */ 300, || {
         let fixture = Fixture::open();
         run_concurrently([
             fixture.apply(),

@@ -35,7 +35,8 @@ impl NodeState {
         step.reject(reply, Reason::CommittedConflict(divergence));
     }
 
-    /// Returns `reply`, or rejects the request and returns `None` if the log has diverged.
+    /// If the log has diverged, rejects the request and returns `None`. Otherwise hands `reply`
+    /// back, so that the caller can respond to the request.
     pub(super) fn reject_if_log_diverged(
         &self,
         reply: ReplyTo,

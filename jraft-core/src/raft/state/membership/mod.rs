@@ -1,4 +1,5 @@
-//! Membership state: the identity of the node and its cluster, and what members report.
+//! Membership state: the identity of the node and its cluster, and the information that members
+//! report about themselves.
 //!
 //! The protocol is described in `raft::handler::membership`.
 
@@ -26,8 +27,9 @@ pub(in crate::raft) struct MembershipState {
     pub(in crate::raft) forced_conf: Option<ForcedConfiguration>,
     /// The random ID of the data directory, or 0 if the node has none.
     pub(in crate::raft) directory_id: u64,
-    /// The ID by which other members detect that this node has lost data. Equals `directory_id`,
-    /// unless it was renewed because the directory was found to be a stale copy.
+    /// The ID by which other members detect that this node has lost data. It equals `directory_id`,
+    /// unless the node generated a new incarnation after finding that its data directory is a stale
+    /// copy.
     pub(in crate::raft) incarnation: u64,
     /// The write that persists a renewed incarnation. The node rejects requests until that write is
     /// durable.
@@ -41,8 +43,11 @@ pub(in crate::raft) struct MembershipState {
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(in crate::raft) divergence: Option<LogDivergence>,
+    /// How often each member was readmitted after it lost its data.
     pub(in crate::raft) data_losses: DataLossHistory,
+    /// The cluster version (the versions that all members support) that the last leader announced.
     pub(in crate::raft) announced_version: AnnouncedVersion,
+    /// The cluster version and the source of the replicated clock, for other threads to read.
     pub(in crate::raft) group_info: Arc<GroupInfo>,
 }
 

@@ -57,9 +57,10 @@ pub(crate) struct AppendAck {
     pub(crate) reply: ReplyTo,
 }
 
-/// Issues write IDs, and holds the messages that wait for them.
+/// Allocates write IDs, and holds each deferred message until its write is durable.
 #[derive(Debug, Default)]
 pub(crate) struct AfterPersist {
+    /// The most recently allocated write ID.
     issued: WriteId,
     durable: WriteId,
     /// The ID of the latest write of the metadata, which includes the term and the vote.

@@ -1,4 +1,5 @@
-//! Tests with loggers that panic or block.
+//! Tests with loggers that panic or block. `LogThread` writes diagnostic log lines in the
+//! background.
 
 use std::sync::mpsc::{Receiver, Sender, channel};
 
@@ -37,7 +38,7 @@ fn blocking_logger() -> (Logger, Sender<()>, Receiver<String>) {
     let ((unblock, unblock_signal), (sender, lines)) = (channel(), channel());
     let (unblock_signal, sender) = (Mutex::new(unblock_signal), Mutex::new(sender));
     let logger = callback_logger(move |line| {
-        // Dropping the sender unblocks the logger permanently.
+        // Once `unblock` is dropped, this call no longer blocks.
         let _ = unblock_signal.lock().recv();
         let _ = sender.lock().send(line);
     });

@@ -93,7 +93,8 @@ impl Fixture {
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
         let (machine, host) = (Box::new(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
         let handle = Arc::new(FsmThread::new(/* max_completions */ 1));
-        Self { worker: FsmWorker::new(machine, host, Arc::default(), handle, reader, None), calls }
+        let (inbox, snapshots) = (Arc::default(), None);
+        Self { worker: FsmWorker::new(machine, host, inbox, handle, reader, snapshots), calls }
     }
 
     fn run(&mut self, command: FsmCommand) {
@@ -119,8 +120,9 @@ impl Fixture {
         self.run(FsmCommand::Apply(ApplyRange { from_disk: None, slices, upto, tasks }));
     }
 
-    /// Asserts that the state machine halted after entry `applied`: of the ten tasks that the test
-    /// submitted, those up to `applied` committed and the others failed.
+    /// Asserts that the state machine halted after entry `applied`. The test must have committed
+    /// entries 1 to 10: the tasks up to `applied` must have succeeded, and the others must have
+    /// failed.
     #[track_caller]
     fn assert_halted_after(&self, applied: u64) {
         assert_eq!(self.worker.applied, LogIndex(applied));
@@ -172,7 +174,7 @@ fn missing_committed_entry_fails_node() {
 }
 
 #[test]
-fn callbacks_receive_notice_arguments() {
+fn leadership_and_error_callbacks_receive_their_arguments() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
     let leader: jraft_spi::PeerId = "b:1".parse().unwrap();
     let (new_leader, leader_lost) =
@@ -228,7 +230,7 @@ fn rollback_fails_tasks_of_rolled_back_entries() {
 
 /// `Entries::commit` marks the entries visited so far as applied. It is unrelated to a Raft commit.
 #[test]
-fn rollback_stops_at_last_commit() {
+fn rollback_stops_at_last_entry_marked_applied() {
     let mut fixture = Fixture::new(|entries, calls| {
         entries.take(5).for_each(drop);
         entries.commit();
@@ -241,7 +243,7 @@ fn rollback_stops_at_last_commit() {
 }
 
 #[test]
-fn rollback_skips_committed_entries() {
+fn rollback_has_no_effect_if_each_entry_is_marked_applied() {
     let mut fixture = Fixture::new(|entries, _| {
         while entries.next().is_some() {
             entries.commit();
