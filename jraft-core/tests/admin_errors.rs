@@ -23,6 +23,7 @@ fn transfer_reports_unexpected_new_leader() {
         let (result, ()) = tokio::join!(
             old_leader.transfer_leadership(Some(target.clone()), TEST_TIMEOUT),
             async {
+                // Stopping node 2 as well costs the leader its quorum, so it steps down.
                 cluster.stop(2).await;
                 wait_until(|| !old_leader.is_leader()).await;
                 cluster.start_node(2).await;
@@ -40,6 +41,7 @@ fn shutdown_after_step_down_makes_transfer_outcome_unknown() {
         let old_leader = cluster.node(0).clone();
         let (result, ()) =
             tokio::join!(old_leader.transfer_leadership(Some(target), TEST_TIMEOUT), async {
+                // Stopping node 2 as well costs the leader its quorum, so it steps down.
                 cluster.stop(2).await;
                 wait_until(|| !old_leader.is_leader()).await;
                 cluster.stop(0).await;

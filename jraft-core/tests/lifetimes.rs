@@ -45,6 +45,8 @@ impl StateMachine for SlowShutdown {
     }
 }
 
+/// A node is restarted while its previous instance is still shutting down. Shutting down the
+/// runtime must stop the new instance too.
 #[test]
 fn restarted_node_stops_with_its_runtime() {
     in_virtual_time(async {
@@ -69,14 +71,15 @@ fn restarted_node_stops_with_its_runtime() {
 fn cancelled_start_leaks_no_node() {
     in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let (node_tx, node) = oneshot::channel();
+        let (node_tx, node_rx) = oneshot::channel();
+        // The processor factory is only a way to obtain the `Node` before `start` returns.
         let starting_builder = builder(&runtime, &network).user_processor(move |node: &Node| {
             node_tx.send(node.clone()).unwrap();
             UnusedProcessor
         });
         let mut start = Box::pin(starting_builder.start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
-        let node = node.await.unwrap();
+        let node = node_rx.await.unwrap();
         // One event loop both starts the node and runs its election. So when the node is the
         // leader, the start has completed, although the `start` future has not received the result.
         wait_for_role(&node, Role::Leader).await;

@@ -11,6 +11,7 @@ use jraft_core::{
     RaftGroupService, Rejection, Runtime,
 };
 
+/// The numbers applied so far, in order. Each command returns the new length of the list.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct History(Vec<i64>);
 
@@ -122,7 +123,7 @@ fn change_peers_at_random_with_snapshots() {
         })
         .await;
         let mut rng = SeededRng::new(3).stream("members");
-        let (mut added, mut unknown) = (0, 0);
+        let (mut acknowledged, mut unknown) = (0, 0);
         for round in 0..30 {
             let members: Vec<PeerId> = (0..6).filter(|_| rng() % 4 > 1).map(peer).collect();
             if !members.is_empty() {
@@ -132,7 +133,7 @@ fn change_peers_at_random_with_snapshots() {
                 // A proposal can fail, because a leader that was just removed may step down before
                 // it responds.
                 match group.leader().await.handle().propose(round * 100 + number).await {
-                    Ok(_) => added += 1,
+                    Ok(_) => acknowledged += 1,
                     Err(_) => unknown += 1,
                 }
                 // Let time pass, because nodes check only periodically whether a snapshot is due.
@@ -145,7 +146,7 @@ fn change_peers_at_random_with_snapshots() {
             ))
             .await;
         let history = group.history(0).await;
-        assert!((added..=added + unknown).contains(&history.len()), "{added}, {unknown}");
+        assert!((acknowledged..=acknowledged + unknown).contains(&history.len()), "{acknowledged}, {unknown}");
         assert!(history.is_sorted() && unknown < 20, "{unknown}");
         for i in 1..6 {
             assert_eq!(group.history(i).await, history);
@@ -158,6 +159,7 @@ fn change_peers_at_random_with_snapshots() {
 #[test]
 fn non_member_rejects_immediately_and_lists_members() {
     in_virtual_time(async {
+        // With this long timeout, a request that waited for a leader would take ten minutes.
         let group = Group::start(|options| options.rpc.rpc_default_timeout = 600_000).await;
         group.nodes[0].handle().propose(1).await.unwrap();
         group.change_members_with_retries(ConfigurationChange::remove_peers([peer(2)])).await;
@@ -181,10 +183,10 @@ fn non_member_rejects_immediately_and_lists_members() {
             remaining_members
         );
         let cli = CliService::in_memory(&group.runtime, &group.network);
-        let only_removed = "c:1,f:1".parse().unwrap();
-        let reason = cli.get_leader(removed.node().group(), &only_removed).await.unwrap_err();
+        let non_members = "c:1,f:1".parse().unwrap();
+        let reason = cli.get_leader(removed.node().group(), &non_members).await.unwrap_err();
         assert!(reason.is(RaftError::EPERM) && reason.message().contains("a:1,b:1"), "{reason}");
-        // This node was never added to the group.
+        // Node 5 was never added to the group, so it knows no members.
         let Err(ProposeError::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
             panic!()
         };

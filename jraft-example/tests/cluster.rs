@@ -69,7 +69,7 @@ async fn demo_kills_leader_and_loses_no_write() {
 #[ignore = "takes several seconds"]
 async fn interrupted_demo_leaves_no_process() {
     // The demo exits with code 130 on any signal that it can handle. SIGKILL leaves no exit code.
-    for (name, status) in
+    for (signal_flag, status) in
         [("-INT", Some(130)), ("-TERM", Some(130)), ("-HUP", Some(130)), ("-KILL", None)]
     {
         let dir = tempfile::tempdir().unwrap();
@@ -78,10 +78,10 @@ async fn interrupted_demo_leaves_no_process() {
         let has_exited = |child: &mut Child| child.try_wait().unwrap().is_some();
         let is_started = || count_processes(dir.path()) == 4 || has_exited(&mut child);
         wait_until("the demo and three servers to start", is_started).await;
-        assert!(!has_exited(&mut child), "{name}: {}", stderr(&wait_for_exit(child).await));
-        signal(name, &child).await;
+        assert!(!has_exited(&mut child), "{signal_flag}: {}", stderr(&wait_for_exit(child).await));
+        signal(signal_flag, &child).await;
         let output = wait_for_exit(child).await;
-        assert_eq!(output.status.code(), status, "{name}: {}", stderr(&output));
+        assert_eq!(output.status.code(), status, "{signal_flag}: {}", stderr(&output));
         wait_until("all processes to exit", || count_processes(dir.path()) == 0).await;
     }
 }
@@ -99,6 +99,8 @@ fn demo_command(dir: &Path, arguments: &[&str]) -> Command {
 async fn removes_temp_dir_after_interrupt() {
     let dir = tempfile::tempdir().unwrap();
     let child = demo_command(dir.path(), &[]).spawn().unwrap();
+    // This counts the processes with `dir` in their command line. The demo is not among them,
+    // because it gets `dir` through `TMPDIR`.
     wait_until("three servers to start", || count_processes(dir.path()) == 3).await;
     signal("-INT", &child).await;
     let output = wait_for_exit(child).await;

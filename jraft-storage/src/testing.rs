@@ -40,7 +40,7 @@ pub(crate) fn run_exhaustively(tests: &[fn()]) {
 
 /// Returns a simulated disk that records its operations.
 pub(crate) fn new_disk() -> SimDisk {
-    let disk = SimDisk::new(0x9e37_79b9);
+    let disk = SimDisk::new(/* seed */ 0x9e37_79b9);
     disk.start_recording();
     disk
 }

@@ -33,8 +33,8 @@ fn missing_package_metadata(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Reports dependencies on workspace packages that are unpublished or have no version. Users could
-/// not build a published package that has such a dependency.
+/// Reports each dependency of a published package on a workspace package that is unpublished or has
+/// no version. Users could not build a package that has such a dependency.
 fn unpublished_dependencies(files: &[Source]) -> Vec<String> {
     let published_names: BTreeSet<&str> = published_manifests(files).map(package_name).collect();
     let workspace = files.iter().find(|file| file.path == "Cargo.toml");
@@ -86,9 +86,9 @@ fn published_packages_have_metadata() {
     assert_clean(&missing_package_metadata(repository()));
     let sample = "[package]\nname = \"x\"\ndescription = \"y\"\n";
     let check = missing_package_metadata;
-    assert_finds(/* expected */ 5, "x/Cargo.toml", sample, check);
+    assert_finds(/* expected findings */ 5, "x/Cargo.toml", sample, check);
     assert_finds(
-        /* expected */ 0,
+        /* expected findings */ 0,
         "x/Cargo.toml",
         &format!("{sample}publish = false\n"),
         check,
@@ -99,7 +99,7 @@ fn published_packages_have_metadata() {
 fn published_packages_have_no_unpublished_dependencies() {
     assert_clean(&unpublished_dependencies(repository()));
     let sample = "[package]\nname = \"x\"\n\n[dependencies]\njraft-tests.workspace = true\n";
-    assert_finds(/* expected */ 1, "x/Cargo.toml", sample, unpublished_dependencies);
+    assert_finds(/* expected findings */ 1, "x/Cargo.toml", sample, unpublished_dependencies);
 }
 
 #[test]

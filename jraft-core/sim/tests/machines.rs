@@ -1,4 +1,5 @@
-//! Tests of `Sim::machine` and of the files written on failure.
+//! Tests of `Sim::machine`, which simulates a group that runs a custom state machine, and of the
+//! report files that a failed simulation writes.
 
 use std::fs;
 use std::panic::catch_unwind;
@@ -53,9 +54,17 @@ fn counter_sim(loses_last_command: bool) -> Sim<ByteCounter> {
         .seeds(1..4)
 }
 
+fn correct_counter_sim() -> Sim<ByteCounter> {
+    counter_sim(/* loses_last_command */ false)
+}
+
+fn buggy_counter_sim() -> Sim<ByteCounter> {
+    counter_sim(/* loses_last_command */ true)
+}
+
 #[test]
 fn correct_state_machine_passes() {
-    counter_sim(false).run();
+    correct_counter_sim().run();
 }
 
 #[test]
@@ -65,7 +74,7 @@ fn failure_writes_replayable_plan_and_html() {
         *panic.downcast::<String>().unwrap()
     };
     // Seed 23 keeps the test fast: its failing plan takes few runs to minimize.
-    let message = failure_message(counter_sim(true).seeds(23..24));
+    let message = failure_message(buggy_counter_sim().seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {
         let name = format!("failure_writes_replayable_plan_and_html.{extension}");
@@ -75,16 +84,16 @@ fn failure_writes_replayable_plan_and_html() {
     assert!(read_report("html").contains("state divergence: "));
     let plan: Plan = read_report("plan").parse().unwrap();
     assert_eq!(plan.to_string(), read_report("plan"));
-    let replayed_message = failure_message(counter_sim(true).plan(plan.clone()));
+    let replayed_message = failure_message(buggy_counter_sim().plan(plan.clone()));
     assert_eq!(replayed_message.lines().next(), message.lines().next());
-    counter_sim(false).plan(plan).run();
+    correct_counter_sim().plan(plan).run();
 }
 
 #[test]
 #[ignore = "takes several seconds"]
 fn sets_options_by_name() {
-    counter_sim(false).seeds(1..2).option("raft.apply_batch", 3).run();
-    let run_with_typo = || counter_sim(false).seeds(1..2).option("raft.apply_bunch", 3).run();
+    correct_counter_sim().seeds(1..2).option("raft.apply_batch", 3).run();
+    let run_with_typo = || correct_counter_sim().seeds(1..2).option("raft.apply_bunch", 3).run();
     let panic = catch_unwind(run_with_typo).unwrap_err();
     let message = panic.downcast::<String>().unwrap();
     assert!(message.contains("apply_bunch"), "{message}");

@@ -55,7 +55,7 @@ impl MemberStatus {
         let status = &report.status;
         // Derive from the report what a `GetLeader` request would have returned.
         let leader = status.leader.clone().ok_or_else(|| {
-            Rejection::not_member(status).map_or_else(|| no_leader_known(&peer), Status::from)
+            Rejection::if_not_member(status).map_or_else(|| no_leader_known(&peer), Status::from)
         });
         let members = report.is_leader().then(|| status.conf.clone());
         Self { peer, leader, report: Some(Box::new(report)), members, report_error: None }

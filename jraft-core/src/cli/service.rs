@@ -521,6 +521,7 @@ impl CliService {
         timeout: Duration,
     ) -> Result<CliResponse, Status> {
         let peer = Some(target.clone());
+        // `caller` is left empty, because the receiving transport sets it to this client's address.
         let request = CliRequest { group: group.clone(), peer, command, caller: String::new() };
         match self.call(target, RaftRequest::Cli(request), timeout).await? {
             RaftResponse::Cli(response) => Ok(response),
@@ -539,7 +540,8 @@ impl CliService {
     }
 }
 
-/// Maps a transport error to `EHOSTDOWN` if the request was not sent, and otherwise to `ETIMEDOUT`.
+/// Converts an RPC error to a status. An error returned by the remote node keeps its status. A
+/// transport error becomes `EHOSTDOWN` if the request was not sent, and otherwise `ETIMEDOUT`.
 pub(super) fn rpc_status(error: RpcError) -> Status {
     match error {
         RpcError::Remote(status) => status,

@@ -58,7 +58,7 @@ impl Rejection {
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
             RaftError::EPERM => {
-                Self::not_member(node).unwrap_or_else(|| Self::not_leader(status, node))
+                Self::if_not_member(node).unwrap_or_else(|| Self::not_leader(status, node))
             }
             _ => Self::from_code(status),
         }
@@ -104,7 +104,7 @@ impl Rejection {
 
     /// Returns `NotMember` if the node is not in its configuration and has no leader, so that
     /// callers fail immediately instead of waiting for an election.
-    pub(crate) fn not_member(node: &NodeStatus) -> Option<Self> {
+    pub(crate) fn if_not_member(node: &NodeStatus) -> Option<Self> {
         let local_id = &node.id;
         let conf = &node.conf;
         let may_be_member =

@@ -193,7 +193,7 @@ pub(super) async fn forward_with_retry(
             return Err(ProposeError::Rejected(Rejection::shutting_down()));
         }
         if let Some(error) =
-            Rejection::not_member(&status).or_else(|| status.error.map(Rejection::Failed))
+            Rejection::if_not_member(&status).or_else(|| status.error.map(Rejection::Failed))
         {
             return Err(ProposeError::Rejected(error));
         }

@@ -28,7 +28,7 @@ pub struct Server {
 #[derive(Debug)]
 struct Process {
     child: Child,
-    input: ChildStdin,
+    stdin: ChildStdin,
 }
 
 impl Server {
@@ -60,7 +60,7 @@ impl Server {
     pub fn check_no_unexpected_exit(&mut self) -> io::Result<()> {
         let Some(process) = &mut self.process else { return Ok(()) };
         match process.child.try_wait()? {
-            Some(_) => Err(self.error("exited unexpectedly")),
+            Some(_) => Err(self.error_with_log_tail("exited unexpectedly")),
             None => Ok(()),
         }
     }
@@ -90,15 +90,15 @@ impl Server {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| spawn_error(&self.executable, error))?;
-        let input = child.stdin.take().expect("stdin is piped");
+        let stdin = child.stdin.take().expect("stdin is piped");
         let output = child.stdout.take().expect("stdout is piped");
-        self.process = Some(Process { child, input });
+        self.process = Some(Process { child, stdin });
         let lines = BufReader::new(output).lines();
         match real_time::timeout(START_TIMEOUT, wait_until_ready(lines, log)).await {
             Some(Ok(true)) => Ok(()),
-            Some(Ok(false)) => Err(self.error("exited during startup")),
+            Some(Ok(false)) => Err(self.error_with_log_tail("exited during startup")),
             Some(Err(error)) => Err(error),
-            None => Err(self.error("timed out during startup")),
+            None => Err(self.error_with_log_tail("timed out during startup")),
         }
     }
 
@@ -128,10 +128,10 @@ impl Server {
     /// # Errors
     /// Returns an error if the process cannot be awaited or killed.
     pub async fn stop(&mut self) -> io::Result<()> {
-        let Some(Process { mut child, input }) = self.process.take() else {
+        let Some(Process { mut child, stdin }) = self.process.take() else {
             return Ok(());
         };
-        drop(input);
+        drop(stdin);
         match real_time::timeout(STOP_TIMEOUT, child.wait()).await {
             Some(result) => result.map(|_| ()),
             None => child.kill().await,
@@ -143,7 +143,7 @@ impl Server {
         self.dir.join("server.log")
     }
 
-    fn error(&self, description: &str) -> io::Error {
+    fn error_with_log_tail(&self, description: &str) -> io::Error {
         let tail = tail(&self.log_file()).unwrap_or_default();
         let log = self.log_file();
         io::Error::other(format!(
@@ -185,7 +185,7 @@ fn tail(file: &Path) -> io::Result<String> {
     Ok(lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n"))
 }
 
-/// The first command-line argument that makes the executable run as a server. The remaining
+/// If this is its first command-line argument, the executable runs as a server. The remaining
 /// arguments are the same as those of the `counter-server` program.
 pub(super) const SERVER_SUBCOMMAND: &str = "server";
 const START_TIMEOUT: Duration = Duration::from_secs(30);

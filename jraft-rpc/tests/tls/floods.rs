@@ -30,10 +30,11 @@ fn check_flood(first_bytes: &'static [u8]) {
         let files = fixture.issue_files(&["new"]);
         for _ in 0..5 {
             wait_ms(430).await;
-            // The flood fills all 1024 slots for connections that have not completed a handshake.
-            // One slot may be free, because the previous iteration's client released it.
-            let pending_count = port.listener.stats().connections.unidentified;
-            assert!((1023..=1024).contains(&pending_count), "{pending_count}");
+            // The server has 1024 slots for unidentified connections, which are those that have not
+            // completed a handshake. The flood fills them all, except possibly the one that the
+            // previous iteration's client released.
+            let unidentified_count = port.listener.stats().connections.unidentified;
+            assert!((1023..=1024).contains(&unidentified_count), "{unidentified_count}");
             let started = tokio::time::Instant::now();
             ping(&fixture.client(files.clone()), &port.endpoint).await.unwrap();
             assert!(started.elapsed() < Duration::from_millis(10), "{:?}", started.elapsed());

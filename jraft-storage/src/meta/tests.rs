@@ -31,6 +31,7 @@ fn save(storage: &mut FileMetaStorage, meta: &RaftMeta) -> Result<(), StorageErr
     receiver.recv().unwrap()
 }
 
+/// Returns files written by SOFAJRaft, each with the metadata that it contains.
 fn vectors() -> [(&'static [u8], RaftMeta); 7] {
     macro_rules! file {
         ($name:literal) => {
@@ -109,10 +110,10 @@ fn failed_save_makes_all_later_operations_fail() {
         save(&mut storage, &meta(1, "a:1")).unwrap();
         disk.fail_after(0, filter);
         save(&mut storage, &meta(2, "a:1")).unwrap_err();
-        let calls = disk.ops().len();
+        let op_count = disk.ops().len();
         save(&mut storage, &meta(3, "a:1")).unwrap_err();
         storage.load().unwrap_err();
-        assert_eq!(disk.ops().len(), calls);
+        assert_eq!(disk.ops().len(), op_count);
     }
 }
 
@@ -150,7 +151,7 @@ fn save_can_be_retried_after_full_disk() {
 }
 
 #[test]
-fn save_writes_fsyncs_renames_and_fsyncs_directory() {
+fn save_and_load_replace_file_through_fsync_and_rename() {
     let disk = new_disk();
     let mut storage = storage(&disk);
     save(&mut storage, &meta(1, "a:1")).unwrap();
@@ -165,6 +166,7 @@ fn save_writes_fsyncs_renames_and_fsyncs_directory() {
         Op::SyncDir("/data/raft_meta".into()),
     ];
     assert_eq!(disk.ops(), expected);
+    // Loading writes the file again in the same way, so that the loaded metadata is durable.
     storage.load().unwrap();
     let rewritten = disk.ops().split_off(expected.len());
     assert_eq!(rewritten[rewritten.len() - expected.len()..], expected);
@@ -252,7 +254,7 @@ fn rejects_term_above_maximum_on_save_and_load() {
 }
 
 #[test]
-fn rejects_oversized_file_and_directory() {
+fn rejects_oversized_file_or_directory_in_its_place() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(crate::RealDisk::new());
     let path = dir.path().join("raft_meta");
@@ -265,7 +267,7 @@ fn rejects_oversized_file_and_directory() {
 }
 
 #[test]
-fn extension_fields_round_trip() {
+fn fields_unknown_to_sofajraft_round_trip() {
     let forced_conf = ForcedConfiguration {
         members: "a:1::50,b:1/learner".parse().unwrap(),
         up_to_term: Term(7),
@@ -303,7 +305,7 @@ fn bit_flip_never_changes_checksummed_metadata() {
 /// file. This version must refuse to load such a file.
 #[test]
 fn rejects_list_of_skipped_entries_and_explains_remedy() {
-    // Both lists hold pairs of index and term.
+    // Both lists are flat sequences of the form `[index, term, index, term, ..]`.
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
         let old_message = pb::StablePbMeta {

@@ -65,7 +65,7 @@ impl LogEntry {
     }
 
     fn to_pb(&self) -> pb::PbLogEntry {
-        let list = |select: fn(&EntryPeers) -> &Vec<PeerId>| match &self.conf {
+        let encode_peers = |select: fn(&EntryPeers) -> &Vec<PeerId>| match &self.conf {
             Some(conf) => select(conf).iter().map(|peer| Bytes::from(peer.to_bytes())).collect(),
             None => Vec::new(),
         };
@@ -73,12 +73,12 @@ impl LogEntry {
             r#type: Some(self.kind.into()),
             term: Some(self.id.term.0.cast_signed()),
             index: Some(self.id.index.0.cast_signed()),
-            peers: list(|conf| &conf.peers),
-            old_peers: list(|conf| &conf.old_peers),
+            peers: encode_peers(|conf| &conf.peers),
+            old_peers: encode_peers(|conf| &conf.old_peers),
             data: Some(self.data.clone()),
             checksum: self.checksum.map(u64::cast_signed),
-            learners: list(|conf| &conf.learners),
-            old_learners: list(|conf| &conf.old_learners),
+            learners: encode_peers(|conf| &conf.learners),
+            old_learners: encode_peers(|conf| &conf.old_learners),
             incarnations: self
                 .conf
                 .as_ref()
@@ -110,14 +110,14 @@ fn parse(message: impl Buf) -> Result<pb::PbLogEntry, DecodeEntryError> {
 }
 
 fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
-    let list = |texts: &[Bytes]| {
+    let decode_peers = |texts: &[Bytes]| {
         texts.iter().map(|text| PeerId::from_bytes(text)).collect::<Result<Vec<_>, _>>()
     };
     let peers = EntryPeers {
-        peers: list(&message.peers)?,
-        old_peers: list(&message.old_peers)?,
-        learners: list(&message.learners)?,
-        old_learners: list(&message.old_learners)?,
+        peers: decode_peers(&message.peers)?,
+        old_peers: decode_peers(&message.old_peers)?,
+        learners: decode_peers(&message.learners)?,
+        old_learners: decode_peers(&message.old_learners)?,
         incarnations: message.incarnations,
     };
     let missing = DecodeEntryError::MissingField;

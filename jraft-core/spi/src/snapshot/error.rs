@@ -8,7 +8,7 @@ pub enum InvalidSnapshot {
     /// message, or one of its fields is missing or invalid.
     #[error("{0}")]
     Malformed(String),
-    /// The ID of the last included entry or the configuration is invalid.
+    /// Either the snapshot's configuration or the ID of its last included entry is invalid.
     #[error("{0}")]
     Meta(String),
     /// A file name is not allowed.

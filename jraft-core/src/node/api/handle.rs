@@ -87,7 +87,7 @@ impl Node {
     /// `start_app` or `start_forwarding`.
     pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-        // Blocking the event loop or a worker thread could deadlock.
+        // Blocking the event loop or the FSM worker could deadlock.
         if is_blocking && !self.inner.is_on_event_loop_or_fsm_worker() {
             return self.inner.enqueue_task(task, &WhenFull::Wait);
         }
@@ -440,7 +440,7 @@ impl Node {
 
     fn get_leader(&self) -> Result<RaftResponse, Status> {
         let status = self.status();
-        let not_member = Rejection::not_member(&status);
+        let not_member = Rejection::if_not_member(&status);
         let no_leader_error = || match not_member {
             Some(reason) => reason.into(),
             None => Status::new(RaftError::EAGAIN, "Unknown leader"),

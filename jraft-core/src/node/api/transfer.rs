@@ -126,5 +126,5 @@ impl NodeImpl {
 /// empty configuration, and gets `None`: it may be added at any time, so the caller should keep
 /// waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
-    Rejection::not_member(node).filter(|_| !node.conf.is_empty())
+    Rejection::if_not_member(node).filter(|_| !node.conf.is_empty())
 }

@@ -252,7 +252,7 @@ impl NodeState {
 
     /// Returns whether a candidate with a non-empty log requested a vote recently, which shows that
     /// the group has already bootstrapped.
-    pub(in crate::raft) fn has_seen_nonempty_log(&self, now: MonoTime) -> bool {
+    pub(in crate::raft) fn has_seen_candidate_with_log(&self, now: MonoTime) -> bool {
         let max_age = self.timing().election_timeout * 10;
         self.election.nonempty_log_seen_at.is_some_and(|seen_at| now.since(seen_at) < max_age)
     }
@@ -273,7 +273,7 @@ impl NodeState {
     /// - In a forced configuration, any member may have lost data, and there are no recorded
     ///   incarnations to reveal which. Requiring every vote ensures that the member with the most
     ///   up-to-date log wins.
-    pub(in crate::raft) fn ballot(&self) -> Ballot {
+    pub(in crate::raft) fn new_election_ballot(&self) -> Ballot {
         let old_conf = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
         if !self.has_log() || self.has_forced_conf() {
             return Ballot::unanimous(&self.conf.conf, old_conf);

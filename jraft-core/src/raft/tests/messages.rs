@@ -60,7 +60,7 @@ impl Group {
         term: u64,
         last_log: LogId,
     ) -> PendingResponse {
-        self.request(to, vote_request(from, to, term, last_log, false))
+        self.request(to, vote_request(from, to, term, last_log, /* pre_vote */ false))
     }
 
     pub(super) fn pre_vote(
@@ -70,7 +70,7 @@ impl Group {
         term: u64,
         last_log: LogId,
     ) -> PendingResponse {
-        self.request(to, vote_request(from, to, term, last_log, true))
+        self.request(to, vote_request(from, to, term, last_log, /* pre_vote */ true))
     }
 
     pub(super) fn append(&mut self, request: AppendEntriesRequest) -> PendingResponse {
@@ -79,7 +79,7 @@ impl Group {
     }
 
     pub(super) fn heartbeat(&mut self, from: usize, to: usize, term: u64) -> PendingResponse {
-        self.append(append((from, to), term, LogId::NONE, &[], 0))
+        self.append(append((from, to), term, LogId::NONE, &[], /* committed */ 0))
     }
 
     pub(super) fn timeout_now(&mut self, from: usize, to: usize, term: u64) -> PendingResponse {

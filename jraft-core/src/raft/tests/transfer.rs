@@ -1,4 +1,7 @@
 //! Leadership transfer, on request and when the leader shuts down or fails.
+//!
+//! `group.propose(i, count)` proposes `count` tasks on node `i`, `group.act(i, ..)` runs an event
+//! handler on node `i`, and `group.settle()` delivers packets until none is in flight.
 
 use std::time::Duration;
 

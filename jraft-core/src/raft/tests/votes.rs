@@ -1,5 +1,8 @@
 //! Handling of vote, pre-vote and TimeoutNow requests: which are granted, and when the response is
 //! sent.
+//!
+//! The request helpers, such as `group.vote(from, to, term, ..)`, take node numbers and then a
+//! term. `at(index, term)` is a log ID, and `data(index, term)` is a log entry.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
@@ -10,6 +13,10 @@ use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
+
+// The expected results for `check_vote`.
+const GRANTED: bool = true;
+const REJECTED: bool = false;
 
 /// Returns a group of three in which only node 0 runs. That node has the given `term` and `vote`,
 /// and one log entry for each of `terms`.
@@ -36,14 +43,14 @@ fn check_vote(group: &mut Group, from: usize, term: u64, last: LogId, granted: b
 #[test]
 fn grants_one_vote_per_term() {
     let mut group = voter(4, None, &[]);
-    check_vote(&mut group, 1, 4, LogId::NONE, true);
-    check_vote(&mut group, 1, 4, LogId::NONE, true);
-    check_vote(&mut group, 2, 4, LogId::NONE, false);
-    check_vote(&mut group, 2, 3, LogId::NONE, false);
+    check_vote(&mut group, 1, 4, LogId::NONE, GRANTED);
+    check_vote(&mut group, 1, 4, LogId::NONE, GRANTED);
+    check_vote(&mut group, 2, 4, LogId::NONE, REJECTED);
+    check_vote(&mut group, 2, 3, LogId::NONE, REJECTED);
     assert_eq!(group.state(0).term().0, 4);
     let mut group = voter(4, None, &[]);
     group.heartbeat(2, 0, 6).append_result();
-    check_vote(&mut group, 1, 6, LogId::NONE, true);
+    check_vote(&mut group, 1, 6, LogId::NONE, GRANTED);
 }
 
 #[test]
@@ -62,19 +69,19 @@ fn rejects_vote_for_stale_log() {
 }
 
 #[test]
-fn repeats_vote_only_for_up_to_date_log() {
+fn grants_repeated_request_only_if_log_is_up_to_date() {
     let mut group = voter(5, Some(1), &[1, 2, 2]);
-    check_vote(&mut group, 1, 5, at(3, 2), true);
-    check_vote(&mut group, 1, 5, at(2, 2), false);
+    check_vote(&mut group, 1, 5, at(3, 2), GRANTED);
+    check_vote(&mut group, 1, 5, at(2, 2), REJECTED);
     assert_eq!(group.disk(0).durable.meta.voted_for, Some(peer(1)));
 }
 
 #[test]
 fn adopts_higher_term_before_deciding_vote() {
     let mut group = voter(2, Some(2), &[1, 2]);
-    check_vote(&mut group, 1, 7, at(2, 2), true);
+    check_vote(&mut group, 1, 7, at(2, 2), GRANTED);
     let mut group = voter(2, Some(2), &[1, 2]);
-    check_vote(&mut group, 1, 7, at(1, 1), false);
+    check_vote(&mut group, 1, 7, at(1, 1), REJECTED);
     assert_eq!(group.disk(0).durable.meta, meta_with_vote(7, None));
 }
 
@@ -85,11 +92,11 @@ fn vote_request_of_same_term_causes_no_step_down() {
     group.cut_links = vec![(1, 0), (2, 0)];
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert_eq!(group.state(0).role(), Role::Candidate);
-    check_vote(&mut group, 1, 1, at(9, 1), false);
+    check_vote(&mut group, 1, 1, at(9, 1), REJECTED);
     assert_eq!(group.state(0).role(), Role::Candidate);
     let mut group = Group::new(3);
     group.elect(0);
-    check_vote(&mut group, 1, 1, at(9, 1), false);
+    check_vote(&mut group, 1, 1, at(9, 1), REJECTED);
     assert_eq!(group.state(0).role(), Role::Leader);
 }
 
@@ -112,10 +119,10 @@ fn grants_no_vote_if_persisting_fails() {
 #[test]
 fn vote_survives_restart() {
     let mut group = voter(1, None, &[]);
-    check_vote(&mut group, 1, 100, LogId::NONE, true);
+    check_vote(&mut group, 1, 100, LogId::NONE, GRANTED);
     group.restart(0);
-    check_vote(&mut group, 2, 100, LogId::NONE, false);
-    check_vote(&mut group, 1, 100, LogId::NONE, true);
+    check_vote(&mut group, 2, 100, LogId::NONE, REJECTED);
+    check_vote(&mut group, 1, 100, LogId::NONE, GRANTED);
 }
 
 #[test]
@@ -126,7 +133,7 @@ fn own_vote_survives_crash_right_after_save() {
     group.crash_keeping(0, /* surviving_writes */ 0, /* keeps_meta */ true);
     group.start(0);
     group.resume_disk(0);
-    check_vote(&mut group, 1, 2, at(9, 1), false);
+    check_vote(&mut group, 1, 2, at(9, 1), REJECTED);
     assert_eq!(group.state(0).role(), Role::Follower);
     // The next campaign uses a new term.
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
@@ -165,7 +172,7 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
     let mut group = voter(1, None, &[]);
     group.pause_disk(0);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
-    let mut entries = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], 0));
+    let mut entries = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], /* committed */ 0));
     let mut heartbeat = group.heartbeat(2, 0, 3);
     assert!(vote.get().is_none() && entries.get().is_none() && heartbeat.get().is_none());
     assert_eq!(
@@ -179,7 +186,7 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
         "a rejection must not be deferred"
     );
     assert_eq!(
-        group.append(append((1, 0), 2, LogId::NONE, &[], 0)).append_result(),
+        group.append(append((1, 0), 2, LogId::NONE, &[], /* committed */ 0)).append_result(),
         Some((3, false, None))
     );
     assert_eq!(group.timeout_now(1, 0, 2).timeout_now_result(), Some((3, false)));
@@ -194,13 +201,13 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
 fn granting_vote_resets_election_timer() {
     let mut group = voter(1, None, &[]);
     group.advance_ms(999);
-    check_vote(&mut group, 1, 2, LogId::NONE, true);
+    check_vote(&mut group, 1, 2, LogId::NONE, GRANTED);
     let deadline = group.members[0].timers[&TimerKind::Election];
     assert!(deadline.since(group.now).as_millis() >= 1000, "the timer must restart");
     group.advance_ms(999);
     group.fire(0, TimerKind::Election);
     assert!(group.net.is_empty(), "a timeout that was queued before the grant must be ignored");
-    check_vote(&mut group, 2, 2, LogId::NONE, false);
+    check_vote(&mut group, 2, 2, LogId::NONE, REJECTED);
 }
 
 #[test]
@@ -208,8 +215,8 @@ fn rejecting_vote_does_not_reset_election_timer() {
     let mut group = voter(5, None, &[1, 2]);
     let original_timers = group.members[0].timers.clone();
     group.advance_ms(500);
-    check_vote(&mut group, 1, 5, at(1, 1), false);
-    check_vote(&mut group, 1, 4, at(9, 4), false);
+    check_vote(&mut group, 1, 5, at(1, 1), REJECTED);
+    check_vote(&mut group, 1, 4, at(9, 4), REJECTED);
     assert_eq!(group.members[0].timers, original_timers);
 }
 
@@ -217,8 +224,9 @@ fn rejecting_vote_does_not_reset_election_timer() {
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.advance_ms(2000);
-    // A pre-vote request does record two facts in the state: that a candidate had a non-empty log,
-    // and that a candidate had a stale log. Send a request of each kind before capturing the state.
+    // A pre-vote request does change the state in two ways: the node records that a candidate had a
+    // non-empty log, and that a candidate had a stale log. Send a request of each kind before
+    // capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
     let (original_state, timers) =

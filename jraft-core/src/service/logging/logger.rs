@@ -89,7 +89,8 @@ impl Inbox {
         drop(self.queue.push(task));
     }
 
-    async fn write_all(self: Arc<Self>) {
+    /// The main loop of the logging thread: executes queued tasks until the queue is closed.
+    async fn run(self: Arc<Self>) {
         let mut work = Vec::new();
         while self.queue.take(&mut work).await {
             let lines = work.iter().filter(|task| matches!(task, LogTask::Line(..))).count();
@@ -108,7 +109,7 @@ pub(in crate::service) struct LogThread {
 impl LogThread {
     pub(in crate::service) fn start() -> std::io::Result<Arc<Self>> {
         let inbox = Arc::<Inbox>::default();
-        start_thread("jraft-log", Arc::clone(&inbox).write_all())?;
+        start_thread("jraft-log", Arc::clone(&inbox).run())?;
         Ok(Arc::new(Self { inbox }))
     }
 
@@ -133,6 +134,7 @@ impl Drop for LogThread {
     }
 }
 
+/// A drain that queues each line for the logging thread, which passes it to `logger`.
 struct Relay {
     logger: Logger,
     thread: AssertUnwindSafe<Arc<LogThread>>,

@@ -41,7 +41,7 @@ enum Fault {
     OneFsyncDropsPages,
 }
 
-/// Injects a disk error into a sync, and asserts that all later calls fail too.
+/// Injects `fault` so that `log.sync()` fails, and asserts that all later calls fail too.
 fn assert_failure_is_permanent(fault: Fault) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();

@@ -1,5 +1,8 @@
-//! Tests for segment preallocation, retirement (removal from the log) and recycling, for oversized
-//! entries, and for the order of disk operations.
+//! Tests for segment preallocation, retirement (removal from the log) and recycling, for entries
+//! that are larger than a segment, and for the order of disk operations.
+//!
+//! The *active* segment receives the appends. A *prepared* segment has been created in advance, and
+//! becomes active next.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::Durable;
@@ -78,7 +81,7 @@ fn large_pending_buffer_is_written_before_sync() {
 }
 
 #[test]
-fn preallocates_incrementally_without_worker() {
+fn preallocates_in_small_steps_without_background_thread() {
     let disk = new_disk();
     let size = 8 << 20;
     let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), size).unwrap();
@@ -98,8 +101,8 @@ fn preallocates_incrementally_without_worker() {
     );
 }
 
-/// Opens a log that keeps at most five segment files, unless its live entries need more. Two files
-/// make up `target_bytes`, and the engine always allows three more.
+/// Opens a log that keeps at most five segment files, unless its live entries need more:
+/// `target_bytes` is the size of two segments, and the engine allows three files beyond the target.
 fn open_with_small_target(disk: &SimDisk) -> Log {
     let options = WalOptions {
         segment_bytes: SMALL_SEGMENT,
@@ -247,12 +250,15 @@ fn oversized_entry_skips_prepared_segment() {
 
 /// Returns whether a segment still contains a batch from an earlier use of its file.
 ///
-/// Such a batch is recognized by its durable watermark. In a batch written since the file was
-/// recycled, the watermark points into the same segment or the previous one.
+/// Each batch header records the position up to which the log was durable when the batch was
+/// written. In a batch written since the file was recycled, that position is in the same segment or
+/// the previous one. In a stale batch, it is in an older segment.
 fn has_stale_batch(disk: &SimDisk) -> bool {
     segments(disk).iter().any(|path| {
         let bytes = disk.bytes(path);
-        // The offsets are those of `SegmentHeader::sequence` (16) and `BatchHeader::durable` (24).
+        // Batches follow the 4096-byte segment header, are aligned to 8 bytes, and start with the
+        // magic `JRAFTGRP`. The field offsets are those of `SegmentHeader::sequence` (16) and
+        // `BatchHeader::durable` (24).
         let sequence = get_u64(&bytes, 16);
         (4096..bytes.len()).step_by(8).any(|offset| {
             bytes[offset..].starts_with(b"JRAFTGRP") && get_u64(&bytes, offset + 24) + 1 < sequence
@@ -296,6 +302,7 @@ fn recycled_segment_never_exposes_stale_records() {
 
 #[test]
 fn reused_sequence_number_gets_new_salt() {
+    // The salt is a random value in the segment header, chosen whenever a segment is created.
     let salt = |disk: &SimDisk| disk.bytes(&segment(2))[32..40].to_vec();
     let disk = new_disk();
     let mut log = open(&disk).unwrap();

@@ -57,6 +57,7 @@ impl SimSnapshots {
             // The snapshot may be intact: an injected disk fault can make the read itself fail.
             Err(_) if self.context.armed_faults.lock().has_disk_fault() => {}
             Err(error) => {
+                // I-21 is the number of the violated invariant in `tests/sim/INVARIANTS.md`.
                 let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
                 self.context.executor.fail(message);
             }
@@ -103,8 +104,8 @@ impl SnapshotStorage for SimSnapshots {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.inner.open()?;
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
-        let op = self.context.disk.last_op_number();
-        self.context.durability.lock().on_snapshot_opened(last.unwrap_or_default(), op);
+        let last_disk_op = self.context.disk.last_op_number();
+        self.context.durability.lock().on_snapshot_opened(last.unwrap_or_default(), last_disk_op);
         Ok(opened)
     }
 
@@ -126,8 +127,8 @@ impl SnapshotStorage for SimSnapshots {
         let files = self.inner.publish(draft, installed)?;
         if self.context.executor.is_alive(self.context.pid) {
             self.check_published(&*files, installed);
-            let op = self.context.disk.last_op_number();
-            self.context.durability.lock().on_snapshot_published(op);
+            let last_disk_op = self.context.disk.last_op_number();
+            self.context.durability.lock().on_snapshot_published(last_disk_op);
         }
         Ok(files)
     }

@@ -1,6 +1,9 @@
 //! The candidate's side of an election: timeouts, pre-vote, campaign and vote responses.
 //!
 //! See Raft thesis 3.4 and 9.6. Corresponds to `NodeImpl#preVote` and `electSelf` in SOFAJRaft.
+//!
+//! The handlers record election timeouts and vote results in `election.no_leader`, a tracker that
+//! uses them to diagnose why the group has no leader.
 
 use std::sync::Arc;
 
@@ -44,12 +47,12 @@ impl NodeState {
     fn diagnose_no_leader(&mut self, step: &mut Step) {
         let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
             && !self.election.no_leader.has_vote_results();
-        // The other member, if any, for which the configuration records this node's data directory.
+        // This is `Some` if this node runs on a data directory that belongs to another member.
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let context = ElectionContext {
             me: self.me().clone(),
-            is_excluded: !is_member && self.has_log() && directory_owner.is_none(),
+            is_excluded_from_conf: !is_member && self.has_log() && directory_owner.is_none(),
             other_voters: self.other_voters(),
             blocker: self
                 .campaign_blocker(step.now)
@@ -91,7 +94,7 @@ impl NodeState {
             ),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
-            (!self.has_log() && self.has_seen_nonempty_log(now), CampaignBlocker::GroupExists),
+            (!self.has_log() && self.has_seen_candidate_with_log(now), CampaignBlocker::GroupExists),
             (
                 self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
                 CampaignBlocker::Halted,
@@ -117,7 +120,7 @@ impl NodeState {
         }
         self.election.pre_vote_round += 1;
         let round = self.election.pre_vote_round;
-        let mut ballot = self.ballot();
+        let mut ballot = self.new_election_ballot();
         let has_won = ballot.grant(self.me());
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
@@ -210,7 +213,7 @@ impl NodeState {
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         step.update_timer(TimerKind::Vote, TimerAction::Restart);
         let own_vote_write_id = self.persist.writes.meta_write_id();
-        let ballot = self.ballot();
+        let ballot = self.new_election_ballot();
         let incarnations = Incarnations::default();
         let reports = PeerReports::default();
         self.election.candidacy =
@@ -278,15 +281,16 @@ impl NodeState {
             return step.record(LogEvent::DataLoss(sent.peer.clone()));
         }
         candidacy.incarnations.record(&sent.peer, response.incarnation);
+        // The voter's report carries the versions that it supports and its wall clock time.
         candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
         if candidacy.ballot.grant(&sent.peer) {
             self.become_leader(step);
         }
     }
 
-    /// Retries an election that reached no quorum in time. A node with priority 0, which leads only
-    /// if no other member can, does not retry. It steps down and waits for further election
-    /// timeouts.
+    /// Retries an election that reached no quorum in time. A node with priority 0 should lead only
+    /// if no other member can, so it does not retry at once: it becomes a follower, and campaigns
+    /// again only after further election timeouts.
     pub(in crate::raft) fn on_vote_timeout(&mut self, step: &mut Step) {
         if self.role != Role::Candidate || self.is_own_vote_pending() {
             return;

@@ -15,11 +15,11 @@
 //!
 //! # Bootstrap
 //!
-//! A candidate with an empty log needs the votes of **all** voters (`NodeState::ballot`), and sets
-//! `needs_all_votes` in its request. A voter only votes for a log at least as up to date as its
-//! own, so each such vote proves that the voter's log is empty too. If a majority were enough, two
-//! of three members could lose their disks and then bootstrap a new, empty group, although the
-//! third still has the data.
+//! A candidate with an empty log needs the votes of **all** voters
+//! (`NodeState::new_election_ballot`), and sets `needs_all_votes` in its request. A voter only
+//! votes for a log at least as up to date as its own, so each such vote proves that the voter's log
+//! is empty too. If a majority were enough, two of three members could lose their disks and then
+//! bootstrap a new, empty group, although the third still has the data.
 //!
 //! A node with an empty log campaigns a few milliseconds after startup, so the group forms as soon
 //! as its last member is up. If the members have different election priorities, the node waits for

@@ -130,7 +130,7 @@ impl NodeState {
             return Some(VoteRejection::NewerLog);
         }
         let is_bootstrap = request.last_log == LogId::NONE;
-        (is_bootstrap && (!request.needs_all_votes || self.has_seen_nonempty_log(now)))
+        (is_bootstrap && (!request.needs_all_votes || self.has_seen_candidate_with_log(now)))
             .then_some(VoteRejection::BootstrapDenied)
     }
 

@@ -61,7 +61,7 @@ pub(crate) struct ElectionContext {
     pub(crate) blocker: Option<CampaignBlocker>,
     pub(crate) has_log: bool,
     /// Whether the latest configuration in this node's log excludes it.
-    pub(crate) is_excluded: bool,
+    pub(crate) is_excluded_from_conf: bool,
     /// Whether this node's configuration was forced with `reset-peers`, and no leader has been
     /// elected since.
     pub(crate) has_forced_conf: bool,
@@ -176,7 +176,7 @@ impl NoLeader {
     /// Returns whether this node was removed from the group. An uncommitted removal can be
     /// reverted, so it does not count while the other voters still accept this node as a member.
     fn was_removed(&self, context: &ElectionContext) -> bool {
-        context.is_excluded
+        context.is_excluded_from_conf
             && (context.blocker == Some(CampaignBlocker::NotVoter)
                 || self.is_rejected_as_non_member())
     }

@@ -8,8 +8,8 @@ fn entry(index: u64, term: u64) -> LogEntry {
     LogEntry::data(LogId::new(LogIndex(index), Term(term)), vec![1].into())
 }
 
-fn conf(log_id: (u64, u64), peers: &str) -> ConfigurationEntry {
-    let id = LogId::new(LogIndex(log_id.0), Term(log_id.1));
+fn conf((index, term): (u64, u64), peers: &str) -> ConfigurationEntry {
+    let id = LogId::new(LogIndex(index), Term(term));
     ConfigurationEntry::new(id, peers.parse().unwrap(), Default::default())
 }
 
@@ -56,8 +56,8 @@ fn panics_on_compacting_uncommitted_entries() {
 #[test]
 fn install_retains_suffix_of_matching_log() {
     let mut log = log();
-    let is_retained = log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1"));
-    assert!(is_retained);
+    let is_suffix_retained = log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1"));
+    assert!(is_suffix_retained);
     assert_eq!(
         (log.first(), log.last().index, log.committed()),
         (LogIndex(6), LogIndex(6), LogIndex(5))
@@ -67,14 +67,14 @@ fn install_retains_suffix_of_matching_log() {
 
 #[test]
 fn install_resets_conflicting_or_short_log() {
-    for base in [LogId::new(LogIndex(5), Term(4)), LogId::new(LogIndex(9), Term(4))] {
+    for snapshot_last in [LogId::new(LogIndex(5), Term(4)), LogId::new(LogIndex(9), Term(4))] {
         let mut log = log();
-        let is_retained = log.install_snapshot(base, conf((8, 4), "a:1"));
-        assert!(!is_retained, "{base}");
-        assert_eq!((log.last(), log.committed(), log.durable()), (base, base.index, base.index));
-        assert_eq!(log.term_at(base.index), Some(Term(4)));
+        let is_suffix_retained = log.install_snapshot(snapshot_last, conf((8, 4), "a:1"));
+        assert!(!is_suffix_retained, "{snapshot_last}");
+        assert_eq!((log.last(), log.committed(), log.durable()), (snapshot_last, snapshot_last.index, snapshot_last.index));
+        assert_eq!(log.term_at(snapshot_last.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
-        let next = base.index.0 + 1;
+        let next = snapshot_last.index.0 + 1;
         log.append(EntrySlice::new(EntryBatch::new(vec![entry(next, 4)])));
         assert_eq!(log.take_unwritten().len(), 1);
     }
@@ -129,14 +129,14 @@ fn retains_replacement_entries_until_durable() {
         append(&mut log, 11..=20, 3);
         log.take_unwritten();
         log.record_write(WriteId(1), LogIndex(20));
-        let base = entry(10, if installs_snapshot { 2 } else { 1 }).id;
+        let new_last = entry(10, if installs_snapshot { 2 } else { 1 }).id;
         if installs_snapshot {
-            assert!(!log.install_snapshot(base, ConfigurationEntry::default()));
+            assert!(!log.install_snapshot(new_last, ConfigurationEntry::default()));
         } else {
-            log.truncate_suffix(base.index);
+            log.truncate_suffix(new_last.index);
         }
         log.on_durable(WriteId(1));
-        assert_eq!((log.last(), log.durable()), (base, base.index));
+        assert_eq!((log.last(), log.durable()), (new_last, new_last.index));
 
         append(&mut log, 11..=12, 2);
         log.record_write(WriteId(2), LogIndex(12));

@@ -56,6 +56,7 @@ impl Churn {
         while harness.cluster.size() < MAX_SERVERS {
             harness.cluster.add_server().await?;
         }
+        // Reset the longest interval between acknowledged writes, so that startup does not count.
         harness.workload_stats.take_longest_gap();
         let members = (0..INITIAL_CLUSTER_SIZE).collect();
         Ok(Self { members, changes: Changes::default(), rng })
@@ -180,7 +181,7 @@ fn describe(plan: &Plan, leader: usize, harness: &Harness) -> String {
     };
     match plan.fault {
         Fault::Kill(victim) => {
-            format!("{change}, killed {} during the change", name(victim, false))
+            format!("{change}, killed {} during the change", name(victim, /* is_dead */ false))
         }
         _ => change,
     }
