@@ -1,4 +1,7 @@
 //! Client behaviour when the server is slow, unresponsive, down or restarted.
+//!
+//! `run_paused` runs a test in virtual time. `append(first_index, count)` builds an AppendEntries
+//! request, and the fake node responds to it with `append_response(first_index)`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -188,7 +191,7 @@ fn stops_retrying_unused_endpoint() {
 fn connect_times_out_and_bounds_queued_calls() {
     run_paused(async {
         let fixture = ClientFixture::new();
-        fixture.net.state.lock().should_hang = true;
+        fixture.net.state.lock().should_connect_hang = true;
         let started = Instant::test_now();
         let short_call =
             fixture.client.call(&fixture.endpoint, RaftRequest::Ping, Duration::from_millis(300));
@@ -201,7 +204,7 @@ fn connect_times_out_and_bounds_queued_calls() {
         // While the client is connecting, it queues at most 4 MiB, so 6 of these 10 calls are
         // rejected.
         let fixture = ClientFixture::new();
-        fixture.net.state.lock().should_hang = true;
+        fixture.net.state.lock().should_connect_hang = true;
         let body = Bytes::from(vec![0; 1 << 20]);
         let calls: Vec<_> = (0..10)
             .map(|_| {
@@ -459,7 +462,7 @@ fn stopping_event_loop_fails_calls() {
 }
 
 #[test]
-fn closed_port_drops_connections_and_can_reopen() {
+fn closing_listener_drops_connections_and_frees_port() {
     for net in [Arc::new(PipeNet::new()) as Arc<dyn Net>, Arc::new(TcpNet)] {
         run(async {
             // This socket is bound but not listening, so that no other process gets the port while
@@ -532,7 +535,7 @@ fn reconnects_after_enoent_and_dns_change() {
         let client = old_server.factory.client();
         let member = "member:1".parse().unwrap();
         // Both servers respond with ENOENT, because neither hosts the group "unknown".
-        let call = async || client.call(&member, vote("unknown", 7), TIMEOUT).await.unwrap_err();
+        let call = async || client.call(&member, vote("unknown", /* term */ 7), TIMEOUT).await.unwrap_err();
         call().await;
         *net.address.lock() = new_addr;
         while new_server.node.requests.lock().is_empty() {
@@ -558,7 +561,7 @@ fn reaches_candidate_at_its_observed_address() {
             format!("member.invalid:{}", server.endpoint.port()).parse().unwrap();
         let ping = || client.call(&member, RaftRequest::Ping, TIMEOUT);
         assert!(ping().await.unwrap_err().is_not_sent());
-        let RaftRequest::RequestVote(mut request) = vote("counter", 7) else { unreachable!() };
+        let RaftRequest::RequestVote(mut request) = vote("counter", /* term */ 7) else { unreachable!() };
         request.server = member.clone().into();
         client.call(&server.endpoint, RaftRequest::RequestVote(request), TIMEOUT).await.unwrap();
         while let Err(error) = ping().await {

@@ -1,4 +1,6 @@
 //! How a client distinguishes a dead connection from an idle or slow one.
+//!
+//! Heartbeats here are the keepalive frames of the Bolt RPC protocol, not Raft heartbeats.
 
 use std::time::Duration;
 
@@ -176,6 +178,8 @@ fn large_request_on_slow_link_keeps_connection() {
                 let elapsed_ms = started.elapsed().as_millis() as usize;
                 assert!((800..=900).contains(&(elapsed_ms / mib)), "{elapsed_ms} ms for {mib} MiB");
             }
+            // The connection also stays open if a call times out while its request is still being
+            // sent.
             let expiring_call = call(8, 4);
             read_slowly(&mut server, 1250).await;
             assert!(matches!(expiring_call.await, Err(RpcError::TimedOut { .. })));

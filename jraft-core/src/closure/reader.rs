@@ -24,7 +24,8 @@ pub(crate) struct Reader {
 struct Permit(Arc<AtomicUsize>);
 
 impl Reader {
-    /// Registers a read, or returns `sender` if `max_pending` reads are already pending.
+    /// Creates a read and counts it in `pending`. Returns `sender` as the error if `max_pending`
+    /// reads are already pending.
     pub(crate) fn new(
         sender: oneshot::Sender<ReadResult>,
         option: ReadOnlyOption,
@@ -39,6 +40,7 @@ impl Reader {
         }
     }
 
+    /// Returns how the leader confirms its leadership for this read: by quorum or by lease.
     pub(crate) const fn option(&self) -> ReadOnlyOption {
         self.option
     }

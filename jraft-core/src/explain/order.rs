@@ -1,8 +1,9 @@
-//! Merges the records of several members into causal order.
+//! Merges the event histories of several members into causal order. A [`Record`] is one event, with
+//! its timestamp (`at`) and the member that recorded it (`by`).
 //!
-//! With clock skew, an effect can have an earlier timestamp than its cause. This shows that the
-//! clock of the member that recorded the effect is behind, so all of that member's records are
-//! shifted forward.
+//! With clock skew, an effect can have an earlier timestamp than its cause. In that case the clock
+//! of the member that recorded the effect is behind, so all of that member's records are shifted
+//! forward.
 
 use std::collections::BTreeMap;
 

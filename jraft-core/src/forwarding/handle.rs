@@ -56,9 +56,9 @@ impl RawHandle {
     /// Proposes a command from any member. The returned future resolves to the state machine's
     /// reply.
     ///
-    /// The command is queued before this method returns, with the exception described at
-    /// [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried for
-    /// up to `rpc_default_timeout`. If the leader fails, this member determines from the log
+    /// The command is queued before this method returns, unless backpressure delays it as described
+    /// at [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried
+    /// for up to `rpc_default_timeout`. If the leader fails, this member determines from the log
     /// whether the command can still commit, and retries only if it cannot, so the command is
     /// applied at most once.
     ///
@@ -115,14 +115,15 @@ impl RawHandle {
         self.member.forwarding.last_replied_index()
     }
 
-    /// Returns the highest application version that the log records as supported by all members.
+    /// Returns the highest application version that all members support, according to the log.
     #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
         self.member.forwarding.recorded_app_version()
     }
 
     /// Submits a command that already starts with its `envelope` header. `id` is the request ID in
-    /// that header, and `version` is the application version that the command requires.
+    /// that header, and `version` is the application version that the command requires. The
+    /// returned `Delivery` is the future of the command's result.
     pub(crate) fn submit_encoded(
         &self,
         id: Option<RequestId>,
@@ -138,6 +139,7 @@ impl RawHandle {
         Delivery::start(self.member.clone(), command.into(), Requirements::new(version, id))
     }
 
+    /// Returns a future that fails with `error`, for a command that was rejected before submission.
     #[cfg(feature = "app")]
     pub(crate) fn reject(&self, error: Rejection) -> Delivery {
         #[cfg(feature = "sim")]
@@ -158,7 +160,7 @@ impl RawHandle {
     /// Proposes a command that requires application version `version`. Behaves like
     /// [`propose_once`](Self::propose_once) if `id` is set, and like [`propose`](Self::propose)
     /// otherwise.
-    pub fn propose_version(
+    pub fn propose_requiring_version(
         &self,
         id: Option<RequestId>,
         command: &[u8],

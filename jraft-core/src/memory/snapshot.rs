@@ -25,7 +25,7 @@ pub struct MemorySnapshotStorage {
 struct Published {
     newest: Option<Arc<Snapshot>>,
     /// Whether `newest` came from the leader, and `finish_install` has not been called for it.
-    installed: bool,
+    is_install_pending: bool,
 }
 
 /// The files of a draft (a snapshot that is still being written). `table`, which lists the files
@@ -47,7 +47,7 @@ impl SnapshotStorage for MemorySnapshotStorage {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let published = self.published.lock();
         let newest = published.newest.clone().map(|newest| newest as Arc<dyn SnapshotFiles>);
-        Ok(OpenedSnapshot::new(newest, published.installed))
+        Ok(OpenedSnapshot::new(newest, published.is_install_pending))
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
@@ -58,7 +58,7 @@ impl SnapshotStorage for MemorySnapshotStorage {
     fn publish(
         &mut self,
         _draft: Box<dyn SnapshotDraft>,
-        installed: bool,
+        is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
         let Content { files, table } = std::mem::take(&mut *self.draft.lock());
         let table = table.ok_or_else(|| StorageError::Other("the draft is not sealed".into()))?;
@@ -73,12 +73,12 @@ impl SnapshotStorage for MemorySnapshotStorage {
             )));
         }
         let snapshot = Arc::new(Snapshot { files, table });
-        *published = Published { newest: Some(Arc::clone(&snapshot)), installed };
+        *published = Published { newest: Some(Arc::clone(&snapshot)), is_install_pending: is_from_leader };
         Ok(snapshot)
     }
 
     fn finish_install(&mut self) -> Result<(), StorageError> {
-        self.published.lock().installed = false;
+        self.published.lock().is_install_pending = false;
         Ok(())
     }
 

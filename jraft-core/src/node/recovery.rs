@@ -43,9 +43,9 @@ pub(super) fn checked_meta(
     Ok(meta)
 }
 
-/// Checks that the log contains the snapshot's last entry or starts immediately after it. The check
-/// is skipped if a crash interrupted a snapshot installation, because the snapshot then replaces
-/// the log.
+/// Checks that the log contains the snapshot's last entry or starts immediately after it
+/// (`Recovered::continues`). The check is skipped if a crash interrupted a snapshot installation,
+/// because the snapshot then replaces the log.
 fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<(), StorageError> {
     let first = log.first;
     let last = log.last;

@@ -35,8 +35,8 @@ impl<T> WorkQueue<T> {
         self.push_or_merge(work, |_, work| Some(work))
     }
 
-    /// Queues `work`. If the queue is closed, drops `work` instead. If `work` holds a reply
-    /// channel, the caller that waits on it then sees the channel close.
+    /// Queues `work`, or drops it if the queue is closed. Dropping it also drops any reply channel
+    /// that it holds, so a caller that waits for the reply sees the channel close.
     pub(crate) fn send(&self, work: T) {
         drop(self.push(work));
     }

@@ -44,7 +44,7 @@ impl Net for TcpNet {
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {
         let endpoint = endpoint.clone();
         Box::pin(async move {
-            let listeners = open_port(&endpoint).await?;
+            let listeners = bind_local_addresses(&endpoint).await?;
             let addresses: io::Result<_> = listeners.iter().map(TcpListener::local_addr).collect();
             Ok(Box::new(TcpAccept { listeners, addresses: addresses? }) as Box<dyn Accept>)
         })
@@ -81,6 +81,8 @@ async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> 
                 Poll::Ready(Ok(stream)) => return Poll::Ready(Ok(stream)),
                 Poll::Ready(Err(error)) => {
                     drop(attempts.remove(i));
+                    // Keep the previous error if this attempt was refused, so that any other kind
+                    // of error takes precedence.
                     let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
                     let error = previous_error.take().filter(|_| is_refused).unwrap_or(error);
                     if attempts.is_empty() {
@@ -105,7 +107,7 @@ async fn connect(address: SocketAddr) -> io::Result<Box<dyn Stream>> {
 
 /// Listens on every address of the endpoint's host that belongs to this machine, because a client
 /// may connect to any address that the host name resolves to.
-async fn open_port(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
+async fn bind_local_addresses(endpoint: &Endpoint) -> io::Result<Vec<TcpListener>> {
     let mut port = port_number(endpoint)?;
     if endpoint.host().is_empty() {
         return bind_all_interfaces(port).map(|listener| vec![listener]);

@@ -31,7 +31,7 @@ pub struct NetState {
     /// The time of each connection attempt, relative to the first.
     attempts: Vec<Duration>,
     first_attempt_at: Option<Instant>,
-    pub should_hang: bool,
+    pub should_connect_hang: bool,
     pub is_connect_slow: bool,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
     pub send_buffer_bytes: usize,
@@ -43,7 +43,7 @@ impl Net for UnreliableNet {
         let mut state = self.state.lock();
         let first_attempt_at = *state.first_attempt_at.get_or_insert_with(Instant::now);
         state.attempts.push(first_attempt_at.elapsed());
-        if state.should_hang {
+        if state.should_connect_hang {
             return Box::pin(std::future::pending());
         }
         let (connect_future, is_connect_slow, send_buffer_bytes) =

@@ -56,10 +56,11 @@ fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Ve
     }
 }
 
-fn check_quorum(node: usize, id: LogId, term: Term, view: &dyn NodeView, facts: &Facts) -> Verdict {
-    if id.term != term {
+fn check_quorum(node: usize, id: LogId, leader_term: Term, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    if id.term != leader_term {
         return Err(format!(
-            "I-10: leader {node} of term {term} committed {id} of another term by counting replicas"
+            "I-10: leader {node} of term {leader_term} committed {id} of another term by \
+             counting replicas"
         ));
     }
     let has_entry = |peer: &PeerId| {
@@ -84,6 +85,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
+    /// Returns a leader whose entries have the terms in `log`, with commit index `committed`.
     fn leader(term: u64, log: &[u64], committed: u64) -> FakeNode {
         FakeNode::new(Role::Leader, term, log).committed(committed)
     }

@@ -15,6 +15,8 @@ pub struct Membership;
 impl Check for Membership {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
+            // A configuration that was forced without consensus (`reset_peers`) is in no log, so
+            // `check_uses_newest` does not apply once one has been forced.
             Observation::Inspected { .. } if facts.was_conf_forced => Ok(()),
             Observation::Inspected { node, view } => check_uses_newest(*node, *view, facts),
             Observation::Appends { node, entries, .. } => {
@@ -23,7 +25,7 @@ impl Check for Membership {
                     confs.filter_map(|conf| Some((facts.confs.get(conf.id)?.clone(), conf)));
                 match known.find(|(known, conf)| !entries_have_same_members(known, conf)) {
                     Some((known, conf)) => Err(format!(
-                        "I-18: node {node} wrote {}, but that entry is {}",
+                        "I-18: node {node} wrote {}, but the known entry with that ID is {}",
                         describe_conf(&conf),
                         describe_conf(&known)
                     )),
@@ -89,6 +91,8 @@ mod tests {
 
     /// Returns a group in which the entry with index 2 and term 1 is a joint configuration that
     /// removes node 2. An entry with index 2 and another term is not a configuration.
+    ///
+    /// The arguments of `conf` are the index, the term, the voters and the old voters.
     fn world() -> World<Membership> {
         let mut world = World::new(Membership);
         world.inspect(0, &follower(conf(0, 0, &[2, 0, 1], &[]), &[1])).unwrap();

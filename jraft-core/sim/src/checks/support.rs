@@ -65,7 +65,7 @@ pub(super) struct FakeNode {
     pub(super) snapshot: LogId,
     /// The number of messages waiting for an fsync.
     pub(super) deferred: usize,
-    /// The size of the entries in memory.
+    /// The total size of the entries in memory.
     pub(super) bytes: usize,
     /// For each peer: its ID, match index, next index, and number of requests in flight.
     pub(super) peers: Vec<(PeerId, u64, u64, usize)>,
@@ -231,8 +231,8 @@ impl<C: Check> World<C> {
     /// Appends one durable entry for each element of `terms` to the log of `node`.
     pub(super) fn persist_entries(&self, node: usize, terms: &[u64]) {
         let mut durability = self.facts.nodes[node].durability.lock();
-        let from = durability.durable_log().last().0;
-        durability.on_log_appended(&entries(from, terms));
+        let last_index = durability.durable_log().last().0;
+        durability.on_log_appended(&entries(last_index, terms));
         durability.on_log_synced(DISK_OP, &Ok(()));
     }
 
@@ -272,10 +272,10 @@ pub(super) fn entry(index: u64, term: u64, data: &'static str) -> LogEntry {
     LogEntry::data(id(index, term), Bytes::from_static(data.as_bytes()))
 }
 
-/// Returns one entry for each element of `terms`, starting at index `from + 1`.
-pub(super) fn entries(from: u64, terms: &[u64]) -> Vec<LogEntry> {
+/// Returns one entry for each element of `terms`, starting at index `prev_index + 1`.
+pub(super) fn entries(prev_index: u64, terms: &[u64]) -> Vec<LogEntry> {
     let entry = |(index, &term)| entry(index, term, "x");
-    (from + 1..).zip(terms).map(entry).collect()
+    (prev_index + 1..).zip(terms).map(entry).collect()
 }
 
 pub(super) fn fingerprint(index: u64, term: u64, data: &'static str) -> Fingerprint {

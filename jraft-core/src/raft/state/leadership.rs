@@ -1,8 +1,8 @@
 //! The state that exists only while a node is the leader.
 //!
 //! In SOFAJRaft a replicator has its own lock, can outlive its term, and must check for that before
-//! each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped in the
-//! same step in which the node steps down.
+//! each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped as
+//! soon as the node steps down.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,7 +28,8 @@ pub(crate) struct Leadership {
     /// Builds and sends the requests of all replicators.
     pub(crate) sender: Sender,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
-    /// The supported versions and the wall clock that each peer last reported.
+    /// What each peer last reported: the protocol and application versions that it supports, its
+    /// wall clock, and whether its state machine has halted.
     pub(crate) reports: PeerReports,
     /// Compares each peer's hash of its applied entries with the leader's.
     pub(crate) log_hash_check: LogHashCheck,
@@ -38,7 +39,7 @@ pub(crate) struct Leadership {
     pub(crate) ballot_box: BallotBox,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
-    start_index: Option<LogIndex>,
+    uncommitted_first_own_index: Option<LogIndex>,
     /// The commit index to send to the followers when the commit broadcast timer fires, or `None`
     /// if that timer is stopped.
     pub(crate) pending_commit_broadcast: Option<LogIndex>,
@@ -49,8 +50,8 @@ pub(crate) struct Leadership {
     pub(crate) change: Option<Box<Change>>,
     /// The incarnations (data directory IDs) that peers reported in this term.
     pub(crate) incarnations: Incarnations,
-    /// Voters that lost their data, and do not count toward a quorum until the leader readmits
-    /// them.
+    /// Voters that lost their data. They do not count toward a quorum until the leader readmits
+    /// them, that is, records their new incarnation in a configuration entry.
     pub(crate) awaiting_readmission: Vec<PeerId>,
     /// Callers that requested a membership change whose target equals the current configuration,
     /// for example by replacing a member with itself after it lost its data. They receive a
@@ -58,8 +59,9 @@ pub(crate) struct Leadership {
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) earliest_readmission_at: MonoTime,
-    /// The leader does not request a lease before this time. After a failed transfer, its target
-    /// may still campaign, and a lease would stop the voters from voting for that target.
+    /// The leader does not ask the voters for a leader lease before this time. After a failed
+    /// leadership transfer, the target may still campaign, and a lease would stop the voters from
+    /// voting for it.
     pub(crate) earliest_lease_request_at: MonoTime,
     /// The number of periodic lease checks that found no valid lease. Used to log a warning.
     pub(crate) checks_without_lease: u32,
@@ -80,7 +82,7 @@ impl Leadership {
             log_hash_check: LogHashCheck::default(),
             last_replicator_version: 0,
             ballot_box: BallotBox::new(last_index.next()),
-            start_index: Some(last_index.next()),
+            uncommitted_first_own_index: Some(last_index.next()),
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,
@@ -171,21 +173,21 @@ impl Leadership {
 
     /// Returns the index of this leader's first entry when `committed` first reaches it, and `None`
     /// otherwise.
-    pub(crate) fn take_first_index_if_committed(
+    pub(crate) fn take_first_own_index_if_committed(
         &mut self,
         committed: LogIndex,
     ) -> Option<LogIndex> {
-        self.start_index.take_if(|start| *start <= committed)
+        self.uncommitted_first_own_index.take_if(|start| *start <= committed)
     }
 
     /// Returns whether this leader's first entry is committed.
     pub(crate) const fn is_first_entry_committed(&self) -> bool {
-        self.start_index.is_none()
+        self.uncommitted_first_own_index.is_none()
     }
 
     /// Returns the index of this leader's first entry, or `None` if that entry is committed.
     pub(crate) const fn first_own_index_if_uncommitted(&self) -> Option<LogIndex> {
-        self.start_index
+        self.uncommitted_first_own_index
     }
 
     /// Summarizes the health of the peers. `last_index` is the leader's last log index.

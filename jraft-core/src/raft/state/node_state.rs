@@ -1,7 +1,8 @@
 //! The complete Raft state of a node, and the operations that all handlers share.
 //!
 //! Corresponds to the fields of `NodeImpl` in SOFAJRaft. Each handler is an `impl NodeState` block
-//! under `raft::handler`.
+//! under `raft::handler`. A *step* is the handling of one event; [`Step`] holds its time and
+//! collects its effects, such as messages to send.
 
 use std::sync::Arc;
 
@@ -45,13 +46,15 @@ pub(crate) struct NodeState {
     pub(in crate::raft) voted_for: Option<PeerId>,
     pub(in crate::raft) leader: Option<PeerId>,
     pub(in crate::raft) log: Log,
-    /// The active configuration: the latest one in the log, a forced one, or the initial one.
+    /// The active configuration: the latest one in the log, one that an operator forced without
+    /// consensus, or the initial one.
     pub(in crate::raft) conf: Arc<ConfigurationEntry>,
     /// Leader-only state. `Some` exactly while the role is `Leader` or `Transferring`.
     pub(in crate::raft) leadership: Option<Box<Leadership>>,
     /// The fatal error that stopped this node.
     pub(in crate::raft) error: Option<Status>,
     pub(in crate::raft) election: ElectionState,
+    /// Tracks writes to disk, and the messages that wait for them.
     pub(in crate::raft) persist: PersistState,
     pub(in crate::raft) membership: MembershipState,
     pub(in crate::raft) read: ReadState,
@@ -144,7 +147,7 @@ impl NodeState {
             (false, true) => step.update_timer(TimerKind::Election, TimerAction::Stop),
             _ => {}
         }
-        self.election.priority = Priority::new(&self.setup, &self.conf, None);
+        self.election.priority = Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
@@ -229,7 +232,7 @@ impl NodeState {
         self.health.halt.as_ref().map(|halt| &halt.halted)
     }
 
-    /// Returns the reason with which requests are rejected if the state machine has halted.
+    /// If the state machine has halted, returns the reason with which requests are rejected.
     pub(in crate::raft) fn halt_reason(&self) -> Option<Reason> {
         self.halted().map(|halted| Reason::Halted(halted.reason.clone()))
     }
@@ -239,7 +242,7 @@ impl NodeState {
         self.conf.list_peers().into_iter().filter(|peer| peer != self.me()).collect()
     }
 
-    /// Returns the likely cause if this node has had no leader for a long time.
+    /// If this node has had no leader for a long time, returns the likely cause.
     pub(crate) const fn no_leader_diagnosis(&self) -> Option<&Status> {
         self.election.no_leader.diagnosis()
     }
@@ -335,7 +338,7 @@ impl NodeState {
         let leader_first_index = self
             .leadership
             .as_mut()
-            .and_then(|leadership| leadership.take_first_index_if_committed(upto));
+            .and_then(|leadership| leadership.take_first_own_index_if_committed(upto));
         if let Some(leader_first_index) = leader_first_index {
             self.commit_range(from, leader_first_index, step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));

@@ -1,4 +1,7 @@
 //! Stalled disks and state machines, busy peers, and commit broadcasts in an idle group.
+//!
+//! `group.propose(node, count)` proposes `count` tasks on a node, and `group.settle()` delivers
+//! messages until none is in flight.
 
 use std::time::Duration;
 
@@ -230,7 +233,7 @@ fn commit_broadcast_skips_followers_receiving_entries() {
         group.settle();
         group.propose(0, 1);
         group.fire(0, TimerKind::CommitBroadcast);
-        assert_eq!(group.take(|packet| packet.kind() == "Heartbeat").len(), 0);
+        assert_eq!(group.take(|packet| packet.kind() == "Heartbeat").len(), 0, "no broadcast must be sent");
         group.settle();
     }
 }

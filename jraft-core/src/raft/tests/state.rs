@@ -12,7 +12,8 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
-/// Applies `mutate` to a follower that voted for node 1 in term 3, and finishes the step.
+/// Applies `mutate` to a follower that voted for node 1 in term 3 and has entries of terms 1 and 3.
+/// Then calls `finish_step`, which checks the invariants.
 fn mutate_follower(mutate: impl FnOnce(&mut NodeState)) {
     let image = DiskImage { meta: meta_with_vote(3, Some(&peer(1))), log: log(&[1, 3]) };
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");

@@ -135,7 +135,7 @@ impl ClientInterceptor for Interceptor {
         let command =
             Command { number, key: UNUSED_KEY, call: Call::App }.encode_with_app_command(command);
         let attempt = requests.begin(number, id, self.pid, executor.now());
-        let proposal = self.member.propose_version(id, &command, version);
+        let proposal = self.member.propose_requiring_version(id, &command, version);
         let pending = PendingProposal { number, attempt, has_request_id: id.is_some() };
         let task = self.clone().await_result(proposal, pending, callback);
         executor.spawn(Some(self.pid), "request", Box::pin(task));

@@ -21,8 +21,11 @@ const MAX_LINES: usize = 100_000;
 const DEFAULT_LINES: usize = 400;
 
 struct TimelineState {
+    /// The peer ID of each node.
     peers: Vec<PeerId>,
+    /// The last recorded role and term of each node.
     roles: Vec<Option<(Role, Term)>>,
+    /// The log ID of the last recorded configuration of each node.
     conf_ids: Vec<LogId>,
     lines: std::collections::VecDeque<Line>,
 }
@@ -187,7 +190,8 @@ impl slog::Serializer for Fields {
 }
 
 /// Formats a request. For example, `Vote b:1 t3 last 7@2` is a RequestVote to peer `b:1` in term 3,
-/// from a candidate whose last entry has index 7 and term 2.
+/// from a candidate whose last entry has index 7 and term 2. `Append b:1 t3 7@2 +4 c6` carries four
+/// entries that follow entry `7@2`, and the commit index 6.
 pub fn format_request(request: &RaftRequest) -> String {
     match request {
         RaftRequest::RequestVote(vote) => {

@@ -14,9 +14,9 @@ use crate::raft::state::replication::replicator::Replicator;
 impl NodeState {
     /// Returns the voter with the highest match index, breaking ties by priority.
     ///
-    /// Skips voters that are unresponsive or whose state machine has halted. Also skips those with
-    /// priority 0, unless all voters have priority 0. A voter that must wait for an earlier leader
-    /// lease to expire before it can campaign ranks last.
+    /// Skips voters that are unresponsive, whose last request failed, or whose state machine has
+    /// halted. Also skips those with priority 0, unless all voters have priority 0. A voter that
+    /// must wait for an earlier leader lease to expire before it can campaign ranks last.
     pub(in crate::raft::handler) fn best_successor(&self, now: MonoTime) -> Option<&Replicator> {
         let leadership = self.leadership.as_ref()?;
         let voters = self.conf.list_peers();
@@ -28,12 +28,13 @@ impl NodeState {
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
-        let can_campaign = |successor: &Replicator| {
+        // Leases can delay a campaign only if this leader uses them.
+        let can_campaign_at_once = |successor: &Replicator| {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
         candidates
             .max_by_key(|(successor, priority)| {
-                (can_campaign(successor), successor.matched(), *priority)
+                (can_campaign_at_once(successor), successor.matched(), *priority)
             })
             .map(|(successor, _)| successor)
     }
@@ -79,7 +80,9 @@ impl NodeState {
         else {
             return;
         };
-        if self.resolve_transfer_target(Some(target.clone()), step.now).is_ok() {
+        let can_start_transfer =
+            self.resolve_transfer_target(Some(target.clone()), step.now).is_ok();
+        if can_start_transfer {
             self.election.priority_transfer.record_attempt(step.now, timeout);
             let responder = None;
             self.start_transfer(target, timeout, Cause::Priority, responder, step);

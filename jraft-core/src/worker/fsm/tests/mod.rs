@@ -77,9 +77,10 @@ impl FsmHost for Recorder {
 fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     let (machine, host) = (Box::new(recorder.clone()), Arc::new(recorder.clone()));
-    FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmThread::new(1)), reader, None)
+    FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmThread::new(/* max_completions */ 1)), reader, /* snapshots */ None)
 }
 
+/// Passes `notices` to a new worker, and returns the state machine callbacks that it made.
 fn callbacks_for(notices: &[FsmNotice]) -> Vec<&'static str> {
     let recorder = Recorder::default();
     let mut fsm_worker = fsm_worker(&recorder);
@@ -160,16 +161,16 @@ fn halted_state_machine_only_receives_shutdown() {
     let conf_entry = LogEntry::configuration(id(5, 7), EntryPeers::default());
     let slices = vec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
-    let notice = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
+    let leader_start = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
     // Entry 3 of term 7 is `FAILING_ENTRY`, so the first `apply` halts the state machine.
     let commands = [
-        notice(7),
+        leader_start(7),
         read(3),
         apply(1, &[7, 7, 7, 7]),
         read(1),
         FsmCommand::Apply(range),
         apply(6, &[7; 3]),
-        notice(8),
+        leader_start(8),
         FsmCommand::SaveSnapshot(JobId(1)),
         FsmCommand::Notice(FsmNotice::Error(shutdown_status())),
         FsmCommand::Shutdown(sender),

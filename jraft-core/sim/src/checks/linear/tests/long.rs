@@ -91,7 +91,7 @@ fn detects_stale_read_at_end() {
 #[test]
 fn detects_future_read_regardless_of_preprocessing() {
     let mut history =
-        register_history(Load { unknown_percent: 0, ..LONG_LOAD }, 30, &mut SimRng::new(4));
+        register_history(Load { unknown_percent: 0, ..LONG_LOAD }, /* cas_percent */ 30, &mut SimRng::new(4));
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
@@ -104,7 +104,7 @@ fn detects_future_read_regardless_of_preprocessing() {
 /// written only once.
 #[test]
 fn detects_two_successful_swaps() {
-    let mut history = register_history(LONG_LOAD, 40, &mut SimRng::new(5));
+    let mut history = register_history(LONG_LOAD, /* cas_percent */ 40, &mut SimRng::new(5));
     let is_successful_cas = |operation: &&RegisterOp| {
         matches!(
             operation.completion,
@@ -198,7 +198,7 @@ fn exhausted_budget_is_inconclusive() {
     // every subset of the writes.
     let mut history = register_history(
         Load { clients: 1, unknown_percent: 0, failed_percent: 0, operations: 24 },
-        0,
+        /* cas_percent */ 0,
         &mut SimRng::new(7),
     );
     for (value, operation) in (1..).zip(&mut history) {

@@ -1,12 +1,15 @@
 //! Tests of the operations that can proceed on a full disk.
 //!
 //! Writes are built with `append_command(slot, index, bytes)` and `meta_command(slot, write_id)`,
-//! where `slot` identifies the group. The write ID of an append equals its index.
+//! where `slot` identifies the group. The write ID of an append equals its index. In the fake
+//! engine, `capacity` is the number of entries that still fit on the disk, and `compacted` lists
+//! the first index of the log after each compaction or reset.
 
 use jraft_spi::LogIndex;
 
 use super::*;
 
+/// Returns a command that discards the whole log, which then continues at `next_index`.
 fn reset_command(write_id: u64, next_index: u64) -> Command {
     let write = Write::Log(LogChange::Reset(LogIndex(next_index)));
     Command::Write { slot: 0, writes: vec![(write, WriteId(write_id))] }
