@@ -2,7 +2,8 @@
 //!
 //! The follower's state machine holds a string, which `follower.text()` returns. `follower.leader`
 //! is a scripted transport that acts as the leader. `RemoteSnapshot::new` takes the last index and
-//! the string, and the number passed to `request`, `install` and `install_success` is a term.
+//! the string, and the number passed to `request`, `install`, `install_success` and
+//! `install_response` is a term. The follower is `PEERS[1]`, and the first leader is `PEERS[0]`.
 #![cfg(feature = "wal")]
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -162,11 +163,11 @@ fn newer_snapshot_cancels_older_download() {
         let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
         let (_, first) = start_download(&follower, &old).await;
         let older = RemoteSnapshot::new(5, "five").request(PEERS[0], 1);
-        let newer_message = "A newer snapshot is under installing";
+        let expected_message = "A newer snapshot is under installing";
         assert_rejected(
             follower.leader.send_request(older).await,
             RaftError::EINVAL,
-            newer_message,
+            expected_message,
         );
         let second = follower.leader.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
@@ -369,7 +370,8 @@ fn local_files_are_reused_unless_corrupt() {
             let mut snapshot = RemoteSnapshot::new(index, text);
             snapshot.add("common", &[7; 500]);
             // A file that ends with the CRC-32 of its preceding content always has the same overall
-            // CRC-32. This file differs between snapshots, so it must not be reused despite that.
+            // CRC-32. `self_checksummed` is such a file. Its content differs between snapshots, so
+            // it must not be reused although its checksum matches.
             let (body, mut self_checksummed) = (index.to_be_bytes(), index.to_be_bytes().to_vec());
             self_checksummed.extend(FileChecksum::from_reader(&body[..]).unwrap().1.to_le_bytes());
             snapshot.add("self_checksummed", &self_checksummed);

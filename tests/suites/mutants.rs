@@ -38,7 +38,7 @@ fn programs() -> &'static Programs {
     built.as_ref().unwrap_or_else(|| panic!("the mutated sources failed to build: see above"))
 }
 
-/// Runs a program in the copy with the given mutant active, if any.
+/// Runs a program in the mutated copy of the sources, with the given mutant active, if any.
 fn run_in_copy(mut program: Command, mutant: Option<&str>) -> Output {
     program.env_remove(MUTANT_ENV_VAR).envs(mutant.map(|mutant| (MUTANT_ENV_VAR, mutant)));
     program.current_dir(copy_dir()).stdin(Stdio::null()).output().unwrap()
@@ -73,7 +73,8 @@ fn test_path(name: &str) -> String {
     if is_full_path { name.to_owned() } else { format!("raft::tests::{name}") }
 }
 
-/// Replays a plan in the simulator and returns the violated invariant, if any.
+/// Replays a plan (a file that describes one simulation and its faults) in the simulator, and
+/// returns the violated invariant, if any.
 fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<String> {
     let mut replay = Command::new(sim);
     replay.args(["replay", plan]);
@@ -151,7 +152,8 @@ fn every_mutant_is_detected() {
     );
 }
 
-/// Skips [`SCHEDULES_TEST`], because the unit tests of `jraft-core` already run it without mutants.
+/// This test skips [`SCHEDULES_TEST`], because the unit tests of `jraft-core` already run it
+/// without mutants.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
 fn detectors_pass_without_mutants() {
@@ -168,7 +170,8 @@ fn detectors_pass_without_mutants() {
     assert_eq!(failures.collect::<Vec<_>>(), [""; 0]);
 }
 
-/// Follows the simulator's printed instructions from a failure to a minimized plan.
+/// Makes a simulation fail, replays the plan that the simulator's output names, and shrinks that
+/// plan to a smaller one that still fails.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
 fn mutant_failure_is_replayed_and_shrunk() {

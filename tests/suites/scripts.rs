@@ -1,4 +1,6 @@
-//! Runs the scenario scripts in `tests/sim/scripts`, with one test per file.
+//! Runs the scenario scripts in `tests/sim/scripts`, with one test per file. Each script starts
+//! with a description of its scenario. Some, such as `leader_fail` and `recover_follower`, keep the
+//! name of the SOFAJRaft test that they port.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;

@@ -115,6 +115,7 @@ fn is_active_leader(node: &NodeStatus) -> bool {
     node.role == Role::Leader && node.halted.is_none()
 }
 
+/// Returns whether the node has stepped down or its state machine has halted.
 fn has_lost_leadership(node: &NodeStatus) -> bool {
     !node.role.is_leader_like() || node.halted.is_some()
 }

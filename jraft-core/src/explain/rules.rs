@@ -1,7 +1,9 @@
 //! Rules that determine why a node lost leadership.
 //!
-//! The rules are tried in order, and the first one whose evidence is complete determines the cause.
-//! What a member reports about itself takes precedence over what other members infer.
+//! Each rule examines a `TermEnd`: the events that the members recorded around the end of one
+//! leader's term. The rules are tried in order, and the first one whose evidence is complete
+//! determines the cause. What a member reports about itself takes precedence over what other
+//! members infer.
 
 use jraft_spi::{Cause, PeerId};
 
@@ -183,8 +185,9 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down_record()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
-    // A leader that gets no responses retries infrequently. Even a peer that it can reach may
-    // therefore have received nothing shortly before the step-down, so allow for that gap.
+    // A leader that gets no responses retries infrequently, so even a reachable peer may have
+    // received nothing just before the step-down. It is therefore enough that the peer received a
+    // message at least half a timeout after the leader's longest wait for a response began.
     let received_from_leader = |peer: &&PeerId| {
         let mut follower_views =
             term_end.follower_views().filter(|follower| follower.member == *peer);
@@ -203,7 +206,7 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     }
     let peer = unresponsive_peers
         .iter()
-        .find(|peer| is_inbound_only(term_end, peer, step_down_at, step_down))?;
+        .find(|peer| is_link_one_way_from_peer(term_end, peer, step_down_at, step_down))?;
     let text = format!(
         "its messages did not reach {peer}, although messages from {peer} arrived: the \
          outbound link is down or slow"
@@ -214,7 +217,7 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
 /// Returns whether the old leader received a message from `peer` during a period in which `peer`
 /// received nothing from the old leader. That period is either just before the step-down, or later,
 /// when `peer` was leader and reported the old leader as unresponsive.
-fn is_inbound_only(
+fn is_link_one_way_from_peer(
     term_end: &TermEnd<'_>,
     peer: &PeerId,
     step_down_at: u64,
@@ -310,8 +313,8 @@ fn find_unresponsive_peers(step_down: &StepDown) -> Option<Vec<&PeerId>> {
     (!unresponsive_peers.is_empty()).then_some(unresponsive_peers)
 }
 
-/// Returns how long the peer with the oldest response had been silent at the step-down, in
-/// milliseconds.
+/// Returns the longest time, in milliseconds, for which any peer had not responded when the leader
+/// stepped down.
 fn longest_silence(step_down: &StepDown) -> u64 {
     step_down.peers.iter().map(|(_, elapsed, _)| *elapsed).max().unwrap_or_default()
 }

@@ -1,5 +1,9 @@
-//! The state that a member's FSM worker shares with the application's handles and with the
-//! processors of incoming requests.
+//! The state that a member's FSM worker shares with the application's handles (`AppHandle` and
+//! `RawHandle`) and with the processors of incoming requests.
+//!
+//! *Group time* is the wall-clock time that the leader writes into log entries, so every member
+//! sees the same time when it applies an entry. In a *hash check*, all members hash their state at
+//! the same log index, and the leader compares the hashes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +141,7 @@ impl ForwardingState {
     }
 
     /// On a follower, forgets any state divergence that the previous hash check found. Called when
-    /// a new check starts, whose result the leader will report.
+    /// a new check starts, because the leader will report the result of that check.
     pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {

@@ -1,4 +1,6 @@
-//! A node's election, vote, step-down, heartbeat and commit broadcast timers.
+//! A node's timers. A follower runs the election timer, and a candidate runs the vote timer, which
+//! limits how long it waits for votes. A leader runs the heartbeat and commit broadcast timers, and
+//! the step-down timer, which makes it check that it still has a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +53,7 @@ impl NodeTimers {
         match action {
             TimerAction::Stop => timer.stop(),
             TimerAction::Restart => timer.restart(),
+            // The first delay is shortened by `elapsed`.
             TimerAction::RestartWithElapsed(elapsed) => timer.restart_since(elapsed),
         }
     }
@@ -65,8 +68,8 @@ impl NodeTimers {
     }
 }
 
-/// Returns the function that computes each delay of a `kind` timer from the timer's period.
-/// Election and vote timeouts are randomized on every firing to avoid repeated split votes.
+/// Returns the function that computes each delay of a `kind` timer from the timer's period. For the
+/// election and vote timers, it adds a new random jitter each time, to avoid repeated split votes.
 fn delay_adjuster(kind: TimerKind, id: &NodeId, options: &NodeOptions, env: &Env) -> Adjust {
     let purpose = match kind {
         TimerKind::Election => "election timeout",

@@ -76,6 +76,9 @@ impl RaftGroupService {
 ///
 /// Use `start_app` if the state fits in memory, `start_forwarding` if you manage its storage
 /// yourself, and `start` to share a group with SOFAJRaft or to port code from it.
+///
+/// An *envelope* is a header that this library adds to each command. A *state hash check* verifies
+/// that all members have the same state.
 #[must_use = "a builder does nothing until it is started"]
 pub struct RaftGroupBuilder {
     group: Result<GroupId, ParseError>,

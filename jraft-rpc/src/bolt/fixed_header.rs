@@ -6,8 +6,9 @@ use super::error::{CONTENT, FrameError, guess_protocol};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
-/// The fixed-size start of a frame. Three variable-length parts follow it: the class name, the bolt
-/// header (a separate field, despite its name) and the content.
+/// The fixed-size start of a frame. Three variable-length parts follow it: the class name, the
+/// *bolt header* and the content. The bolt header is bolt's name for the second part, not for this
+/// struct.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FixedHeader {
     pub(crate) kind: FrameKind,
@@ -133,12 +134,12 @@ fn read_prefix(bytes: &[u8], accepts: Accepts) -> Result<Option<(u8, u16)>, Fram
         _ => return Err(FrameError::NotBolt { looks_like: guess_protocol(bytes) }),
     }
     let Some(kind) = bytes.get(1).copied() else { return Ok(None) };
-    let (required_accepts, expected_command) = match kind {
+    let (direction, expected_command) = match kind {
         TYPE_RESPONSE => (Accepts::Responses, COMMAND_RESPONSE),
         TYPE_REQUEST | TYPE_ONE_WAY => (Accepts::Requests, COMMAND_REQUEST),
         _ => return Err(FrameError::UnknownType(kind)),
     };
-    if required_accepts != accepts {
+    if direction != accepts {
         return Err(FrameError::UnexpectedType(kind));
     }
     let Some(command) = bytes.get(2..4) else { return Ok(None) };

@@ -70,7 +70,7 @@ impl PortLimits {
     /// Returns whether a connection that holds `held_bytes` of memory must pause reading. This is
     /// the case if the port exceeds its memory budget and the connection holds more than an equal
     /// share of that budget.
-    pub(super) fn is_over_budget(&self, held_bytes: usize) -> bool {
+    pub(super) fn must_pause_reading(&self, held_bytes: usize) -> bool {
         let share = self.max_held_bytes / (self.max_clients + self.max_pending);
         held_bytes > share && self.held_bytes.load(Ordering::Relaxed) > self.max_held_bytes
     }

@@ -46,12 +46,12 @@ impl Connection {
     async fn handshake(&self, stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
         let Some(tls_acceptor) = &self.context.acceptor else { return Ok(stream) };
         let result = tls_acceptor.handshake(stream, &self.client_addr).await;
-        let Authenticated { stream, peer } = result.inspect_err(|error| {
+        let Authenticated { stream, peer: identity } = result.inspect_err(|error| {
             if error.kind() != io::ErrorKind::UnexpectedEof {
                 self.warn("rejected a connection", &error.to_string());
             }
         })?;
-        if let Some(identity) = peer {
+        if let Some(identity) = identity {
             drop(self.client_identity.set(identity));
         }
         Ok(stream)
@@ -177,7 +177,7 @@ impl Connection {
         let limits = &self.context.limits;
         let must_wait = || {
             let state = self.state.lock();
-            state.kind != ConnectionKind::Member && limits.is_over_budget(state.held_bytes)
+            state.kind != ConnectionKind::Member && limits.must_pause_reading(state.held_bytes)
         };
         while must_wait() {
             self.context.env.sleep(MEMORY_POLL_INTERVAL).await;

@@ -18,7 +18,7 @@ struct Change<'a> {
 ///
 /// # Errors
 ///
-/// Returns the edits that do not match the file, each with its pattern.
+/// Returns an error message that lists each edit that does not match the file, with its text.
 pub(super) fn insert_mutants(source: &str, edits: &[(&str, &Edit)]) -> Result<String, String> {
     let code = non_whitespace(source);
     let (mut changes, mut errors) = (Vec::new(), Vec::new());
@@ -36,7 +36,7 @@ pub(super) fn insert_mutants(source: &str, edits: &[(&str, &Edit)]) -> Result<St
     }
     // A nested change sorts after the change that contains it.
     changes.sort_by_key(|change| (change.range.start, Reverse(change.range.end)));
-    with_switches(source, 0..source.len(), &changes)
+    insert_switches(source, 0..source.len(), &changes)
 }
 
 /// Returns the non-whitespace bytes with their offsets.
@@ -94,7 +94,7 @@ fn split_edit(text: &str) -> Option<[&str; 4]> {
 
 /// Returns the text of `range` with its changes applied. Changes may be nested or have identical
 /// ranges.
-fn with_switches(
+fn insert_switches(
     source: &str,
     range: Range<usize>,
     changes: &[Change<'_>],
@@ -108,7 +108,7 @@ fn with_switches(
             let other = other.mutant;
             return Err(format!("{mutant} and {other} overlap: both must mark all of\n{overlap}"));
         }
-        let fallback = with_switches(source, span.clone(), inner)?;
+        let fallback = insert_switches(source, span.clone(), inner)?;
         text.push_str(&source[offset..span.start]);
         text.push_str(&switch(mutant, &source[span.clone()], &fallback, mutated_code));
         (offset, rest) = (span.end, following);
@@ -120,8 +120,8 @@ fn with_switches(
 /// Returns code that runs `mutated_code` if the mutant is active, and `fallback` otherwise.
 /// `fallback` is `original` with the switches of any nested mutants.
 fn switch(mutant: &str, original: &str, fallback: &str, mutated_code: &str) -> String {
-    // An inserted variable, item or visibility is needed by other edits of the mutant, so it cannot
-    // be placed inside an `if`.
+    // If an edit inserts a `let` statement or a `pub`, other edits of the same mutant depend on
+    // that declaration. It is therefore inserted unconditionally, not inside an `if`.
     let is_declaration = ["let ", "pub"].iter().any(|word| mutated_code.starts_with(word));
     if original.is_empty() && is_declaration {
         return format!(" {mutated_code} ");
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn inactive_mutant_keeps_original_code() {
-        for (edit, woven) in [
+        for (edit, mutated) in [
             (
                 "if [-a < b-]{+true+} {",
                 "if (if jraft_spi::is_mutant_active(\"M1\") { true } else { a < b }) { c(); }",
@@ -167,19 +167,19 @@ mod tests {
                 "if a < b {  if jraft_spi::is_mutant_active(\"M1\") { d(); } else { c(); }  }",
             ),
         ] {
-            assert_eq!(apply_mutants("if a < b { c(); }", &[edit]).as_deref(), Ok(woven), "{edit}");
+            assert_eq!(apply_mutants("if a < b { c(); }", &[edit]).as_deref(), Ok(mutated), "{edit}");
         }
     }
 
     #[test]
-    fn mutants_may_be_identical_in_range_or_nested() {
-        let woven =
+    fn mutant_ranges_may_be_equal_or_nested_but_not_overlap_partly() {
+        let mutated =
             apply_mutants("x = a + b;", &["[-a + b-]{+1+}", "[-a + b-]{+2+}", "[-a-]{+3+} + b"]);
         let part = "(if jraft_spi::is_mutant_active(\"M3\") { 3 } else { a }) + b";
         let second = format!("(if jraft_spi::is_mutant_active(\"M2\") {{ 2 }} else {{ {part} }})");
         let expected =
             format!("x = (if jraft_spi::is_mutant_active(\"M1\") {{ 1 }} else {{ {second} }});");
-        assert_eq!(woven, Ok(expected));
+        assert_eq!(mutated, Ok(expected));
         let error = apply_mutants("a + b + c", &["[-a + b-]{+1+}", "[-b + c-]{+2+}"]).unwrap_err();
         assert_eq!(error, "M1 and M2 overlap: both must mark all of\na + b + c");
     }

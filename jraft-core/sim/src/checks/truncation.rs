@@ -28,7 +28,7 @@ impl Truncation {
         if log.len() as u64 == last.index.0 && log.last().is_none_or(|&term| term == last.term) {
             return Ok(());
         }
-        let previous = &facts.nodes[node];
+        let previous = &facts.nodes[node]; // The node's state at its previous inspection.
         // A lower bound on the term of the leader that caused the truncation.
         let leader_term = previous.term.max(last.term);
         while let Some(&term) = log.last() {

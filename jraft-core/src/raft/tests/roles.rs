@@ -1,4 +1,14 @@
 //! Role transitions: what causes them, what they report, and which timers they leave running.
+//!
+//! Nodes are identified by their index. The helpers take these arguments:
+//! - `group.heartbeat(from, to, term)` and `group.vote(from, to, term, last_log_id)` send a
+//!   request. `append_result()` returns the response as `(term, success, last_index)`, and
+//!   `vote_result()` as `(term, granted)`.
+//! - `group.transfer(leader, target)` starts a leadership transfer.
+//! - `at(index, term)` is a log ID.
+//! - `group.take(filter)` removes packets from the network and returns them.
+//! - `group.act(node, handler)` runs a handler and executes its effects, whereas `group.step`
+//!   leaves the effects in the node's outbox.
 
 use std::time::Duration;
 
@@ -37,7 +47,7 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
 }
 
 #[test]
-fn leader_without_followers_cannot_force_reelection() {
+fn deposed_leader_is_not_reelected_while_its_followers_are_down() {
     let mut group = group_with_leader();
     group.crash(1);
     group.crash(2);
@@ -332,15 +342,15 @@ fn callbacks_get_sofajraft_status_codes() {
     assert_eq!(after_timeout(1, TimerKind::Election), leader_lost);
     assert_eq!(after_timeout(0, TimerKind::StepDown).error(), RaftError::ERAFTTIMEDOUT);
 
-    let higher_response = stop_reason(0, |group| {
+    let higher_term_response = stop_reason(0, |group| {
         group.fire(0, TimerKind::Heartbeat);
         let request = group.take(|_| true).remove(0);
         group.respond(request, Ok(append_response(2, false, None)));
         group.settle();
     });
-    assert_eq!(higher_response.error(), RaftError::EHIGHERTERMRESPONSE);
-    let higher_vote = stop_reason(0, |group| drop(group.vote(1, 0, 2, at(9, 1))));
-    assert_eq!(higher_vote.error(), RaftError::EHIGHERTERMRESPONSE);
+    assert_eq!(higher_term_response.error(), RaftError::EHIGHERTERMRESPONSE);
+    let higher_term_vote_request = stop_reason(0, |group| drop(group.vote(1, 0, 2, at(9, 1))));
+    assert_eq!(higher_term_vote_request.error(), RaftError::EHIGHERTERMRESPONSE);
     let new_leader = stop_reason(0, |group| drop(group.heartbeat(1, 0, 2)));
     assert_eq!(new_leader.error(), RaftError::ENEWLEADER);
     let transfer = stop_reason(0, |group| drop(group.transfer(0, Some(1))));

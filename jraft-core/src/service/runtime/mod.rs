@@ -57,9 +57,10 @@ pub(super) struct Inner {
     engines_by_dir:
         Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// The function that stops each running member, keyed by the member's pointer value. The node
-    /// ID would not be a unique key: a stopping member releases its ID before it is removed from
-    /// this list, so a new member with the same ID may start in between.
+    /// The function that stops each running member (a node with its storage and listener), keyed by
+    /// the member's address in memory. The node ID would not be a unique key: a stopping member
+    /// releases its ID before it is removed from this list, so a new member with the same ID may
+    /// start in between.
     pub(super) members: Mutex<Vec<(usize, StopMember)>>,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.

@@ -30,7 +30,8 @@ pub(crate) type WhenApplied = Box<dyn FnOnce(Result<(), Status>) + Send>;
 pub(crate) enum FsmCommand {
     Apply(ApplyRange),
     Notice(FsmNotice),
-    /// Complete a task that was not applied.
+    /// Report the outcome of a task that was not applied: run its callback, `done`, and then drop
+    /// the `context` that the application attached to it.
     Complete {
         done: Option<Done>,
         context: Option<Context>,
@@ -38,8 +39,8 @@ pub(crate) enum FsmCommand {
     },
     /// Track orphans: tasks that were still pending when this node stepped down.
     Orphans(Vec<AcceptedTask>),
-    /// Complete the orphans of the given term and earlier terms with an unknown outcome. Sent when
-    /// they have timed out.
+    /// Report an unknown outcome to the orphans of the given term and earlier terms. Sent when they
+    /// have timed out.
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
     CompleteDroppedTask(Callback, Outcome),
@@ -53,8 +54,9 @@ pub(crate) enum FsmCommand {
 }
 
 impl Work for FsmCommand {
-    /// Runs the command's completion callback, if any, on the current thread. A panic is swallowed
-    /// so that the callbacks of other commands still run; the panic hook has already reported it.
+    /// Called instead of executing the command if the worker has stopped. Runs the command's
+    /// completion callback, if any, on the current thread. A panic is swallowed so that the
+    /// callbacks of other commands still run; the panic hook has already reported it.
     fn abandon(self) {
         let run = || match self {
             Self::Complete { done, context, outcome } => {
@@ -67,7 +69,7 @@ impl Work for FsmCommand {
             }
             Self::CompleteDroppedTask(callback, outcome) => callback.run(outcome),
             // If one of these commands contains tasks, dropping it queues their callbacks as
-            // `Dropped` commands.
+            // `CompleteDroppedTask` commands.
             Self::Apply(_)
             | Self::Orphans(_)
             | Self::AbandonOrphans(..)
@@ -168,7 +170,7 @@ mod tests {
             })
         };
         (0..3).for_each(|_| queue.push(panicking_command()));
-        drop(queue.thread.run(NoopWorker));
+        drop(queue.thread.run(NoopWorker)); // Dropping the worker's future stops the worker.
         (0..2).for_each(|_| queue.push(panicking_command()));
         assert_eq!(calls.load(Ordering::SeqCst), 5);
     }

@@ -22,7 +22,7 @@ fn open_with_large_segments(disk: &SimDisk) -> (Log, ManualExecutor) {
 }
 
 fn append_and_sync(log: &mut Log, index: u64, bytes: usize) {
-    log.storage.append(&[sized_entry(index, 1, bytes)]).unwrap();
+    log.storage.append(&[sized_entry(index, /* term */ 1, bytes)]).unwrap();
     log.sync().unwrap();
 }
 
@@ -50,7 +50,7 @@ fn appends_do_no_file_management_while_worker_keeps_up() {
         assert!(!ops.iter().any(is_file_management), "at {index}: {ops:?}");
         executor.run_to_completion();
     }
-    assert!(segments(&disk).contains(&segment(8)));
+    assert!(segments(&disk).contains(&segment(/* sequence */ 8)));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn writer_uses_spare_when_worker_is_stalled() {
     let op_count = disk.ops().len();
     (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let ops = disk.ops().split_off(op_count);
-    // A short write to a spare is only its segment header.
+    // Ignore writes of up to 64 bytes to a spare: they write its segment header and do not fill it.
     let is_fill = |op: &&Op| {
         matches!(op, Op::Create(_))
             || matches!(op, Op::Write(path, _, length) if !is_segment(path) && *length > 64)
@@ -87,8 +87,9 @@ fn preallocation_grows_with_write_volume() {
     assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
 }
 
-/// Appends the entry with index `next` from another thread, as the log worker does. This is called
-/// in the middle of a file worker operation, and panics if that operation blocks the append.
+/// Appends the entry with index `next` from another thread, like the thread that writes a node's
+/// log. This is called in the middle of a file worker operation, and panics if that operation
+/// blocks the append.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, receiver) = mpsc::channel();
     std::thread::scope(|threads| {
@@ -103,12 +104,12 @@ fn write_concurrently(mut log: Log, next: u64) -> Log {
 }
 
 #[test]
-fn worker_throttles_and_never_blocks_writes() {
+fn worker_is_throttled_during_writes_and_never_blocks_them() {
     let disk = new_disk();
     let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-    let (shared, count) = (Arc::new(parking_lot::Mutex::new(Some(log))), Arc::default());
-    let (log, calls) = (Arc::clone(&shared), Arc::<parking_lot::Mutex<u64>>::clone(&count));
+    let (shared_log, count) = (Arc::new(parking_lot::Mutex::new(Some(log))), Arc::default());
+    let (log, calls) = (Arc::clone(&shared_log), Arc::<parking_lot::Mutex<u64>>::clone(&count));
     disk.set_hook(Some(Arc::new(move |op: &Op, phase| {
         if phase == HookPhase::Before && is_file_management(op) {
             let mut calls = calls.lock();
@@ -123,8 +124,8 @@ fn worker_throttles_and_never_blocks_writes() {
     let calls = *count.lock();
     assert!(calls > 20, "the worker must perform over 20 operations, got {calls}");
     assert!(executor.sleep_time() > Duration::ZERO);
-    let log = shared.lock().take().unwrap();
-    assert_eq!(read(&*log.reader, 10, 1000).len() as u64, calls);
+    let log = shared_log.lock().take().unwrap();
+    assert_eq!(read(&*log.reader, /* from */ 10, /* count */ 1000).len() as u64, calls);
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn worker_is_not_throttled_while_log_is_idle() {
 #[test]
 fn recovery_removes_partially_filled_spare() {
     for steps in 1..=4 {
-        for mode in [Crash::Kill, Crash::LoseUnsynced, Crash::Tear(steps)] {
+        for mode in [Crash::Kill, Crash::LoseUnsynced, Crash::Tear(/* seed */ steps)] {
             let disk = new_disk();
             let (mut log, executor) = open_with_large_segments(&disk);
             (1..=2).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
@@ -184,7 +185,7 @@ fn recovery_removes_partially_filled_spare() {
             assert_eq!(log.all_entries().len(), 2);
             (3..=16).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
             executor.run_to_completion();
-            assert_eq!(read(&*log.reader, 1, 99).len(), 16);
+            assert_eq!(read(&*log.reader, /* from */ 1, /* count */ 99).len(), 16);
         }
     }
 }
@@ -214,7 +215,7 @@ fn worker_error_fails_log_unless_disk_is_full() {
     append_and_sync(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-    disk.fail_after(0, |op| matches!(op, Op::Write(..)));
+    disk.fail_after(/* successful operations */ 0, |op| matches!(op, Op::Write(..)));
     executor.run_to_completion();
     let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
     assert!(error.contains("injected"), "{error}");

@@ -36,7 +36,8 @@ pub(crate) struct Interceptor {
 
 /// A client that makes this many calls in one poll is assumed to be in a busy loop.
 const MAX_CALLS_PER_POLL: u32 = 10_000;
-/// The key of every operation of the application. Only registers and counters have distinct keys.
+/// The key under which the history records every operation of the application. Keys matter only in
+/// the register and counter workloads.
 const UNUSED_KEY: u64 = 0;
 
 impl Interceptor {
@@ -72,7 +73,7 @@ impl Interceptor {
                 format!("client {client} receives an error: {error}")
             });
         }
-        let outcome = result.clone().map(|(reply, at)| (Output::app_reply(&reply), at));
+        let outcome = result.clone().map(|(reply, index)| (Output::app_reply(&reply), index));
         observer
             .executor
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
@@ -147,6 +148,8 @@ impl ClientInterceptor for Interceptor {
         panic!("invalid command: {error}");
     }
 
+    /// Records the start of a linearizable read. The returned callback records the read's result,
+    /// and runs when the read observes the state.
     fn read(&self) -> Box<dyn FnOnce() + Send> {
         self.count_call();
         let (number, Self { observer, history, pid, .. }) =

@@ -1,4 +1,5 @@
-//! Unit tests of the executor: pauses, dead processes, and violations inside tasks.
+//! Unit tests of the executor: paused and dead processes, and tasks that panic or make a system
+//! call. The executor reports such a task as a *violation*, which fails the simulation.
 
 use super::*;
 
@@ -45,21 +46,21 @@ fn panic_in_task_is_violation() {
 #[test]
 fn paused_and_dead_processes_do_not_run() {
     let (executor, run_count) = (executor(), Arc::new(AtomicU64::new(0)));
-    let pid = executor.start(0);
+    let pid = executor.start(/* node */ 0);
     let spawn_counter = |executor: &Arc<Executor>| {
         let run_count = Arc::clone(&run_count);
         let task = Box::pin(async move { _ = run_count.fetch_add(1, Ordering::Relaxed) });
         executor.spawn(Some(pid), "counts", task);
     };
-    executor.pause(0);
+    executor.pause(pid.node);
     spawn_counter(&executor);
     run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 0);
-    executor.resume(0);
+    executor.resume(pid.node);
     run_until_idle(&executor);
     assert_eq!(run_count.load(Ordering::Relaxed), 1);
     spawn_counter(&executor);
-    executor.stop(0);
+    executor.stop(pid.node);
     assert_eq!(
         executor.take_tasks_of_dead_processes().len(),
         1,

@@ -127,9 +127,10 @@ struct PipeState {
     /// The scheduled arrival time of the latest chunk, in nanoseconds.
     last_arrival: u64,
     is_closed: bool,
-    /// If the pipe is closed, this makes the reader get a reset instead of the end of the stream.
-    /// If the pipe is still open, this means that a chunk was dropped, and that the pipe will be
-    /// reset when the next chunk arrives.
+    /// The meaning depends on the state of the pipe:
+    /// - Closed: the reader gets a reset instead of the end of the stream.
+    /// - Open: a chunk was not delivered, and the next chunk to arrive resets the pipe. If the
+    ///   receiving host is powered off, the flag also shows that a retransmission is scheduled.
     is_reset: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -183,7 +184,10 @@ struct ConnectionEnd {
 struct ByteStream(ConnectionEnd);
 
 impl ConnectionEnd {
-    /// Sends a prefix of `bytes` as one chunk, and returns its length.
+    /// Sends a prefix of `bytes` as one chunk, and returns the length of that prefix.
+    ///
+    /// Every random choice is a hash of `key`, which identifies the chunk. The arbitrary constants
+    /// in `KeyedRng::new` and `key.with(..)` make the choices independent of each other.
     fn send(&self, bytes: &[u8]) -> usize {
         let executor = &self.net.executor;
         let mut state = self.outbound.state.lock();
@@ -195,8 +199,9 @@ impl ConnectionEnd {
         let count = bytes.len().min(max_chunk).min(PIPE_BYTES);
         let mut links = self.net.links.lock();
         links.stats.sent += 1;
-        let NetProfile { delay, tail, loss, .. } = links.profile;
-        let (late_chance, max_extra_delay) = tail;
+        let NetProfile { delay: (min_micros, max_micros), tail: tail_latency, loss, .. } =
+            links.profile;
+        let (late_chance, max_extra_delay) = tail_latency;
         if key.with(1).chance(loss / 4) {
             links.stats.lost += 1;
             drop((links, state));
@@ -207,13 +212,14 @@ impl ConnectionEnd {
         links.stats.late += u64::from(is_late);
         drop(links);
         let extra_delay = if is_late { key.with(3).within(0, max_extra_delay) } else { 0 };
-        let delay = (key.with(4).within(delay.0, delay.1) + extra_delay) * 1000;
+        let delay_nanos = (key.with(4).within(min_micros, max_micros) + extra_delay) * 1000;
         state.in_flight += count;
         drop(state);
         executor.add_to_digest(key.number() ^ count as u64);
         let (end, chunk) = (self.clone(), bytes[..count].to_vec());
         let limiter = &self.net.bandwidth[self.from.node].uplink;
-        limiter.transmit(self.outbound.number, count as u64, move || end.propagate(delay, chunk));
+        let propagate = move || end.propagate(delay_nanos, chunk);
+        limiter.transmit(self.outbound.number, count as u64, propagate);
         count
     }
 
@@ -364,8 +370,8 @@ impl Net for ProcessNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (net, pid, to) = (Arc::clone(&self.net), self.pid, to.clone());
         Box::pin(async move {
-            let delay = net.links.lock().profile.delay.1;
-            net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(delay)).await;
+            let (_, max_delay) = net.links.lock().profile.delay;
+            net.executor.sleep(Some(pid.node), std::time::Duration::from_micros(max_delay)).await;
             match net.connect(pid, &to) {
                 Some(stream) => stream.map(|stream| Box::new(stream) as Box<dyn Stream>),
                 None => std::future::pending().await,

@@ -15,9 +15,9 @@
 //!
 //! Once the voter has caught up, a joint configuration readmits it: the old voter set omits the
 //! voter, and the new set contains it with its new incarnation. Committing that entry requires a
-//! majority of the other *n - 1* voters, which intersects every majority of all *n* voters in a
-//! voter that kept its data. It therefore does not matter what the old incarnation acknowledged or
-//! voted for, or whether its directory reappears.
+//! majority of the other *n - 1* voters. Such a majority and any majority of all *n* voters have at
+//! least one voter in common that kept its data. It therefore does not matter what the old
+//! incarnation acknowledged or voted for, or whether its directory reappears.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
@@ -35,7 +35,8 @@ impl NodeState {
     /// a learner.
     ///
     /// Returns `None` if the response must be ignored, because the request predates the peer's
-    /// current incarnation.
+    /// current incarnation. The request's `version` reveals this: a replicator gets a new version
+    /// whenever its progress is reset.
     pub(in crate::raft::handler) fn check_incarnation(
         &mut self,
         sent: &SentRequest,
@@ -48,7 +49,7 @@ impl NodeState {
         else {
             return Some(true);
         };
-        if replicator.predates_incarnation(version) {
+        if replicator.was_sent_to_previous_incarnation(version) {
             return None;
         }
         // The pending incarnation is nonzero only while a voter awaits readmission. In a response,
@@ -111,7 +112,8 @@ impl NodeState {
     /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
-        // Readmission is automatic if the option is set, and otherwise requires a request.
+        // Readmission is automatic if `readmit_after_data_loss` is set. Otherwise, an operator must
+        // request it.
         let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled =

@@ -171,7 +171,7 @@ impl Replicator {
     }
 
     /// Returns whether a request of this version was sent to a previous incarnation of the peer.
-    pub(crate) const fn predates_incarnation(&self, version: Version) -> bool {
+    pub(crate) const fn was_sent_to_previous_incarnation(&self, version: Version) -> bool {
         version.number < self.incarnation_first_version.number
     }
 
