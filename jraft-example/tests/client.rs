@@ -168,7 +168,7 @@ fn rejects_invalid_arguments() {
     for arguments in [
         &["counter", PEERS][..],
         &["counter", "a", "get"],
-        &["9", PEERS, "get"],
+        &["9", PEERS, "get"], // Invalid group name.
         &["counter", PEERS, "add"],
         &["counter", PEERS, "add", "x"],
         &["counter", PEERS, "load", "--concurrency", "0"],

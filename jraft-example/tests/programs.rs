@@ -22,14 +22,14 @@ async fn start_cluster(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) 
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
     let set = fast_options.iter().chain(options).map(|pair| (*pair).to_owned()).collect();
     let settings = Settings { options: None, set };
-    let mut cluster = Cluster::new(CLUSTER.into(), None, &settings, runtime).unwrap();
+    let mut cluster = Cluster::new(CLUSTER.into(), /* data */ None, &settings, runtime).unwrap();
     cluster.start().await.unwrap();
     let states =
         wait_for_states(&mut cluster, "a leader", |states| find_leader(states).is_some()).await;
     (cluster, find_leader(&states).unwrap())
 }
 
-/// Polls the servers until their states satisfy `condition`.
+/// Polls the servers until their states satisfy `condition`. A stopped server has the state `None`.
 async fn wait_for_states(
     cluster: &mut Cluster,
     description: &str,

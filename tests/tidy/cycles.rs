@@ -65,7 +65,8 @@ fn resolve(module: &str, path: &str, modules: &BTreeMap<String, &Source>) -> Str
     }
     rest = rest.strip_prefix("self::").unwrap_or(rest);
     let child = format!("{module}::{}", rest.split("::").next().unwrap_or_default());
-    if rest.len() < path.len() || modules.contains_key(&child) {
+    let had_self_or_super_prefix = rest.len() < path.len();
+    if had_self_or_super_prefix || modules.contains_key(&child) {
         return format!("{from}::{rest}");
     }
     path.to_owned()
@@ -129,6 +130,7 @@ fn files_have_no_import_cycles() {
     };
     let reexporting = "mod a;\nmod b;\npub use a::A;\npub(crate) use b::{B, C as D};";
     for (cycle_count, texts) in [
+        // The texts are those of `mod.rs`, `a.rs` and `b.rs`. `Own` is an item defined in `mod.rs`.
         (0, ["mod a;\nuse a::A;", "use super::b::B;", "fn f() { self::c() }"]),
         (1, ["", "use super::b::B;", "use crate::server::{a::A};"]),
         (1, ["", "use super::b::{B, C};", "fn f() -> super::a::A {}"]),

@@ -26,7 +26,7 @@ pub struct PortStats {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connections {
-    /// Connections from group members. A connection counts as one if it presented a member
+    /// Connections from group members. A connection counts as a member's if it presented a member
     /// certificate, or if a vote was granted or an AppendEntries request was accepted on it.
     pub members: u64,
     /// Other authenticated connections. Without TLS, a connection counts as authenticated once it
@@ -52,7 +52,8 @@ pub struct BadRequests {
     pub stalled: u64,
     /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// The limit on connections with an application request in flight was reached.
+    /// An application request arrived while too many other connections each had an application
+    /// request in flight.
     pub busy: u64,
 }
 

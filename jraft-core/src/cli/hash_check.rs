@@ -115,9 +115,9 @@ pub struct HashCheck {
 impl CliService {
     /// Compares the state hashes of all members at one log index.
     ///
-    /// Each member encodes its state as for a snapshot. Unless the `App` implements `fork`, the
-    /// member applies no commands while it does so. A mismatch is reported but not repaired,
-    /// because the majority may hold the wrong state.
+    /// Each member encodes its state as for a snapshot. The member applies no commands meanwhile,
+    /// unless the `App` implements `fork` to provide a copy of the state. A mismatch is reported
+    /// but not repaired, because the majority may hold the wrong state.
     ///
     /// # Errors
     /// Returns `ENOENT` if the group was not started with `start_app` or `start_forwarding`,
@@ -333,12 +333,14 @@ fn format_peers(peers: &[&PeerId]) -> String {
 mod tests {
     use super::*;
 
-    /// Returns the given hashes at indexes 1, 2 and so on.
+    /// Returns one member's `hashes`, placed at indexes 1, 2 and so on. The first argument is the
+    /// member's application version.
     fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
         let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
         (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()
     }
 
+    /// Returns the result of a check at `index`, given the hashes of `a:1`, `b:1` and `c:1`.
     fn check<const N: usize>(index: u64, members: [StateHashes; N]) -> HashCheck {
         let peers = ["a:1", "b:1", "c:1"].map(|peer| peer.parse().unwrap());
         HashCheck::new(LogIndex(index), peers.into_iter().zip(members).collect())

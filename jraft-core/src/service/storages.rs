@@ -29,7 +29,7 @@ impl Storages {
     /// Initializes a data directory from a copy of a snapshot. Runs on its own thread, because
     /// copying the files is slow.
     #[cfg(feature = "wal")]
-    pub(super) async fn recover(
+    pub(super) async fn recover_from_snapshot(
         path: std::path::PathBuf,
         snapshot_dir: std::path::PathBuf,
         (group, members): (jraft_spi::GroupId, jraft_spi::Configuration),
@@ -50,7 +50,7 @@ impl Storages {
                 &log,
             )));
         };
-        env.spawn_on_thread("recover", "recover", task);
+        env.spawn_on_thread("recover", /* thread_name */ "recover", task);
         let stopped_error =
             |_| Err(StorageError::Other("the snapshot recovery thread has stopped".into()));
         receiver.await.unwrap_or_else(stopped_error)
@@ -107,7 +107,7 @@ mod tests {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let group: GroupId = "g".parse().unwrap();
         let members: Configuration = "a:1,b:1".parse().unwrap();
-        let mut snapshots = DataDir::snapshots(disk.clone(), &old_dir, &group, 1, log.clone());
+        let mut snapshots = DataDir::snapshots(disk.clone(), &old_dir, &group, /* max_snapshots */ 1, log.clone());
         snapshots.open().unwrap();
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));

@@ -1,8 +1,9 @@
 //! The RPC client (SOFAJRaft's `BoltRpcClient`).
 //!
-//! The client keeps up to two connections per endpoint (module `peer`), reconnects in the
-//! background (module `connection`), and detects dead connections with timeouts and bolt heartbeats
-//! (module `session`).
+//! The client keeps up to two connections per endpoint, one for bulk and one for urgent traffic
+//! (module `peer`). It reconnects in the background (module `connection`), and detects dead
+//! connections with timeouts and with the heartbeats of bolt, SOFAJRaft's wire protocol (module
+//! `session`).
 
 mod backoff;
 mod connection;

@@ -129,10 +129,12 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         _ => return Err(DecodeError::invalid("not a CLI request")),
     };
     let group = parse_group(group_id.as_deref())?;
+    // The server fills in `caller`, which is not part of the message.
     Ok(CliRequest { group, peer: target, command, caller: String::new() })
 }
 
-/// Returns the class of the response to `command`.
+/// Returns the Java class of the response to `command`. For a command that has no result, this is
+/// `ErrorResponse`, in which error code 0 means success.
 pub(super) const fn response_class(command: &CliCommand) -> Class {
     match command {
         CliCommand::GetPeers { .. } => Class::GetPeersResponse,

@@ -32,4 +32,4 @@ log "  response time of a new client: $response_time s; failover time: $failover
 check "a new client is served within 5 s" "\"$response_time\" != \"never\""
 check "a new client is served within 5 s after the leader was killed" "\"$failover_time\" != \"never\""
 check "the old leader catches up within 15 s" "\"$catch_up_time\" != \"never\""
-check_counter
+check_counter # no acknowledged write is lost or applied twice

@@ -200,7 +200,7 @@ impl CoverageTracker {
                 self.coverage.snapshots_installed += 1;
             }
             Observation::Publishes { .. } => self.coverage.snapshots_saved += 1,
-            Observation::Loads { node, .. } => self.count_snapshot_load(*node, facts),
+            Observation::LoadsSnapshot { node, .. } => self.count_snapshot_load(*node, facts),
             Observation::ResponseReceived { .. }
             | Observation::Sends { .. }
             | Observation::Applies { .. } => {}
@@ -540,7 +540,7 @@ mod tests {
         // entry.
         let (mut world, last) = (world(), ConfigurationEntry::default());
         world.start(0).unwrap();
-        let loads = |applied| Observation::Loads { node: 0, last: id(applied, 1), state_hash: 0 };
+        let loads = |applied| Observation::LoadsSnapshot { node: 0, last: id(applied, 1), state_hash: 0 };
         world.observe(&loads(1)).unwrap();
         inspect(&mut world, 1, Role::Leader, 1, &[1; 9]);
         world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();

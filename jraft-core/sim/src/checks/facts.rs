@@ -238,7 +238,7 @@ impl Facts {
                 }
             }
             // The state machine has loaded a snapshot, whose last included entry is `last`.
-            Observation::Loads { node, last, .. } => self.nodes[*node].applied = last.index,
+            Observation::LoadsSnapshot { node, last, .. } => self.nodes[*node].applied = last.index,
             Observation::ClockJumps { node } => self.nodes[*node].clock_jumped_at = Some(self.now),
             Observation::Appends { entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);

@@ -67,7 +67,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, fingerprint};
     use super::*;
 
-    /// Returns a group with three committed entries.
+    /// Returns a group whose leader (node 0, in term 2) has committed three entries, with terms 1,
+    /// 1 and 2. The tests identify an entry by `fingerprint(index, term, data)`.
     fn world() -> World<MachineSafety> {
         let mut world = World::new(MachineSafety);
         world.inspect(0, &FakeNode::new(Role::Leader, 2, &[1, 1, 2]).committed(3)).unwrap();

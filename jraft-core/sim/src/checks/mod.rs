@@ -184,7 +184,7 @@ pub enum Observation<'a> {
         installed: bool,
     },
     /// A node's state machine has loaded a snapshot.
-    Loads {
+    LoadsSnapshot {
         /// The node.
         node: usize,
         /// The last entry included in the snapshot.

@@ -24,7 +24,7 @@ impl Check for Snapshots {
                 check_contents(*node, last.id, *state_hash, facts)?;
                 check_against_disk(*node, last, *installed, facts)
             }
-            Observation::Loads { node, last, state_hash } => {
+            Observation::LoadsSnapshot { node, last, state_hash } => {
                 let applied = facts.nodes[*node].applied;
                 if last.index < applied {
                     return Err(format!(
@@ -161,7 +161,7 @@ mod tests {
         publish(&mut world, 0, id(3, 3), 7, SAVED_LOCALLY).unwrap();
         world.persist_meta(1, 3, None);
         publish(&mut world, 1, id(3, 3), 7, INSTALLED).unwrap();
-        world.observe(&Observation::Loads { node: 1, last: id(3, 3), state_hash: 7 }).unwrap();
+        world.observe(&Observation::LoadsSnapshot { node: 1, last: id(3, 3), state_hash: 7 }).unwrap();
     }
 
     #[test]
@@ -172,11 +172,11 @@ mod tests {
         assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "I-21");
         assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "I-21");
         assert_violates(
-            &world().observe(&Observation::Loads { node: 1, last: id(3, 3), state_hash: 8 }),
+            &world().observe(&Observation::LoadsSnapshot { node: 1, last: id(3, 3), state_hash: 8 }),
             "I-21",
         );
         assert_violates(
-            &world().observe(&Observation::Loads { node: 0, last: id(1, 1), state_hash: 7 }),
+            &world().observe(&Observation::LoadsSnapshot { node: 0, last: id(1, 1), state_hash: 7 }),
             "I-21",
         );
         let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };

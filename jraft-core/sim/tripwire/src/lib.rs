@@ -123,9 +123,9 @@ mod tests {
     use super::*;
 
     fn access_during(read: impl FnOnce()) -> Option<&'static str> {
-        arm(true);
+        arm(/* is_armed */ true);
         read();
-        arm(false);
+        arm(/* is_armed */ false);
         take_nondeterministic_access()
     }
 

@@ -34,9 +34,9 @@ options! {
         /// use the priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft:
         /// -1).
         election_priority: i32 = -1, OrMinusOne(0..=JAVA_INT_MAX);
-        /// The minimum amount by which a failed election lowers the target priority, which is the
-        /// priority that a node needs to campaign (SOFAJRaft: 10).
-        decay_priority_gap: u32 = 10, 0..=JAVA_INT_MAX, no_effect "the target decreases to the next lower priority of any member";
+        /// Ignored. In SOFAJRaft, this is the minimum amount by which a failed election lowers the
+        /// target priority, which is the priority that a node needs to campaign (SOFAJRaft: 10).
+        decay_priority_gap: u32 = 10, 0..=JAVA_INT_MAX, no_effect "the target priority always drops to the next lower priority among the members";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
         leader_lease_time_ratio: u32 = 90, 1..=100,

@@ -36,9 +36,9 @@ pub struct RaftMeta {
     pub cluster_id: ClusterId,
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
-    /// The node's [incarnation](crate::ConfigurationEntry::incarnation), if the node generated a
-    /// new one after detecting that its data directory was a stale copy. Otherwise 0, in which case
-    /// the node uses the incarnation that the log storage reports.
+    /// The node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of its data
+    /// directory), if the node generated a new one after detecting that the directory was a stale
+    /// copy. Otherwise 0, in which case the node uses the incarnation that the log storage reports.
     pub incarnation: u64,
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.

@@ -237,9 +237,10 @@ impl Server {
         self.serve(stream, is_authorized, slot).await;
     }
 
-    /// Serves one request. A connection can be evicted while it is in [`PendingConnections`], and
-    /// leaves that pool only when it acquires one of `report_permits`. Clients that never send a
-    /// request or never read the response therefore cannot accumulate connections.
+    /// Serves one request. The connection can be evicted as long as it holds its `slot` in
+    /// [`PendingConnections`], and it releases the slot only after it has acquired one of
+    /// `report_permits`. Slots and permits are limited, so clients that never send a request, or
+    /// never read the response, cannot accumulate connections.
     async fn serve(&self, stream: Box<dyn Stream>, is_authorized: bool, slot: &PendingSlot) {
         // The permit is held until the response is written.
         let permit = &OnceLock::new();

@@ -146,7 +146,7 @@ impl Disk {
     }
 
     /// Returns the number of log changes that are written but not synced.
-    pub(super) fn unsynced(&self) -> usize {
+    pub(super) fn unsynced_count(&self) -> usize {
         self.unsynced.len()
     }
 }

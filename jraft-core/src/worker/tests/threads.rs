@@ -46,7 +46,7 @@ fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     FsmWorker::new(
         Box::new(NoopMachine),
         Arc::new(NoopMachine),
-        Arc::default(),
+        /* inbox */ Arc::default(),
         Arc::clone(queue),
         reader,
         /* snapshots */ None,
@@ -87,8 +87,8 @@ fn done_runs_exactly_once_during_worker_shutdown() {
             done
         };
         let (sender, outcome) = oneshot::channel();
-        let mut waiting = Done::from_sender(sender);
-        waiting.mark_accepted(&done_queue);
+        let mut channel_done = Done::from_sender(sender);
+        channel_done.mark_accepted(&done_queue);
         let (dropped, completed, applied) = (done(0), done(1), done(2));
         let handle = thread::spawn({
             let run = queue.thread.run(worker(&queue));
@@ -114,7 +114,7 @@ fn done_runs_exactly_once_during_worker_shutdown() {
                 |queue, done| queue.push(FsmCommand::Apply(range_without_entries(done))),
                 applied,
             ),
-            call_with(|_, done| drop(done), waiting),
+            call_with(|_, done| drop(done), channel_done),
             Box::new(move || assert!(matches!(block_on(outcome), Ok(Outcome::Unknown(_))))),
             Box::new({
                 let queue = Arc::clone(&queue);

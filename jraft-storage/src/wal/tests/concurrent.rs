@@ -13,7 +13,7 @@ use crate::testing::{new_disk, sized_entry};
 fn concurrent_readers_see_exactly_appended_entries() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn crate::Disk> = Arc::new(crate::RealDisk::new());
-    let mut log = open_at(disk, dir.path(), 64 * 1024).unwrap();
+    let mut log = open_at(disk, dir.path(), /* segment_bytes */ 64 * 1024).unwrap();
     let reader = Arc::clone(&log.reader);
     let (first, last, is_finished) = (AtomicU64::new(1), AtomicU64::new(0), AtomicBool::new(false));
     scope(|threads| {
@@ -29,7 +29,7 @@ fn concurrent_readers_see_exactly_appended_entries() {
                     let limit = ReadLimit { entries: 100, bytes: 20_000 };
                     reader.read(LogIndex(from), limit, &mut out).unwrap();
                     for (index, entry) in (from..).zip(&out) {
-                        assert_eq!(*entry, sized_entry(index, 1, payload_size(index)));
+                        assert_eq!(*entry, sized_entry(index, /* term */ 1, payload_size(index)));
                     }
                     if out.is_empty() {
                         let first_index = first.load(Ordering::Acquire);
@@ -68,7 +68,7 @@ fn truncation_during_read_is_not_corruption() {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
         for index in 1..=9 {
-            log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
+            log.storage.append(&[sized_entry(index, /* term */ 1, /* length */ 3000)]).unwrap();
             log.sync().unwrap();
         }
         let reader = Arc::clone(&log.reader);
@@ -82,7 +82,7 @@ fn truncation_during_read_is_not_corruption() {
             log.sync().unwrap();
             // Equal sizes put the new entries at the offsets of the old ones.
             for index in first_new_index..first_new_index + 12 {
-                log.storage.append(&[sized_entry(index, 2, 3000)]).unwrap();
+                log.storage.append(&[sized_entry(index, /* term */ 2, /* length */ 3000)]).unwrap();
                 log.sync().unwrap();
             }
         });

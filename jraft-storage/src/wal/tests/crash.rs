@@ -1,5 +1,9 @@
 //! Tests recovery after a crash at any disk operation. The recovered log must equal the log as it
 //! was at the last completed sync, or at some later point.
+//!
+//! There are three crash modes. `Kill` stops only the process, so unsynced writes survive.
+//! `LoseUnsynced` is a power failure that drops all of them, and `Tear(seed)` is one that drops a
+//! random subset.
 
 use proptest::prelude::*;
 
@@ -73,7 +77,7 @@ fn crash_runner_at(
     mode: Crash,
     second_crash: Option<(usize, Crash)>,
 ) -> bool {
-    runner.disk.fail_after(op_index, |_| true);
+    runner.disk.fail_after(op_index, /* filter */ |_| true);
     match runner.run(script) {
         Ok(()) => return false,
         Err(error) => assert_injected(&error),
@@ -81,7 +85,7 @@ fn crash_runner_at(
     if let Some((op_index, mode)) = second_crash {
         runner.stop();
         runner.disk = runner.disk.crash(mode);
-        runner.disk.fail_after(op_index, |_| true);
+        runner.disk.fail_after(op_index, /* filter */ |_| true);
         let _ = runner.open();
     }
     runner
@@ -155,7 +159,7 @@ pub(super) fn recovers_from_crash_with_file_worker() {
     for steps in [2, 1, 9].into_iter().take(sample_size(3)) {
         let crash = |op_index, mode, second_crash| {
             crash_runner_at(
-                Runner::with_preallocation_worker(steps),
+                Runner::with_file_worker(steps),
                 &script(),
                 op_index,
                 mode,
@@ -207,7 +211,7 @@ proptest! {
     ) {
         let mut runner = Runner::new();
         for (script, op_index, mode) in runs {
-            runner.disk.fail_after(op_index, |_| true);
+            runner.disk.fail_after(op_index, /* filter */ |_| true);
             runner.run(&script).unwrap_or_else(|error| assert_injected(&error));
             runner.crash(mode).unwrap();
             runner.assert_matches_model();

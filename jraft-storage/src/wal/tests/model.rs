@@ -202,7 +202,7 @@ impl Runner {
         Self { disk, model: Model::new(), log: None, executor: None }
     }
 
-    pub(super) fn with_preallocation_worker(polls_per_call: usize) -> Self {
+    pub(super) fn with_file_worker(polls_per_call: usize) -> Self {
         Self { executor: Some((ManualExecutor::default(), polls_per_call)), ..Self::new() }
     }
 

@@ -90,10 +90,10 @@ pub(crate) struct RunArgs {
     #[arg(long, group = "selection")]
     pub(crate) seed: Option<u64>,
     /// Run the seeds from A up to, but not including, B
-    #[arg(long, group = "selection", value_name = "A..B", value_parser = seeds)]
+    #[arg(long, group = "selection", value_name = "A..B", value_parser = parse_seeds)]
     pub(crate) seeds: Option<Seeds>,
     /// Run seeds from 1 until this many hours have been simulated
-    #[arg(long, group = "selection", value_name = "H", value_parser = hours)]
+    #[arg(long, group = "selection", value_name = "H", value_parser = parse_hours)]
     pub(crate) hours: Option<f64>,
     /// With --seed: write a JSON trace to this file (see tests/sim/TRACE.md)
     #[arg(long, value_name = "FILE", requires = "seed", conflicts_with_all = ["seeds", "hours"])]
@@ -131,7 +131,7 @@ pub(crate) struct CommonArgs {
     /// Directory for the plans of failed runs [default: target/sim]
     #[arg(long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
-    /// Number of timeline lines to show for the first failure
+    /// Number of lines of the timeline (the run's event log) to show for the first failure
     #[arg(long, value_name = "LINES", default_value_t = 60)]
     pub(crate) timeline: usize,
 }
@@ -163,7 +163,7 @@ pub(crate) struct ShrinkArgs {
 #[derive(Args, Debug)]
 pub(crate) struct CausesArgs {
     /// Run the seeds from A up to, but not including, B
-    #[arg(value_name = "A..B", value_parser = seeds, default_value = "0..500")]
+    #[arg(value_name = "A..B", value_parser = parse_seeds, default_value = "0..500")]
     pub(crate) seeds: Seeds,
     /// Show all diagnoses, not only the incorrect ones
     #[arg(long)]
@@ -181,7 +181,7 @@ pub(crate) struct Seeds {
     pub(crate) end: u64,
 }
 
-fn seeds(text: &str) -> Result<Seeds, String> {
+fn parse_seeds(text: &str) -> Result<Seeds, String> {
     let error = || format!("{text:?} is not a range of seeds such as 1..100");
     let (first, end) = text.split_once("..").ok_or_else(error)?;
     let first = first.parse().map_err(|_| error())?;
@@ -189,7 +189,7 @@ fn seeds(text: &str) -> Result<Seeds, String> {
     if first < end { Ok(Seeds { first, end }) } else { Err(format!("the range {text} is empty")) }
 }
 
-fn hours(text: &str) -> Result<f64, String> {
+fn parse_hours(text: &str) -> Result<f64, String> {
     let hours: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of hours"))?;
     let is_valid = hours > 0.0 && hours <= 1e6;
     if is_valid { Ok(hours) } else { Err(format!("{text} is not between 0 and 1000000 hours")) }

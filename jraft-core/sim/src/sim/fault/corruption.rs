@@ -59,7 +59,7 @@ impl World {
         // The checks cannot determine which persisted data is affected, so they treat the node as
         // having lost its data.
         self.observer.checker.lock().facts.nodes[node].lost_data = true;
-        self.faults.lock().increment(kind);
+        self.fault_counts.lock().increment(kind);
     }
 
     /// Returns whether the node has persisted a cluster ID.

@@ -32,7 +32,7 @@ impl World {
         if self.plan().sofajraft.contains(&node) || !self.has_cluster_id(node) {
             return;
         }
-        self.faults.lock().increment("foreign group");
+        self.fault_counts.lock().increment("foreign group");
         for request in foreign_requests(&self.peers()[node]) {
             let task = expect_rejection(Arc::clone(self), pid, server.handle_async(request));
             self.executor.spawn(Some(pid), "foreign group", Box::pin(task));

@@ -42,7 +42,7 @@ impl World {
             Action::Snapshot(node) => self.request_snapshot(*node),
             Action::Transfer(node) => self.request_transfer(*node),
             Action::Disconnect(node) => {
-                self.faults.lock().increment("disconnect");
+                self.fault_counts.lock().increment("disconnect");
                 self.disconnect(*node);
             }
             Action::Members(voters, learners) => self.request_membership_change(voters, learners),
@@ -51,17 +51,17 @@ impl World {
             }
             Action::Drift(node, drift) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
-                self.faults.lock().increment("clock drift");
+                self.fault_counts.lock().increment("clock drift");
             }
             Action::ClockJump(node, micros) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.jump(now, micros * 1000));
                 self.observer.observe(&Observation::ClockJumps { node: *node });
-                self.faults.lock().increment("clock jump");
+                self.fault_counts.lock().increment("clock jump");
             }
             Action::SkewWallClock(node, millis) => {
                 self.executor
                     .with_clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
-                self.faults.lock().increment("wall clock skew");
+                self.fault_counts.lock().increment("wall clock skew");
             }
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailStateMachine(node, is_panic) => {
@@ -92,7 +92,7 @@ impl World {
         for node in 0..self.nodes.len() {
             self.executor.with_clock(Some(node), |clock, _| clock.advance_wall_time(advance));
         }
-        self.faults.lock().increment("wall clock advance");
+        self.fault_counts.lock().increment("wall clock advance");
     }
 
     fn request_snapshot(&self, node: usize) {
@@ -108,7 +108,7 @@ impl World {
         let Some(pid) = self.executor.pid(node).filter(|_| !self.executor.is_paused(node)) else {
             return;
         };
-        self.faults.lock().increment("pause");
+        self.fault_counts.lock().increment("pause");
         self.executor.pause(node);
         let executor = Arc::clone(&self.executor);
         self.executor.schedule_after(micros * 1000, move || {
@@ -120,7 +120,7 @@ impl World {
 
     /// Stalls the disk for `micros`, unless the node is healed earlier.
     fn stall_disk_for(self: &Arc<Self>, node: usize, micros: u64) {
-        self.faults.lock().increment("disk stall");
+        self.fault_counts.lock().increment("disk stall");
         let (stalled_at, executor) = (self.executor.stall_disk(node), Arc::clone(&self.executor));
         self.executor.schedule_after(micros * 1000, move || {
             // If this stall has ended and another one has begun, do not end the newer stall early.
@@ -139,7 +139,7 @@ impl World {
             Action::Reconnect(from, to) => return links.set_cut(*from, *to, false),
             Action::Cut(from, to) => {
                 links.set_cut(*from, *to, true);
-                return self.faults.lock().increment("link cut");
+                return self.fault_counts.lock().increment("link cut");
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
             Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
@@ -155,7 +155,7 @@ impl World {
             links.set_cut(from, to, true);
         }
         drop(links);
-        self.faults.lock().increment("partition");
+        self.fault_counts.lock().increment("partition");
     }
 
     fn inject_disk_fault(&self, action: &Action) {
@@ -186,7 +186,7 @@ impl World {
             }
             _ => return,
         };
-        self.faults.lock().increment(kind);
+        self.fault_counts.lock().increment(kind);
     }
 
     /// Ends all faults and starts all nodes.

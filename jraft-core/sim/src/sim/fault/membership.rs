@@ -28,7 +28,7 @@ impl World {
             |nodes: &[usize]| nodes.iter().map(|&node| self.peers()[node].clone()).collect();
         self.request_conf(
             &Configuration::new(to_peers(voters), to_peers(learners)),
-            &Arc::default(),
+            /* is_confirmed */ &Arc::default(),
         );
     }
 
@@ -80,14 +80,14 @@ impl World {
         if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
             disk.put_file(&format_path, &format_bytes);
         }
-        self.faults.lock().increment("disk wiped");
+        self.fault_counts.lock().increment("disk wiped");
         self.ensure_running(node);
     }
 
     /// Returns whether the most recently wiped member counts towards the quorum again. Also returns
     /// `true` if no member was wiped.
     pub(crate) fn is_wiped_member_readmitted(&self) -> bool {
-        let wiped = *self.wiped.lock();
+        let wiped = *self.last_wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
             let new_incarnation = self.committed_incarnation(node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
@@ -118,7 +118,8 @@ impl World {
 }
 
 /// Ends all faults, and makes all nodes members again. Then restores one node from a stale backup,
-/// if a suitable one exists, and waits until that node is readmitted.
+/// if a suitable one exists, and waits until that node is readmitted, that is, counts towards the
+/// quorum again.
 pub(crate) fn restore_membership(world: &Arc<World>) {
     world.heal();
     let (voters, learners) = world.peers().split_at(world.voter_count());

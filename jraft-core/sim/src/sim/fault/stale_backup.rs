@@ -56,7 +56,7 @@ impl World {
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
         self.nodes[node].durability.lock().replace_contents(tracked_contents);
-        self.faults.lock().increment("stale backup");
+        self.fault_counts.lock().increment("stale backup");
         self.ensure_running(node);
         true
     }
@@ -65,7 +65,7 @@ impl World {
     /// directory. The node is excluded from quorums until the configuration records its new
     /// incarnation.
     pub(crate) fn lose_disk(&self, node: usize, old_incarnation: u64) {
-        *self.wiped.lock() = Some((node, old_incarnation));
+        *self.last_wiped.lock() = Some((node, old_incarnation));
         self.crash(node, CrashMode::Power);
         self.nodes[node].disk.clear();
         self.observer.observe(&Observation::Wiped { node });

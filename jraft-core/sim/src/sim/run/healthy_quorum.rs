@@ -228,7 +228,7 @@ impl HealthyQuorum {
         }
         self.cut_links(world);
         for &(node, outage) in &self.outages {
-            world.faults.lock().increment(outage.kind());
+            world.fault_counts.lock().increment(outage.kind());
             match outage {
                 Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
                 // A bridged node may become leader, so remove all of its faults except the

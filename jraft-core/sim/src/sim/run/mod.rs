@@ -124,7 +124,7 @@ fn report(world: &World) -> Report {
         );
     }
     let stats = world.net.links.lock().stats;
-    let mut faults = world.faults.lock().clone();
+    let mut faults = world.fault_counts.lock().clone();
     let counts = [
         ("message lost", stats.lost),
         ("message on cut link", stats.cut),

@@ -48,7 +48,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }) {
         return;
     }
-    world.faults.lock().increment("quorum lost");
+    world.fault_counts.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);

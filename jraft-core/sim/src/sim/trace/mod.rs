@@ -93,13 +93,13 @@ impl Trace {
             learners: members(learners),
             options: plan.options.iter().cloned().collect(),
         };
-        writer.lock().write(0, None, event);
+        writer.lock().write(/* now */ 0, /* node */ None, event);
     }
 
     /// Writes the last line.
     pub(super) fn write_footer(&self, now: u64, violation: Option<String>) {
         let violation = violation.unwrap_or_default();
-        self.write(now, None, || Event::End { violation });
+        self.write(now, /* node */ None, || Event::End { violation });
     }
 
     fn write(&self, now: u64, node: Option<usize>, event: impl FnOnce() -> Event) {
@@ -116,7 +116,8 @@ impl Trace {
         let (node, event) = match observation {
             Observation::Inspected { node, view } => return writer.write_state(now, *node, *view),
             Observation::Started { node, epoch } => {
-                // In the trace, `pid` is the number of times that this node has been started.
+                // The trace's `pid` is the `epoch`: the number of times that this node has been
+                // started.
                 writer.nodes[*node].state = None;
                 (*node, Event::Boot { pid: *epoch })
             }
@@ -149,7 +150,7 @@ impl Trace {
                 let Some((Message { to, request, .. }, response)) = converted else { return };
                 (*node, Event::ResponseReceived { from: to, request, response })
             }
-            Observation::Loads { node, last, .. } => {
+            Observation::LoadsSnapshot { node, last, .. } => {
                 (*node, Event::SnapshotLoaded { index: last.index.0, term: last.term.0 })
             }
             // The other observations are not traced. Changes to the disk are traced by

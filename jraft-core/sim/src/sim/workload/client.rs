@@ -33,7 +33,7 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
             observer: Arc::clone(observer),
             history: Arc::clone(history),
             load,
-            number: number as u32,
+            client_id: number as u32,
             rng: SimRng::new(observer.executor.seed, &format!("client {number}")),
             command_rng: SimRng::new(
                 observer.executor.seed,
@@ -150,9 +150,7 @@ pub(crate) struct Client {
     pub(crate) observer: Arc<Observer>,
     pub(crate) history: Arc<History>,
     pub(crate) load: Workload,
-    /// The number of this client. Elsewhere in this file, `number` is an operation's number in the
-    /// history.
-    pub(crate) number: u32,
+    pub(crate) client_id: u32,
     pub(crate) rng: SimRng,
     /// Generates the commands for the application under test.
     pub(crate) command_rng: SimRng,
@@ -219,7 +217,7 @@ impl Client {
     /// Returns a value that is unique within the run.
     fn unique_value(&mut self) -> u64 {
         self.write_count += 1;
-        (u64::from(self.number) + 1) << 32 | self.write_count
+        (u64::from(self.client_id) + 1) << 32 | self.write_count
     }
 
     /// Retries an operation until it succeeds. Reports a liveness violation (I-27) after 200
@@ -231,7 +229,7 @@ impl Client {
             }
             self.observer.executor.sleep(None, Duration::from_millis(50)).await;
         }
-        self.observer.executor.fail(format!("I-27: client {} received no reply", self.number));
+        self.observer.executor.fail(format!("I-27: client {} received no reply", self.client_id));
     }
 
     /// Reads with ReadIndex, and returns whether the read succeeded. Half of the reads go to a
@@ -241,7 +239,7 @@ impl Client {
         let nodes = self.observer.checker.lock().facts.peers.len();
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
         let node = if uses_any_node { self.rng.index(nodes) } else { self.target };
-        let number = self.history.begin(self.number, key, call, self.observer.executor.now());
+        let number = self.history.begin(self.client_id, key, call, self.observer.executor.now());
         let machine_state = read_index(&self.observer, node, self.load.timeout_ms).await;
         let response = machine_state.and_then(|machine_state| machine_state.read(key, call));
         self.last_call_failed = response.is_none();
@@ -272,7 +270,7 @@ impl Client {
             return self.perform_forwarded(request_tracker, key, call).await;
         }
         let executor = &observer.executor;
-        let number = self.history.begin(self.number, key, call, executor.now());
+        let number = self.history.begin(self.client_id, key, call, executor.now());
         let Some(node) = self.observer.node(self.target) else {
             self.history.end(number, Completion::Failed);
             self.switch_target();

@@ -48,7 +48,7 @@ impl Client {
         key: u64,
         call: Call,
     ) -> bool {
-        let number = self.history.begin(self.number, key, call, self.observer.executor.now());
+        let number = self.history.begin(self.client_id, key, call, self.observer.executor.now());
         let command = self.encode_command(Command { number, key, call });
         // `chance` takes a probability per mille.
         let id = self.rng.chance(600).then(|| self.new_request_id());
@@ -94,7 +94,8 @@ impl Client {
         }
     }
 
-    /// Switches to the next member in round-robin order, preferring members that know a leader.
+    /// Records that the last call failed, and switches to the next member in round-robin order,
+    /// preferring members that know a leader.
     pub(crate) fn switch_to_next_member(&mut self) {
         self.last_call_failed = true;
         let member_count = self.member_count();
@@ -113,7 +114,7 @@ impl Client {
     async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
         let millis = if self.history.are_clients_throttled() { 10 } else { millis };
-        self.observer.executor.sleep(None, Duration::from_millis(millis)).await;
+        self.observer.executor.sleep(/* node */ None, Duration::from_millis(millis)).await;
     }
 
     /// Generates a request ID, either through a member's API or on the client. Some of the client's
@@ -133,7 +134,8 @@ impl Client {
         uuid.try_into().expect("the bits must form a valid UUIDv7")
     }
 
-    /// Submits the command to the current target.
+    /// Submits `command` to the target member, and waits for the outcome. `number` is the
+    /// operation's number in the history.
     async fn attempt(
         &mut self,
         requests: &RequestTracker,
@@ -159,7 +161,7 @@ impl Client {
             let _ = sender.send(checker.check(result).await);
         };
         executor.spawn(Some(pid), "request", Box::pin(task));
-        let deadline = executor.sleep(None, Duration::from_millis(self.load.timeout_ms));
+        let deadline = executor.sleep(/* node */ None, Duration::from_millis(self.load.timeout_ms));
         tokio::select! {
             biased;
             outcome = outcome => outcome.unwrap_or(AttemptOutcome::Unknown),
@@ -209,9 +211,9 @@ impl AttemptChecker {
             }
             Err(ProposeError::Unknown { status }) => {
                 let now = executor.now();
-                executor.sleep(None, MAX_STATUS_LAG).await;
+                executor.sleep(/* node */ None, MAX_STATUS_LAG).await;
                 let verdict =
-                    requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait());
+                    requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait_nanos());
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (
@@ -229,7 +231,7 @@ impl AttemptChecker {
     /// Returns how long the member must wait for the outcome before it may report it as unknown, in
     /// nanoseconds. There is no minimum if the member's clock has jumped, since a jump can expire
     /// its timeout early.
-    fn min_wait(&self) -> u64 {
+    fn min_wait_nanos(&self) -> u64 {
         let checker = self.observer.checker.lock();
         let has_jumped = checker.facts.nodes[self.pid.node].clock_jumped_at.is_some();
         let millis = checker.facts.options.rpc.rpc_default_timeout;

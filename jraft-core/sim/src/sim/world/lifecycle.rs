@@ -70,7 +70,7 @@ impl World {
         let Ok(runtime) = Runtime::builder().env(env).build() else { return };
         let Ok(options) = node_options(&self.plan, pid.node) else { return };
         if self.plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
-            self.faults.lock().increment("per-node options");
+            self.fault_counts.lock().increment("per-node options");
         }
         let context = StorageContext {
             executor: Arc::clone(&self.executor),
@@ -154,7 +154,7 @@ impl World {
             // Discard any violation found in the recovered state, because the node never used that
             // state.
             sim_node.durability.lock().take_violation();
-            self.faults.lock().increment("start failed");
+            self.fault_counts.lock().increment("start failed");
             *sim_node.start_error.lock() = Some(reason.to_owned());
         } else if !sim_node.armed_faults.lock().may_fail_to_start() {
             self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
@@ -171,7 +171,7 @@ impl World {
         };
         let is_sofajraft = self.plan.sofajraft.contains(&pid.node);
         if is_sofajraft {
-            self.faults.lock().increment("SOFAJRaft member");
+            self.fault_counts.lock().increment("SOFAJRaft member");
         }
         let server = Arc::clone(&self.nodes[pid.node].server);
         let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
@@ -192,7 +192,7 @@ impl World {
             self.disconnect(node);
         }
         self.end_process(node, mode);
-        self.faults.lock().increment(match mode {
+        self.fault_counts.lock().increment(match mode {
             CrashMode::Kill => "kill",
             CrashMode::Power => "power loss",
             CrashMode::Tear(_) => "torn power loss",
@@ -225,7 +225,7 @@ impl World {
         let Some(pid) = self.executor.pid(node) else { return };
         let Some(service) = self.nodes[node].service.lock().take() else { return };
         self.record_event(Some(node), LineKind::Shutdown, || "shuts down".to_owned());
-        self.faults.lock().increment("shutdown");
+        self.fault_counts.lock().increment("shutdown");
         let world = Arc::clone(self);
         let task = async move {
             service.shutdown().await;

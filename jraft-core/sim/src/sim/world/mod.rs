@@ -83,7 +83,7 @@ pub struct World {
     /// The client operations.
     pub history: Arc<History>,
     /// Injected faults by kind.
-    pub faults: Mutex<FaultCounts>,
+    pub fault_counts: Mutex<FaultCounts>,
     /// The processes that crashed.
     pub crashed: Mutex<BTreeSet<ProcessId>>,
     /// The number of times that each crash point was reached.
@@ -99,7 +99,7 @@ pub struct World {
     has_dead_process: Mutex<bool>,
     /// The last node whose disk was wiped, and its incarnation (the random ID of its data
     /// directory) before the wipe.
-    pub(crate) wiped: Mutex<Option<(usize, u64)>>,
+    pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
 }
 
 /// The addresses of the nodes.
@@ -141,7 +141,7 @@ impl FaultListener for DiskListener {
 
     fn on_fault(&self, kind: &'static str) {
         if let Some(world) = self.world.upgrade() {
-            world.faults.lock().increment(kind);
+            world.fault_counts.lock().increment(kind);
         }
     }
 }
@@ -200,7 +200,7 @@ impl World {
             byte_net,
             nodes,
             history: Arc::default(),
-            faults: Mutex::default(),
+            fault_counts: Mutex::default(),
             crashed: Mutex::default(),
             crash_point_hits: Mutex::default(),
             plan: plan.clone(),
@@ -208,7 +208,7 @@ impl World {
             peers,
             dead_services: Mutex::default(),
             has_dead_process: Mutex::new(false),
-            wiped: Mutex::default(),
+            last_wiped: Mutex::default(),
         });
         world.install_disk_hooks();
         world.set_net_profile(plan.net);

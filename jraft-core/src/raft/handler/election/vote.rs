@@ -65,7 +65,7 @@ impl NodeState {
         let granted = rejection.is_none();
         // `report` describes this member, for example the versions that it supports. The node
         // driver fills in its wall clock time when it sends the response.
-        let report = self.report();
+        let report = self.member_report();
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }

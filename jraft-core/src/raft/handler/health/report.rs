@@ -99,6 +99,8 @@ impl NodeState {
             }
             Some(_) => None,
         };
+        // The node is ready once it has applied the first commit index that it received from a
+        // leader after startup.
         let ready_index = self.health.initial_commit_index.unwrap_or(LogIndex::ZERO);
         let apply_lag = ready_index.0.saturating_sub(applied.0);
         let apply_problem = (apply_lag > 0).then(|| format!("{apply_lag} entries behind"));

@@ -1,5 +1,6 @@
-//! The cluster version and the group time. Both are derived from data in heartbeats and votes,
-//! rather than from log entries.
+//! The cluster version (the versions that every member supports) and the group time (the wall-clock
+//! time that the group uses). Both are derived from data in heartbeats and votes, rather than from
+//! log entries.
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
 //! therefore reports its protocol version, its application version and its wall clock in vote and
@@ -13,9 +14,10 @@
 //! Groups that use proposal forwarding write each new cluster version to the log
 //! (`forwarding/versions.rs`), so that it stays in effect across restarts.
 //!
-//! The group time is the median of the voters' wall clocks. Only the leader knows it, and reads it
-//! from its group clock (`state::membership::group_clock`). A new leader learns the voters' clocks
-//! from the votes that elected it.
+//! The group time is the median of the voters' wall clocks. Only the leader knows it. The leader
+//! computes it from the *group clock* (`state::membership::group_clock`), which summarizes the
+//! offsets of the other voters' clocks. A new leader learns these clocks from the votes that
+//! elected it.
 
 use std::sync::Arc;
 
@@ -44,14 +46,15 @@ impl NodeState {
         if !is_heartbeat {
             return step.reply(reply, RaftResponse::AppendEntries(response));
         }
+        let applied_hash = self.health.applied_hashes.latest();
         response.report =
-            MemberReport { applied: self.health.applied_hashes.latest(), ..self.report() };
+            MemberReport { applied: applied_hash, ..self.member_report() };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
     /// Returns the report that this member attaches to vote and heartbeat responses. The node
     /// driver fills in `wall_ms` when it sends the response.
-    pub(in crate::raft) fn report(&self) -> MemberReport {
+    pub(in crate::raft) fn member_report(&self) -> MemberReport {
         MemberReport {
             versions: self.supported_versions(),
             wall_ms: 0,
@@ -126,7 +129,7 @@ impl NodeState {
         let mut info = GroupInfo {
             cluster_version: ClusterVersion::new(
                 self.membership.announced_version.versions.min(own_versions),
-                None,
+                /* limiting_member */ None,
             ),
             clock: None,
         };

@@ -19,8 +19,9 @@
 //! A granted vote, a successful AppendEntries response and this node's own RequestVote are deferred
 //! until the write that they depend on is durable (`deferred`):
 //!
-//! - Granted votes, RequestVote requests, and responses to heartbeats and probes wait for the last
-//!   change of term or vote. They acknowledge no entries, so they do not wait for log writes.
+//! - Granted votes, RequestVote requests, and responses to heartbeats and probes (empty
+//!   AppendEntries requests that look for the matching index) wait for the last change of term or
+//!   vote. They acknowledge no entries, so they do not wait for log writes.
 //! - Responses that acknowledge entries wait for the latest write, even if the entries were
 //!   duplicates: the first copy may not be durable yet.
 //!
