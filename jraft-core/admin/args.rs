@@ -51,7 +51,8 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    pub(crate) fn change_timeout(&self) -> Duration {
+    /// Returns how long to wait for a membership change or snapshot (`--wait`).
+    pub(crate) fn operation_timeout(&self) -> Duration {
         Duration::from_secs(self.wait.into())
     }
 

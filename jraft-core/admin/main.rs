@@ -30,7 +30,7 @@ async fn main() -> ExitCode {
         }
     };
     let admin = Admin {
-        cli: CliService::new(&runtime).change_timeout(args.change_timeout()),
+        cli: CliService::new(&runtime).change_timeout(args.operation_timeout()),
         runtime,
         group: args.group,
         peers: args.peers,

@@ -234,6 +234,10 @@ impl App for BuggyCounter {
 
 type Member = RaftGroupService<AppHandle<BuggyCounter>>;
 
+/// The values of the `is_fixed` argument of [`start`].
+const WITH_FIX: bool = true;
+const WITH_BUG: bool = false;
+
 async fn start(builder: RaftGroupBuilder, is_fixed: bool) -> Member {
     builder.start_app(BuggyCounter { total: 0, is_fixed }).await.unwrap()
 }
@@ -242,9 +246,9 @@ async fn start(builder: RaftGroupBuilder, is_fixed: bool) -> Member {
 /// committed commands are 5 and [`POISON`], so the total is 18. Only the leader has a snapshot,
 /// which ends before the entry that caused the halt.
 async fn start_with_halted_follower(builder: impl Fn(usize) -> RaftGroupBuilder) -> [Member; 3] {
-    let a = start(builder(0), true).await;
-    let b = start(builder(1), true).await;
-    let c = start(builder(2), false).await;
+    let a = start(builder(0), WITH_FIX).await;
+    let b = start(builder(1), WITH_FIX).await;
+    let c = start(builder(2), WITH_BUG).await;
     transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
     a.handle().propose(5).await.unwrap();
     a.node().snapshot().await.unwrap();
@@ -286,17 +290,19 @@ fn halted_member_receives_no_snapshot_until_restart() {
         assert_eq!(status.last_log, a.node().status().last_log);
 
         c.shutdown().await;
-        assert_eq!(read_total(&start(host.builder(2), true).await).await, 19);
+        assert_eq!(read_total(&start(host.builder(2), WITH_FIX).await).await, 19);
     });
 }
 
+/// The leader sends the wiped member a new snapshot that includes the entry, so the member never
+/// applies the entry itself.
 #[test]
 fn wiped_member_skips_entry_that_halted_it() {
     in_virtual_time(async {
         let host = TestHost::new();
         let [_a, _b, c] = start_with_halted_follower(|i| host.builder(i)).await;
         c.shutdown().await;
-        let c = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), false).await;
+        let c = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), WITH_BUG).await;
         assert_eq!(read_total(&c).await, 18);
     });
 }
@@ -318,7 +324,7 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
         c.shutdown().await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
         std::fs::remove_dir_all(dirs.path().join("2")).unwrap();
-        assert_eq!(read_total(&start(builder(2), false).await).await, 18);
+        assert_eq!(read_total(&start(builder(2), WITH_BUG).await).await, 18);
     });
 }
 
@@ -326,13 +332,13 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
 fn wiped_learner_skips_entry_that_halted_it() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let leader = start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), true).await;
+        let leader = start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), WITH_FIX).await;
         // With the initial configuration "-", a node waits for a leader to contact it.
-        let learner = start(host.builder_with_empty_storage("b:1", "-"), false).await;
+        let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
         leader.handle().propose(POISON).await.unwrap();
         wait_for_status(learner.node(), |status| status.halted.is_some()).await;
         learner.shutdown().await;
-        let learner = start(host.builder_with_empty_storage("b:1", "-"), false).await;
+        let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
         assert_eq!(read_total(&learner).await, POISON);
     });
 }
@@ -343,7 +349,7 @@ fn wiped_member_replays_log_if_snapshot_fails() {
         let host = TestHost::new();
         let mut members = Vec::new();
         for i in 0..3 {
-            members.push(start(host.builder(i).snapshot_storage(OutOfSpace), true).await);
+            members.push(start(host.builder(i).snapshot_storage(OutOfSpace), WITH_FIX).await);
         }
         let nodes: Vec<_> = members.iter().map(Member::node).collect();
         transfer_leadership_to(nodes[0], &nodes).await;
@@ -351,7 +357,7 @@ fn wiped_member_replays_log_if_snapshot_fails() {
         assert_eq!(read_total(&members[2]).await, 5);
         members.pop().unwrap().shutdown().await;
         let empty_member =
-            start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), true).await;
+            start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), WITH_FIX).await;
         assert_eq!(read_total(&empty_member).await, 5);
     });
 }

@@ -41,7 +41,7 @@ impl OutQueue {
     }
 
     /// Returns whether [`Self::take`] would return any data.
-    pub(crate) fn has_queued(&self) -> bool {
+    pub(crate) fn has_queued_data(&self) -> bool {
         !self.chunks.is_empty() || !self.tail.is_empty()
     }
 

@@ -231,6 +231,8 @@ fn responses_decode_and_encode_as_recorded() {
     assert_eq!((decoded_count, errors, bolt_failures), (121, 36, 15));
 }
 
+/// Infers which type of response the decoder must expect. A real client knows this from the request
+/// that it sent.
 fn expected_response(file: &RecordedFrame, frame: &ResponseFrame) -> Expected {
     match Class::find(&frame.class) {
         Some(Class::RequestVoteResponse) => Expected::RequestVote,
@@ -258,12 +260,12 @@ impl FieldWriter {
     fn add(&mut self, key: &str, value: impl std::fmt::Display) {
         self.0.insert(key.to_owned(), value.to_string());
     }
-    fn text(&mut self, key: &str, value: impl std::fmt::Display) {
+    fn add_quoted(&mut self, key: &str, value: impl std::fmt::Display) {
         self.add(key, format!("\"{value}\""));
     }
-    fn peers(&mut self, key: &str, peers: &[PeerId]) {
+    fn add_peers(&mut self, key: &str, peers: &[PeerId]) {
         for (i, peer) in peers.iter().enumerate() {
-            self.text(&format!("{key}[{i}]"), peer);
+            self.add_quoted(&format!("{key}[{i}]"), peer);
         }
     }
 }
@@ -318,7 +320,7 @@ fn describe_parts(
 fn describe_request(request: &RaftRequest) -> Values {
     let mut fields = FieldWriter::default();
     if let Some((group, peer)) = request.target() {
-        fields.text("content.group_id", group);
+        fields.add_quoted("content.group_id", group);
         let is_for_leader = |request: &CliRequest| {
             !matches!(request.command, CliCommand::ResetPeer(_) | CliCommand::Snapshot)
         };
@@ -327,21 +329,21 @@ fn describe_request(request: &RaftRequest) -> Values {
             _ => "content.peer_id",
         };
         if let Some(peer) = peer {
-            fields.text(key, peer);
+            fields.add_quoted(key, peer);
         }
     }
     match request {
         RaftRequest::Ping | RaftRequest::GetLeader(_) => {}
         RaftRequest::Cli(request) => describe_command(&mut fields, &request.command),
         RaftRequest::RequestVote(vote) => {
-            fields.text("content.server_id", &vote.server);
+            fields.add_quoted("content.server_id", &vote.server);
             fields.add("content.term", vote.term);
             fields.add("content.last_log_term", vote.last_log.term);
             fields.add("content.last_log_index", vote.last_log.index);
             fields.add("content.pre_vote", vote.pre_vote);
         }
         RaftRequest::ReadIndex(read) => {
-            fields.text("content.server_id", &read.server);
+            fields.add_quoted("content.server_id", &read.server);
             let option = match read.option {
                 ReadOnlyOption::Safe => "0 READ_ONLY_SAFE",
                 ReadOnlyOption::LeaseBased => "1 READ_ONLY_LEASE_BASED",
@@ -349,26 +351,26 @@ fn describe_request(request: &RaftRequest) -> Values {
             fields.add("content.readOnlyOptions", option);
         }
         RaftRequest::TimeoutNow(timeout_now) => {
-            fields.text("content.server_id", &timeout_now.server);
+            fields.add_quoted("content.server_id", &timeout_now.server);
             fields.add("content.term", timeout_now.term);
         }
         RaftRequest::AppendEntries(append) => describe_append(&mut fields, append),
         RaftRequest::InstallSnapshot(install) => {
-            fields.text("content.server_id", &install.server);
+            fields.add_quoted("content.server_id", &install.server);
             fields.add("content.term", install.term);
             fields.add("content.meta", "{");
             fields.add("content.meta.last_included_index", install.last.id.index);
             fields.add("content.meta.last_included_term", install.last.id.term);
             let (conf, old_conf) = (&install.last.conf, &install.last.old_conf);
-            fields.peers("content.meta.peers", conf.peers());
-            fields.peers("content.meta.learners", conf.learners());
-            fields.peers("content.meta.old_peers", old_conf.peers());
-            fields.peers("content.meta.old_learners", old_conf.learners());
-            fields.text("content.uri", &install.uri);
+            fields.add_peers("content.meta.peers", conf.peers());
+            fields.add_peers("content.meta.learners", conf.learners());
+            fields.add_peers("content.meta.old_peers", old_conf.peers());
+            fields.add_peers("content.meta.old_learners", old_conf.learners());
+            fields.add_quoted("content.uri", &install.uri);
         }
         RaftRequest::GetFile(get_file) => {
             fields.add("content.reader_id", get_file.reader_id);
-            fields.text("content.filename", &get_file.name);
+            fields.add_quoted("content.filename", &get_file.name);
             fields.add("content.count", get_file.count);
             fields.add("content.offset", get_file.offset);
             // SOFAJRaft always sends this field and never reads it.
@@ -383,19 +385,19 @@ fn describe_command(fields: &mut FieldWriter, command: &CliCommand) {
         CliCommand::GetPeers { only_alive } => fields.add("content.only_alive", only_alive),
         CliCommand::AddPeer(peer)
         | CliCommand::RemovePeer(peer)
-        | CliCommand::TransferLeader(Some(peer)) => fields.text("content.peer_id", peer),
+        | CliCommand::TransferLeader(Some(peer)) => fields.add_quoted("content.peer_id", peer),
         CliCommand::ChangePeers(peers) | CliCommand::ResetPeer(peers) => {
-            fields.peers("content.new_peers", peers);
+            fields.add_peers("content.new_peers", peers);
         }
         CliCommand::AddLearners(learners)
         | CliCommand::RemoveLearners(learners)
-        | CliCommand::ResetLearners(learners) => fields.peers("content.learners", learners),
+        | CliCommand::ResetLearners(learners) => fields.add_peers("content.learners", learners),
         CliCommand::TransferLeader(None) | CliCommand::Snapshot => {}
     }
 }
 
 fn describe_append(fields: &mut FieldWriter, append: &AppendEntriesRequest) {
-    fields.text("content.server_id", &append.server);
+    fields.add_quoted("content.server_id", &append.server);
     fields.add("content.term", append.term);
     fields.add("content.prev_log_term", append.prev.term);
     fields.add("content.prev_log_index", append.prev.index);
@@ -427,10 +429,10 @@ fn describe_append(fields: &mut FieldWriter, append: &AppendEntriesRequest) {
 }
 
 fn describe_conf(fields: &mut FieldWriter, key: &str, conf: &EntryPeers) {
-    fields.peers(&format!("{key}.peers"), &conf.peers);
-    fields.peers(&format!("{key}.old_peers"), &conf.old_peers);
-    fields.peers(&format!("{key}.learners"), &conf.learners);
-    fields.peers(&format!("{key}.old_learners"), &conf.old_learners);
+    fields.add_peers(&format!("{key}.peers"), &conf.peers);
+    fields.add_peers(&format!("{key}.old_peers"), &conf.old_peers);
+    fields.add_peers(&format!("{key}.learners"), &conf.learners);
+    fields.add_peers(&format!("{key}.old_learners"), &conf.old_learners);
 }
 
 /// Formats bytes as the recording files do: only the first 32 if there are more than 256.
@@ -450,7 +452,7 @@ fn describe_response(response: &RaftResponse) -> Values {
         RaftResponse::Cli(response) => describe_cli_response(&mut fields, response),
         RaftResponse::Ping => {
             fields.add("content.errorCode", 0);
-            fields.text("content.errorMsg", "OK");
+            fields.add_quoted("content.errorMsg", "OK");
         }
         RaftResponse::RequestVote(vote) => {
             fields.add("content.term", vote.term);
@@ -471,7 +473,7 @@ fn describe_response(response: &RaftResponse) -> Values {
             fields.add("content.index", read.index);
             fields.add("content.success", read.success);
         }
-        RaftResponse::GetLeader(leader) => fields.text("content.leader_id", leader),
+        RaftResponse::GetLeader(leader) => fields.add_quoted("content.leader_id", leader),
         RaftResponse::InstallSnapshot(install) => {
             fields.add("content.term", install.term);
             fields.add("content.success", install.success);
@@ -495,6 +497,6 @@ fn describe_cli_response(fields: &mut FieldWriter, response: &CliResponse) {
         | CliResponse::ChangePeers(voters) => (["old_peers", "new_peers"], voters.lists()),
         CliResponse::Learners(learners) => (["old_learners", "new_learners"], learners.lists()),
     };
-    fields.peers(&format!("content.{}", names[0]), first_list);
-    fields.peers(&format!("content.{}", names[1]), second_list);
+    fields.add_peers(&format!("content.{}", names[0]), first_list);
+    fields.add_peers(&format!("content.{}", names[1]), second_list);
 }

@@ -42,14 +42,14 @@ impl RaftRpcFactory for Factory {
         _raft: Arc<dyn RaftServerService>,
         _user: Arc<dyn UserProcessors>,
     ) -> BoxFuture<'static, Result<Box<dyn RpcListener>, RpcError>> {
-        let port: Box<dyn RpcListener> = Box::new(Port(endpoint.clone()));
-        Box::pin(async { Ok(port) })
+        let listener: Box<dyn RpcListener> = Box::new(NullListener(endpoint.clone()));
+        Box::pin(async { Ok(listener) })
     }
 }
 
-struct Port(Endpoint);
+struct NullListener(Endpoint);
 
-impl RpcListener for Port {
+impl RpcListener for NullListener {
     fn endpoint(&self) -> &Endpoint {
         &self.0
     }
@@ -108,8 +108,8 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let world = World::with_virtual_time();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
-    let line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
-    let args = ServerArgs::parse_from(line);
+    let command_line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
+    let args = ServerArgs::parse_from(command_line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
     let peer_stub = Arc::new(PreVoteOnlyPeers::default());
     let builder = server::builder(&args, options, &world.runtime().build().unwrap())

@@ -12,6 +12,7 @@ use jraft_core::{AdminError, Node, NodeOptions, PeerId, RaftGroupService, Reject
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
+const GROUP: &str = "unit";
 const ELECTION_TIMEOUT_MS: u64 = 1000;
 /// The values of the `only_alive` argument of `Node::list_members`.
 const ONLY_ALIVE: bool = true;
@@ -59,7 +60,7 @@ impl<const N: usize> TestGroup<N> {
         let data = self.dir.path().join(index.to_string());
         let started = cluster::start(
             &self.world,
-            "unit",
+            GROUP,
             &self.addresses[index],
             peers,
             &data,
@@ -109,7 +110,7 @@ impl<const N: usize> TestGroup<N> {
     }
 
     /// Applies a membership change through the current leader.
-    fn change(&self, change: &ConfigurationChange) {
+    fn change_members(&self, change: &ConfigurationChange) {
         self.world.until("the membership change succeeds", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
@@ -152,7 +153,7 @@ impl<const N: usize> TestGroup<N> {
 #[test]
 fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
-    group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
+    group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.world.until("both followers respond", || group.alive_counts() == [3, 0]);
     let replicates = |index: &usize| group.node(*index).list_members(ONLY_ALIVE).is_ok();
     group.world.until("exactly one node replicates", || (0..3).filter(replicates).count() == 1);
@@ -162,18 +163,18 @@ fn only_leader_replicates_to_peers() {
 fn learners_can_be_reset() {
     let mut group = TestGroup::<6>::start();
     let learners = group.conf(&[3, 4, 5]).peers().to_vec();
-    group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
-    group.change(&ConfigurationChange::set_learners(learners));
+    group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
+    group.change_members(&ConfigurationChange::set_learners(learners));
     group.propose_numbers(0..10);
     group.await_convergence(&[0, 1, 2, 3, 4, 5]);
     group.world.until("all members respond", || group.alive_counts() == [3, 3]);
 
-    group.change(&ConfigurationChange::set_learners([group.peer(3), group.peer(4)]));
+    group.change_members(&ConfigurationChange::set_learners([group.peer(3), group.peer(4)]));
     group.propose_numbers(10..20);
     group.await_convergence(&[0, 1, 2, 3, 4]);
     group.world.until("two learners respond", || group.alive_counts() == [3, 2]);
 
-    group.change(&ConfigurationChange::remove_learners([group.peer(3)]));
+    group.change_members(&ConfigurationChange::remove_learners([group.peer(3)]));
     group.propose_numbers(20..30);
     group.await_convergence(&[0, 1, 2, 4]);
     group.world.until("one learner responds", || group.alive_counts() == [3, 1]);
@@ -194,12 +195,12 @@ fn learner_in_initial_configuration_catches_up_after_late_start() {
 }
 
 #[test]
-fn learners_replicate_but_form_no_quorum() {
+fn learners_receive_entries_but_do_not_count_toward_quorum() {
     let mut group = TestGroup::<5>::start();
-    group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
+    group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.propose_numbers(0..10);
     for learner in [3, 4] {
-        group.change(&ConfigurationChange::add_learners([group.peer(learner)]));
+        group.change_members(&ConfigurationChange::add_learners([group.peer(learner)]));
         group.await_convergence(&[learner]);
     }
     group.world.until("all members respond", || group.alive_counts() == [3, 2]);
@@ -208,7 +209,7 @@ fn learners_replicate_but_form_no_quorum() {
     (0..3).filter(|&index| index != leader).for_each(|index| group.stop(index));
     let committed = group.node(leader).status().committed;
     // `propose` queues the proposal even if its future is dropped. Awaiting the result would take
-    // seconds, because the node waits for a new leader to learn the outcome.
+    // seconds, because after stepping down, the node can learn the outcome only from a new leader.
     drop(group.node(leader).propose::<usize>(vec![0; 8]));
     group.world.until("the leader steps down", || !group.node(leader).is_leader());
     let status = group.node(leader).status();
@@ -228,7 +229,7 @@ fn removing_leader_lowers_target_priority() {
         .world
         .until("the member with the highest priority is leader", || group.node(0).is_leader());
     group.propose_numbers(0..10);
-    group.change(&ConfigurationChange::remove_peers([group.peer(0)]));
+    group.change_members(&ConfigurationChange::remove_peers([group.peer(0)]));
     group
         .world
         .until("another member is leader", || (1..3).any(|index| group.node(index).is_leader()));
@@ -243,8 +244,8 @@ fn removing_leader_lowers_target_priority() {
 fn nodes_join_and_leader_is_removed() {
     let mut group = TestGroup::<3>::start();
     group.propose_numbers(0..10);
-    group.change(&ConfigurationChange::add_peers([group.peer(1)]));
-    group.change(&ConfigurationChange::add_peers([group.peer(2)]));
+    group.change_members(&ConfigurationChange::add_peers([group.peer(1)]));
+    group.change_members(&ConfigurationChange::add_peers([group.peer(2)]));
     group.propose_numbers(10..20);
     group.await_convergence(&[0, 1, 2]);
     let first = group.peer(0);
@@ -262,28 +263,28 @@ fn nodes_join_and_leader_is_removed() {
 #[test]
 fn removed_follower_rejoins_after_wipe() {
     let mut group = TestGroup::<3>::start();
-    group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
+    group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.propose_numbers(0..10);
     let wiped = (0..3).find(|&index| !group.node(index).is_leader()).unwrap();
     group.stop(wiped);
-    group.change(&ConfigurationChange::remove_peers([group.peer(wiped)]));
+    group.change_members(&ConfigurationChange::remove_peers([group.peer(wiped)]));
     fs::remove_dir_all(group.dir.path().join(wiped.to_string())).unwrap();
     group.propose_numbers(10..20);
     group.start_node(wiped, "");
-    group.change(&ConfigurationChange::add_peers([group.peer(wiped)]));
+    group.change_members(&ConfigurationChange::add_peers([group.peer(wiped)]));
     group.await_convergence(&[0, 1, 2]);
 }
 
 #[test]
 fn removed_member_does_not_increase_term() {
     let group = TestGroup::<3>::start();
-    group.change(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
+    group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     let (leader, term) = (group.leader(), group.leader().status().term);
     let other = (0..3).map(|index| group.peer(index)).find(|peer| peer != leader.id()).unwrap();
-    group.change(&ConfigurationChange::remove_peers([other.clone()]));
+    group.change_members(&ConfigurationChange::remove_peers([other.clone()]));
     // Wait for more than two election timeouts, so that the removed member could campaign.
     group.world.wait(Duration::from_millis(2500));
-    group.change(&ConfigurationChange::add_peers([other]));
+    group.change_members(&ConfigurationChange::add_peers([other]));
     assert_eq!((group.leader().id(), group.leader().status().term), (leader.id(), term));
 }
 
@@ -303,7 +304,7 @@ fn change_peers_moves_group_between_nodes() {
     for next in 1..4 {
         group.propose_numbers(next..next + 1);
         let next = next as usize;
-        group.change(&ConfigurationChange::set_peers([group.peer(next)]));
+        group.change_members(&ConfigurationChange::set_peers([group.peer(next)]));
         group.world.until("the new member is leader", || group.node(next).is_leader());
     }
     group.await_convergence(&[3]);
@@ -329,7 +330,7 @@ fn random_membership_changes_under_load() {
                 }
             });
         }
-        group.change(&ConfigurationChange::set_peers(group.conf(&members).peers().to_vec()));
+        group.change_members(&ConfigurationChange::set_peers(group.conf(&members).peers().to_vec()));
     }
     group.world.wait(Duration::from_secs(1));
     assert!(acked.load(Ordering::SeqCst) >= 100, "{acked:?}");
@@ -346,7 +347,7 @@ fn random_membership_changes_under_load() {
 fn node_outside_initial_configuration_fails_to_start() {
     let group = TestGroup::<2>::without_running_nodes(NodeOptions::default());
     let [me, other] = &group.addresses;
-    let started = cluster::start(&group.world, "unit", me, other, group.dir.path(), &group.options);
+    let started = cluster::start(&group.world, GROUP, me, other, group.dir.path(), &group.options);
     let Err(error @ StartError::Identity { .. }) = started else {
         panic!("the start must fail with an identity error")
     };
@@ -355,27 +356,27 @@ fn node_outside_initial_configuration_fails_to_start() {
 }
 
 /// Models a rolling restart without persistent volumes, in which each member starts with an empty
-/// disk.
+/// disk. Such a member counts toward the quorum again only after the leader has readmitted it.
 #[test]
 fn rolling_disk_loss_preserves_all_data() {
     let world = World::with_virtual_time();
-    let mut cluster = TestCluster::start_in(&world, "unit", &cluster::options(ELECTION_TIMEOUT_MS));
+    let mut cluster = TestCluster::start_in(&world, GROUP, &cluster::options(ELECTION_TIMEOUT_MS));
     for index in [0, 1, 2, 0] {
         (0..20).for_each(|number| cluster.commit_number(number));
         cluster.stop(index);
         cluster.wipe(index);
         cluster.commit_number(20);
         cluster.start_node(index, &cluster::options(ELECTION_TIMEOUT_MS));
-        let is_readmitting = |expected: bool| {
+        let is_readmitting = || {
             let is_leader = |status: &&NodeStatus| status.role == Role::Leader;
             cluster
                 .status()
                 .iter()
                 .find(is_leader)
-                .is_some_and(|status| status.awaiting_readmission.is_empty() != expected)
+                .map(|status| !status.awaiting_readmission.is_empty())
         };
-        world.until("the leader starts to readmit the member", || is_readmitting(true));
-        world.until("the member is readmitted", || is_readmitting(false));
+        world.until("the leader starts to readmit the member", || is_readmitting() == Some(true));
+        world.until("the member is readmitted", || is_readmitting() == Some(false));
     }
     cluster.await_convergence();
     cluster.shutdown();

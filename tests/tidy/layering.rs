@@ -1,5 +1,8 @@
 //! Checks the dependencies between modules and packages, based on imports and paths. See the code
 //! map in ARCHITECTURE.md.
+//!
+//! Each test checks the repository, and then tests the check itself on sample files. The first
+//! argument of `assert_finds` is the expected number of findings.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};

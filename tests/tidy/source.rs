@@ -12,6 +12,7 @@ use jraft_tests::sources;
 pub(crate) struct Source {
     /// Relative to the repository root.
     pub(crate) path: String,
+    /// The unmodified content of the file.
     pub(crate) text: String,
     /// The Rust source with comments and literals replaced by spaces. Line numbers are preserved.
     pub(crate) code: String,
@@ -127,7 +128,7 @@ impl Source {
         functions
     }
 
-    /// Returns each public signature with its line. Traits and enums include their bodies.
+    /// Returns each public signature with its line number. Traits and enums include their bodies.
     pub(crate) fn public_signatures(&self) -> Vec<(usize, &str)> {
         let code = self.non_test_code();
         let mut signatures = Vec::new();

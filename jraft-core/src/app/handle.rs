@@ -12,7 +12,7 @@ use super::App;
 use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
 use crate::closure::Rejection;
-use crate::forwarding::{AppliedReply, Delivery, RawHandle, RequestId, envelope_header};
+use crate::forwarding::{AppliedReply, ReplyFuture, RawHandle, RequestId, envelope_header};
 use crate::node::{Node, ProposeError};
 
 /// Proposes commands to an [`App`] and reads its state, on any member.
@@ -159,19 +159,19 @@ impl<A: App> AppHandle<A> {
 /// The future of a proposed command. See [`AppHandle::propose`].
 #[must_use = "dropping the future loses the result of the command"]
 pub struct AppProposal<A: App> {
-    delivery: Delivery,
+    reply_future: ReplyFuture,
     app: PhantomData<fn() -> A>,
 }
 
 impl<A: App> fmt::Debug for AppProposal<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AppProposal({:?})", self.delivery)
+        write!(f, "AppProposal({:?})", self.reply_future)
     }
 }
 
 impl<A: App> AppProposal<A> {
-    const fn new(delivery: Delivery) -> Self {
-        Self { delivery, app: PhantomData }
+    const fn new(reply_future: ReplyFuture) -> Self {
+        Self { reply_future, app: PhantomData }
     }
 
     /// Waits for the reply and also returns the command's log index.
@@ -190,7 +190,7 @@ impl<A: App> AppProposal<A> {
     /// # Errors
     /// Returns the [`ProposeError`] described at [`AppHandle::propose`].
     pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
-        let AppliedReply { index, reply } = self.delivery.await?;
+        let AppliedReply { index, reply } = self.reply_future.await?;
         Ok((decode_reply_at::<A>(&reply, index)?, index))
     }
 }
@@ -199,7 +199,7 @@ impl<A: App> Future for AppProposal<A> {
     type Output = Result<A::Out, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = ready!(Pin::new(&mut self.delivery).poll(context));
+        let response = ready!(Pin::new(&mut self.reply_future).poll(context));
         Poll::Ready(
             response.and_then(|AppliedReply { index, reply }| decode_reply_at::<A>(&reply, index)),
         )

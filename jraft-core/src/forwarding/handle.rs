@@ -12,7 +12,7 @@ use super::envelope;
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
-use super::proposal::{Delivery, RawProposal};
+use super::proposal::{ReplyFuture, RawProposal};
 use super::request_id::RequestId;
 use super::versions::Requirements;
 #[cfg(feature = "app")]
@@ -129,22 +129,22 @@ impl RawHandle {
         id: Option<RequestId>,
         command: Vec<u8>,
         version: u32,
-    ) -> Delivery {
+    ) -> ReplyFuture {
         #[cfg(feature = "sim")]
         if let Some(interceptor) = &self.interceptor {
-            let (delivery, callback) = Delivery::intercepted(self.member.clone());
+            let (reply_future, callback) = ReplyFuture::intercepted(self.member.clone());
             interceptor.propose(id, &command[envelope::header(id).len()..], version, callback);
-            return delivery;
+            return reply_future;
         }
-        Delivery::start(self.member.clone(), command.into(), Requirements::new(version, id))
+        ReplyFuture::start(self.member.clone(), command.into(), Requirements::new(version, id))
     }
 
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
     #[cfg(feature = "app")]
-    pub(crate) fn reject(&self, error: Rejection) -> Delivery {
+    pub(crate) fn reject(&self, error: Rejection) -> ReplyFuture {
         #[cfg(feature = "sim")]
         self.interceptor.iter().for_each(|interceptor| interceptor.rejected(&error));
-        Delivery::rejected(self.member.clone(), error)
+        ReplyFuture::rejected(self.member.clone(), error)
     }
 }
 

@@ -55,7 +55,7 @@ pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 #[cfg(feature = "app")]
 pub(crate) use self::member::AppInfo;
 #[cfg(feature = "app")]
-pub(crate) use self::proposal::Delivery;
+pub(crate) use self::proposal::ReplyFuture;
 pub use self::proposal::RawProposal;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]

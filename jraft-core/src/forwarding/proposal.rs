@@ -23,11 +23,11 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
 #[must_use = "dropping the future loses the result of the command"]
 #[derive(Debug)]
-pub struct RawProposal(Delivery);
+pub struct RawProposal(ReplyFuture);
 
 impl RawProposal {
-    pub(super) const fn new(delivery: Delivery) -> Self {
-        Self(delivery)
+    pub(super) const fn new(reply_future: ReplyFuture) -> Self {
+        Self(reply_future)
     }
 
     /// Waits for the reply and also returns the command's log index. The effect of the command is
@@ -53,7 +53,7 @@ impl Future for RawProposal {
 /// The future of a command that is already wrapped in its [`envelope`](super::envelope), the header
 /// that this library adds. The command is either submitted to the local node or forwarded to the
 /// leader.
-pub(crate) struct Delivery {
+pub(crate) struct ReplyFuture {
     state: State,
     /// The versions that the group must support before the command may be appended.
     requirements: Requirements,
@@ -77,13 +77,13 @@ struct Forwarded {
     may_commit: Arc<AtomicBool>,
 }
 
-impl fmt::Debug for Delivery {
+impl fmt::Debug for ReplyFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Delivery({:?})", self.member.node)
+        write!(f, "ReplyFuture({:?})", self.member.node)
     }
 }
 
-impl Delivery {
+impl ReplyFuture {
     pub(super) fn start(member: Member, command: Bytes, requirements: Requirements) -> Self {
         let node = &member.node;
         let state = if let Err(error) = node.inner().check_size(&command) {
@@ -142,7 +142,7 @@ fn spawn_forwarding(member: &Member, command: Bytes, requirements: Requirements)
     forwarded
 }
 
-impl Future for Delivery {
+impl Future for ReplyFuture {
     type Output = Result<AppliedReply, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -154,7 +154,7 @@ impl Future for Delivery {
     }
 }
 
-impl Delivery {
+impl ReplyFuture {
     fn poll_response(
         &mut self,
         context: &mut Context<'_>,

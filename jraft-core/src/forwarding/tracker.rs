@@ -47,9 +47,9 @@ pub(super) struct ForwardTracker {
     /// The random ID that this member generated at startup. It is written to each entry that the
     /// member forwards, so that the member can recognize its own entries. 0 until the node starts.
     origin: AtomicU64,
-    /// A copy of `TrackerState::applied_term`, so that `on_term_applied` locks `state` only when the
-    /// term changes.
-    term: AtomicU64,
+    /// A copy of `TrackerState::applied_term`, so that `on_term_applied` locks `state` only when
+    /// the term changes.
+    cached_applied_term: AtomicU64,
     state: Mutex<TrackerState>,
 }
 
@@ -84,7 +84,7 @@ impl ForwardTracker {
             fence: None,
             waiters,
         };
-        Self { origin: AtomicU64::new(0), term: AtomicU64::new(0), state: Mutex::new(state) }
+        Self { origin: AtomicU64::new(0), cached_applied_term: AtomicU64::new(0), state: Mutex::new(state) }
     }
 
     /// Sets the origin, with its lowest bit set so that it is never 0. The caller picks a new
@@ -148,10 +148,10 @@ impl ForwardTracker {
     /// Records that an entry of `term` was applied. Terms in the log never decrease, so pending
     /// commands of earlier terms can no longer commit, and resolve as `Dropped`.
     pub(super) fn on_term_applied(&self, term: Term) {
-        if self.term.load(Ordering::Relaxed) == term.0 {
+        if self.cached_applied_term.load(Ordering::Relaxed) == term.0 {
             return;
         }
-        self.term.store(term.0, Ordering::Relaxed);
+        self.cached_applied_term.store(term.0, Ordering::Relaxed);
         self.resolve_matching(
             |state| state.applied_term = term,
             |waiter| waiter.term < term,
@@ -159,8 +159,8 @@ impl ForwardTracker {
         );
     }
 
-    /// Handles an applied fence. If this member sent it, the commands of earlier epochs resolve as
-    /// `Dropped`.
+    /// Handles an applied fence, whose `number` is the epoch that it starts. If this member sent
+    /// the fence, the commands of earlier epochs resolve as `Dropped`.
     pub(super) fn on_fence_applied(&self, fence: ForwardId) {
         if fence.origin == self.origin() {
             self.resolve_matching(

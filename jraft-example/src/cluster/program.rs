@@ -12,7 +12,7 @@ use jraft_core::{NodeOptions, Runtime};
 use slog::Level;
 
 use super::process::SERVER_SUBCOMMAND;
-use super::screen::screen;
+use super::screen::create_screen;
 use super::{Cluster, Harness};
 use crate::logging::{exit_status, print_error, to_stderr};
 use crate::real_time;
@@ -66,7 +66,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
     let signal = real_time::shutdown_signal()?;
     let cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
-    let mut harness = Harness::new(cluster, screen(*plain));
+    let mut harness = Harness::new(cluster, create_screen(*plain));
     let result = tokio::select! {
         passed = job(args, &mut harness) => Some(passed),
         _ = signal => None,

@@ -43,7 +43,7 @@ pub(super) trait Screen: Send {
 }
 
 /// Returns a live display if stdout is a terminal and `plain` is false, otherwise a plain one.
-pub(super) fn screen(plain: bool) -> Box<dyn Screen> {
+pub(super) fn create_screen(plain: bool) -> Box<dyn Screen> {
     match io::stdout().is_terminal() {
         true if plain => Box::new(PlainScreen::new(io::stdout(), Some(textwrap::termwidth()))),
         true => Box::new(LiveScreen::new()),

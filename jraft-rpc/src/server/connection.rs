@@ -153,7 +153,7 @@ impl Connection {
         let result = f(&mut state);
         if state.is_closed {
             state.out_queue = OutQueue::default();
-        } else if state.out_queue.has_queued() {
+        } else if state.out_queue.has_queued_data() {
             self.writer_wakeup.notify_one();
         }
         let unsent_bytes = state.out_queue.unsent_bytes();

@@ -31,6 +31,7 @@ pub struct NetState {
     /// The time of each connection attempt, relative to the first.
     attempts: Vec<Duration>,
     first_attempt_at: Option<Instant>,
+    /// Whether connection attempts never complete.
     pub should_connect_hang: bool,
     pub is_connect_slow: bool,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
@@ -99,7 +100,7 @@ impl ClientFixture {
     ) -> BoxFuture<'static, Result<(), RpcError>> {
         let request = match kind {
             CallKind::Ping => RaftRequest::Ping,
-            CallKind::Entries => append(1, 1),
+            CallKind::Entries => append(/* first_index */ 1, /* count */ 1),
             CallKind::User => {
                 let result = self.client.invoke(&self.endpoint, UserMessage::new("x", ""), timeout);
                 return Box::pin(async move { result.await.map(drop) });
@@ -144,6 +145,7 @@ impl MockServer {
         Self { frames: Framed::new(stream, BoltCodec::new(Accepts::Requests, 64 << 20)) }
     }
 
+    /// Waits for the next frame. Returns `None` if the connection is closed.
     pub async fn frame(&mut self) -> Option<Frame> {
         next_frame(&mut self.frames).await
     }
@@ -174,7 +176,7 @@ impl MockServer {
             return self.pong(id).await;
         }
         let mut out = BytesMut::new();
-        encode_response(&mut out, id, 1, &append_response(1));
+        encode_response(&mut out, id, /* codec */ 1, &append_response(/* first_index */ 1));
         self.send(&out).await;
     }
 

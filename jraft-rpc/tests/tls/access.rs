@@ -21,7 +21,7 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     };
     let get_leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
     let member_requests = vec![
-        vote("g", 5),
+        vote("g", /* term */ 5),
         append(1, 0), // A heartbeat.
         append(1, 1), // One entry.
         RaftRequest::GetFile(get_file),
@@ -49,17 +49,17 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
 /// Sends each request, and returns whether it passed authorization. Other errors are ignored.
 async fn authorization_results(
     client: &Arc<dyn RaftClientService>,
-    port: &Port,
+    server: &TestServer,
     requests: &[RaftRequest],
 ) -> Vec<bool> {
     let mut results = Vec::new();
     for request in requests {
-        let request_count = port.node.requests.lock().len();
-        let result = client.call(&port.endpoint, request.clone(), TIMEOUT).await;
+        let request_count = server.node.requests.lock().len();
+        let result = client.call(&server.endpoint, request.clone(), TIMEOUT).await;
         let is_forbidden =
             matches!(&result, Err(RpcError::Remote(reason)) if reason.error() == RaftError::EACCES);
         let has_arrived =
-            port.node.requests.lock().len() > request_count || *request == RaftRequest::Ping;
+            server.node.requests.lock().len() > request_count || *request == RaftRequest::Ping;
         assert_ne!(has_arrived, is_forbidden, "{request:?}: {result:?}");
         results.push(has_arrived);
     }
@@ -72,8 +72,8 @@ fn certificate_names_determine_access() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_files(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
-        let mut port = fixture.open_port(files).await;
-        port.expect_log("members: spiffe://prod/orders/*, c; admins: root, boss").await;
+        let mut server = fixture.start_server(files).await;
+        server.expect_log("members: spiffe://prod/orders/*, c; admins: root, boss").await;
         for (names, is_member, is_admin) in [
             (&["spiffe://prod/orders/a"][..], true, false),
             (&["c"], true, false),
@@ -89,26 +89,26 @@ fn certificate_names_determine_access() {
             let expected =
                 [vec![is_member; counts[0]], vec![is_admin; counts[1]], vec![true; counts[2]]];
             assert_eq!(
-                authorization_results(&client, &port, &member_requests).await,
+                authorization_results(&client, &server, &member_requests).await,
                 expected[0],
                 "{names:?}"
             );
             assert_eq!(
-                authorization_results(&client, &port, &admin_requests).await,
+                authorization_results(&client, &server, &admin_requests).await,
                 expected[1],
                 "{names:?}"
             );
             assert_eq!(
-                authorization_results(&client, &port, &public_requests).await,
+                authorization_results(&client, &server, &public_requests).await,
                 expected[2],
                 "{names:?}"
             );
         }
-        port.expect_log(
+        server.expect_log(
             "only admins may send this request, but the sender is spiffe://prod/orders/a",
         )
         .await;
-        assert!(port.listener.stats().bad_requests.forbidden > 20);
+        assert!(server.listener.stats().bad_requests.forbidden > 20);
     });
 }
 
@@ -116,11 +116,11 @@ fn certificate_names_determine_access() {
 fn every_certificate_has_full_access_by_default() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let server = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
         for requests in requests_by_access() {
             assert!(
-                authorization_results(&client, &port, &requests)
+                authorization_results(&client, &server, &requests)
                     .await
                     .iter()
                     .all(|is_authorized| *is_authorized)
@@ -134,20 +134,20 @@ fn every_certificate_has_full_access_by_default() {
 fn bind_names_prevents_impersonation() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"]).bind_names(true)).await;
+        let server = fixture.start_server(fixture.issue_files(&["server"]).bind_names(true)).await;
         // The requests below claim to come from 127.0.0.1.
         let genuine_client = fixture.client(fixture.issue_files(&["a", "127.0.0.1"]));
         let impostor_client = fixture.client(fixture.issue_files(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {
-            genuine_client.call(&port.endpoint, request.clone(), TIMEOUT).await.unwrap();
+            genuine_client.call(&server.endpoint, request.clone(), TIMEOUT).await.unwrap();
             let error = impostor_client
-                .call(&port.endpoint, request, TIMEOUT)
+                .call(&server.endpoint, request, TIMEOUT)
                 .await
                 .unwrap_err()
                 .to_string();
             assert!(error.contains("has no certificate for 127.0.0.1:8081"), "{error}");
         }
-        assert_eq!(ping(&impostor_client, &port.endpoint).await, Ok(RaftResponse::Ping));
+        assert_eq!(ping(&impostor_client, &server.endpoint).await, Ok(RaftResponse::Ping));
     });
 }
 
@@ -163,12 +163,12 @@ fn names_are_compared_literally() {
             ("10.0.0.1", "10.0.0.2", false),
         ] {
             let fixture = TlsFixture::new();
-            let port =
-                fixture.open_port(fixture.issue_files(&["server"]).admins([listed_name])).await;
+            let server =
+                fixture.start_server(fixture.issue_files(&["server"]).admins([listed_name])).await;
             let [_, admin_requests, _] = requests_by_access();
             let results = authorization_results(
                 &fixture.client(fixture.issue_files(&[name])),
-                &port,
+                &server,
                 &admin_requests[..1],
             )
             .await;
@@ -181,12 +181,12 @@ fn names_are_compared_literally() {
 fn sends_nothing_to_non_member_server() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let server = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["a"]).members(["a", "b"]));
-        let error = client.call(&port.endpoint, append(1, 1), TIMEOUT).await.unwrap_err();
+        let error = client.call(&server.endpoint, append(1, 1), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(error.to_string().contains("(server) is not listed in `members`"), "{error}");
-        assert_eq!(*port.node.requests.lock(), []);
+        assert_eq!(*server.node.requests.lock(), []);
     });
 }
 
@@ -195,10 +195,10 @@ fn bind_names_checks_host_even_if_server_name_is_set() {
     run_paused(async {
         for (host, is_accepted) in [("server", true), ("other", false)] {
             let fixture = TlsFixture::new();
-            let port = fixture.open_port(fixture.issue_files(&["orders", host])).await;
+            let server = fixture.start_server(fixture.issue_files(&["orders", host])).await;
             let client =
                 fixture.client(fixture.issue_files(&["a"]).server_name("orders").bind_names(true));
-            assert_eq!(ping(&client, &port.endpoint).await.is_ok(), is_accepted, "{host}");
+            assert_eq!(ping(&client, &server.endpoint).await.is_ok(), is_accepted, "{host}");
         }
     });
 }
@@ -207,15 +207,16 @@ fn bind_names_checks_host_even_if_server_name_is_set() {
 fn disabling_connect_plain_closes_plaintext_connections() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port =
-            fixture.open_port(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
+        let server =
+            fixture.start_server(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
         let files = fixture.issue_files(&["a"]).members(["a"]);
         let net = fixture.net(&env(), files.clone().connect_plain(true));
         let client = client(&env(), Arc::clone(&net) as _);
-        ping(&client, &port.endpoint).await.unwrap();
+        ping(&client, &server.endpoint).await.unwrap();
+        // Switch to the same TLS settings without `connect_plain`.
         net.change(files).unwrap();
         wait_ms(100).await;
-        let error = ping(&client, &port.endpoint).await.unwrap_err();
+        let error = ping(&client, &server.endpoint).await.unwrap_err();
         assert!(error.contains("is not listed in `members`"), "{error}");
     });
 }

@@ -13,7 +13,7 @@ use crate::support::certificates::{certificate_params, write_tls_files};
 fn mutual_tls_passes_identity_to_processor() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b.example", "spiffe://prod/b"]));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
         // The echo processor responds to "who" with the caller's identity.
@@ -33,7 +33,7 @@ fn mutual_tls_passes_identity_to_processor() {
 fn client_reports_untrusted_server() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["other.example"])).await;
+        let port = fixture.start_server(fixture.issue_files(&["other.example"])).await;
         let error =
             ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
         assert!(
@@ -59,7 +59,7 @@ fn certificate_failures_use_certificate_error_variant() {
 
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
         let files_rejecting_server =
@@ -85,7 +85,7 @@ fn certificate_failures_use_certificate_error_variant() {
 fn both_sides_report_untrusted_client() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
 
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
@@ -111,7 +111,7 @@ fn both_sides_report_untrusted_client() {
         {
             // Start a new server for each case, because a server rate-limits its warnings.
             let fixture = TlsFixture::new();
-            let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+            let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
             let mut params = certificate_params(&["b"]);
             params.not_before = date_time_ymd(start_year, 1, 1);
             params.not_after = date_time_ymd(end_year, 1, 1);
@@ -134,7 +134,7 @@ fn both_sides_report_untrusted_client() {
 fn reports_recreated_ca_with_same_name() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         // The fixture's CA is also named "first".
         let recreated_ca = Authority::new("first");
         let client =
@@ -160,7 +160,7 @@ fn reports_recreated_ca_with_same_name() {
 fn rejects_client_without_certificate() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(fixture.authority.pem().as_bytes());
         roots.add(authority.unwrap()).unwrap();

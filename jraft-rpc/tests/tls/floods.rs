@@ -21,7 +21,7 @@ fn stalled_handshake_flood_does_not_affect_clients() {
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let idle_client = fixture.client(fixture.issue_files(&["idle"]));
         ping(&idle_client, &port.endpoint).await.unwrap();
         for _ in 0..2000 {

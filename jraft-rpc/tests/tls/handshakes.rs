@@ -10,7 +10,7 @@ const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 fn slow_handshake_times_out() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let started = tokio::time::Instant::now();
         let mut stream = fixture.pipes.connect(&port.endpoint).await.unwrap();
         // Send one byte per second. The server's timeout covers the whole handshake, so it closes
@@ -30,7 +30,7 @@ fn slow_handshake_times_out() {
 fn port_probe_is_not_counted_as_failure() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
         // The probe returns the time of the attempt if the connection is refused, and `None`
         // otherwise.

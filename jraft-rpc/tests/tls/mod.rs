@@ -55,8 +55,8 @@ impl TlsFixture {
     }
 
     /// Starts a server that listens on `server:1`.
-    async fn open_port(&self, files: TlsFiles) -> Port {
-        Port::open(|env| self.net(env, files)).await
+    async fn start_server(&self, files: TlsFiles) -> TestServer {
+        TestServer::open(|env| self.net(env, files)).await
     }
 
     fn client(&self, files: TlsFiles) -> Arc<dyn RaftClientService> {
@@ -73,14 +73,14 @@ fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
 }
 
 /// A listening server and its log output.
-struct Port {
+struct TestServer {
     endpoint: Endpoint,
     node: Arc<FakeNode>,
     listener: Box<dyn RpcListener>,
     log_lines: mpsc::UnboundedReceiver<String>,
 }
 
-impl Port {
+impl TestServer {
     async fn open<N: Net>(make_net: impl FnOnce(&mut Env) -> Arc<N>) -> Self {
         let (sender, log_lines) = mpsc::unbounded_channel();
         let mut env =

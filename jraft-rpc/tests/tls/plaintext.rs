@@ -7,7 +7,7 @@ use jraft_rpc::io::tls::PlainRule;
 fn both_sides_report_tls_mismatch() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let error = ping(&fixture.plain_client(), &port.endpoint).await.unwrap_err();
         assert!(error.contains("the server requires TLS"), "{error}");
         port.expect_log("this port requires TLS, but received plaintext bolt").await;
@@ -20,14 +20,14 @@ fn both_sides_report_tls_mismatch() {
 
         // Open a new port, because the first one rate-limits its warnings and would omit the next.
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let mut browser = RawClient::new(fixture.pipes.connect(&port.endpoint).await.unwrap());
         browser.send(b"GET / HTTP/1.1\r\n\r\n").await;
         port.expect_log("this port requires TLS, but received an HTTP request").await;
 
         let fixture = TlsFixture::new();
         let pipes = Arc::new(fixture.pipes.clone());
-        let mut port = Port::open(|_| pipes).await;
+        let mut port = TestServer::open(|_| pipes).await;
         let error =
             ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
         assert!(error.contains("check that the peer has TLS enabled"), "{error}");
@@ -42,7 +42,7 @@ fn accepts_tls_and_plaintext_during_migration() {
         let files = fixture.issue_files(&["server"]);
         let net = fixture.net(&env(), files.clone().plain(PlainRule::Accept));
         let port_net = Arc::clone(&net);
-        let mut port = Port::open(|_| port_net).await;
+        let mut port = TestServer::open(|_| port_net).await;
         port.expect_log("PLAINTEXT CONNECTIONS HAVE FULL ACCESS").await;
         let clients = [
             fixture.client(fixture.issue_files(&["b"])),

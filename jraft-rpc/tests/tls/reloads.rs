@@ -12,11 +12,11 @@ const RELOAD_WAIT_MS: u64 = 11_000;
 fn reloads_only_consistent_files() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.open_port(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
         ping(&client, &port.endpoint).await.unwrap();
         let path = fixture.create_dir("server");
-        let reloads = |port: &Port| {
+        let reloads = |port: &TestServer| {
             let tls = port.listener.stats().tls.unwrap();
             (tls.reloads, tls.failed_reloads)
         };
@@ -51,7 +51,7 @@ fn revokes_connections_of_removed_ca_or_name() {
         let files = write_tls_files(&fixture.create_dir("server"), &cert_and_key, &both_cas);
         let net = fixture.net(&env(), files.clone());
         let port_net = Arc::clone(&net);
-        let mut port = Port::open(|_| port_net).await;
+        let mut port = TestServer::open(|_| port_net).await;
         let old_client = fixture.client(write_tls_files(
             &fixture.create_dir("old"),
             &fixture.authority.sign(&certificate_params(&["b"])),
@@ -97,7 +97,7 @@ fn closes_connection_when_certificate_expires() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_files(&["server"]);
         let mut wall_clock = None;
-        let port = Port::open(|env| {
+        let port = TestServer::open(|env| {
             wall_clock = Some(FakeWallClock::install(env, /* year */ 2030));
             fixture.net(env, files)
         });

@@ -8,4 +8,4 @@ inject_fault() { kill -STOP "${pid[$1]}"; }
 remove_fault() { kill -CONT "${pid[$1]}"; }
 begin_case "paused leader"
 set_up_one_host
-run_failover paused
+run_failover paused # the cause that `jraft-admin why` must report

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::weave::insert_mutants;
+use super::insert::insert_mutants;
 use super::{Edit, MUTANTS_FILE, Mutant};
 use crate::programs::{cargo_in, root, target_dir};
 use crate::sources::files;

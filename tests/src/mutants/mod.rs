@@ -2,7 +2,7 @@
 //! sources.
 
 pub mod copy;
-mod weave;
+mod insert;
 
 use std::fmt;
 
@@ -51,7 +51,8 @@ pub(crate) struct Edit {
     pub(crate) file: String,
     /// The line number of the edit in [`MUTANTS_FILE`].
     pub(crate) line: usize,
-    /// The pattern, in the form `before [-original-]{+mutated+} after`.
+    /// The code to find and its replacement, in the form `before [-original-]{+mutated+} after`.
+    /// `before` and `after` are unchanged context.
     pub(crate) text: String,
 }
 

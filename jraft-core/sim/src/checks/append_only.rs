@@ -12,6 +12,7 @@ pub struct AppendOnly;
 impl Check for AppendOnly {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        // `facts` is updated after the checks run, so it still holds the previous inspection.
         let previous = &facts.nodes[*node];
         if view.last_log() == previous.last
             || !previous.role.is_leader_like()
@@ -39,6 +40,7 @@ mod tests {
     fn allows_leader_append_and_follower_truncation() {
         let mut world = World::new(AppendOnly);
         world.start(0).unwrap();
+        // `FakeNode::new` takes the role, the current term, and the term of each log entry.
         world.inspect(0, &FakeNode::new(Role::Follower, 2, &[1, 1, 1])).unwrap();
         world.inspect(0, &FakeNode::new(Role::Follower, 2, &[1, 1])).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3])).unwrap();

@@ -73,7 +73,8 @@ pub enum Action {
     ClockJump(usize, u64),
     /// Moves the wall clock by this many milliseconds. The monotonic clock is unaffected.
     SkewWallClock(usize, i64),
-    /// Advances all wall clocks to the application's next wakeup, or by an hour if it has none.
+    /// Advances all wall clocks to the time that the application has requested with `App::wake_at`,
+    /// or by an hour if it has requested none.
     AdvanceToWakeup,
     /// Flips a bit in the named part of the data directory: `log`, `raft_meta` or `snapshot`. The
     /// number selects the file and the bit. The node must be down.
@@ -82,16 +83,17 @@ pub enum Action {
     DeletePart(usize, String),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
-    /// Erases the disk and restarts the node. Has no effect if another voter could not detect the
-    /// data loss, or if a previously erased node does not yet count towards the quorum again.
+    /// Erases the disk and restarts the node. Has no effect unless every other voter has persisted
+    /// the ID of the node's data directory, which it needs to detect the data loss. Also has no
+    /// effect until the previously erased node, if any, counts towards the quorum again.
     Wipe(usize),
     /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
     /// to its backup.
     Backup(usize),
     /// Requests a snapshot.
     Snapshot(usize),
-    /// Requests a leadership transfer to the node. If the node is already the leader, the target is
-    /// the best follower.
+    /// Requests a leadership transfer to the node. If the node is already the leader, it chooses a
+    /// follower as the target.
     Transfer(usize),
     /// Closes the outgoing connections of a running node.
     Disconnect(usize),

@@ -2,8 +2,9 @@
 //! configuration that contains only the survivors. Then some of the killed members restart, and
 //! must not depose the survivors' leader.
 //!
-//! All logs are equal when the phase starts, so no data is lost. Only a minority of the old
-//! configuration restarts, because a majority could elect its own leader and form a second group.
+//! All logs are equal when the phase starts, so no data is lost. The members that restart are only
+//! a minority of the old configuration. If a majority restarted, it could elect its own leader and
+//! form a second group.
 
 use std::sync::Arc;
 
@@ -48,6 +49,7 @@ pub(crate) fn run(world: &Arc<World>) {
     }) {
         return;
     }
+    // Count this phase in the run's statistics of injected faults.
     world.fault_counts.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
@@ -73,8 +75,8 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
 /// Returns the leader and its term if `nodes` are the only voters, and their logs are equal and
 /// fully committed.
 fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
-    let handles = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
-    let statuses: Vec<_> = handles.collect::<Option<_>>()?;
+    let optional_statuses = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
+    let statuses: Vec<_> = optional_statuses.collect::<Option<_>>()?;
     let (leader, leader_status) =
         statuses.iter().find(|(_, status)| status.role == Role::Leader)?;
     let is_converged = statuses.iter().all(|(_, status)| {

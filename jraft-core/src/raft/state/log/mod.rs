@@ -21,7 +21,8 @@ use configurations::ConfigurationManager;
 pub(crate) use retention::{Retention, RetentionLimit};
 use terms::TermIndex;
 
-/// The in-memory log. Handlers persist its changes through effects.
+/// The in-memory log. It performs no I/O: to persist a change, a handler emits an effect, which is
+/// executed outside the Raft core.
 #[derive(Debug)]
 pub(crate) struct Log {
     terms: TermIndex,
@@ -40,13 +41,14 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Creates the log from its recovered, durable state, which must follow `snapshot` without a
+    /// Creates the log from its recovered, durable state. `snapshot` holds the ID of the snapshot's
+    /// last entry and the configuration at that entry. The log must follow the snapshot without a
     /// gap.
     pub(crate) fn new(recovered: &Recovered, snapshot: &ConfigurationEntry) -> Self {
         let snapshot_id = snapshot.id;
         assert!(
             recovered.first <= snapshot_id.index.next(),
-            "log must not start after the snapshot"
+            "there must be no gap between the snapshot and the log"
         );
         assert!(
             recovered.last >= snapshot_id.index,
@@ -115,8 +117,8 @@ impl Log {
         id.index < self.terms.base().index || self.term_at(id.index) == Some(id.term)
     }
 
-    /// Returns the latest configuration in the log or the snapshot. Its ID is `NONE` if there is
-    /// none.
+    /// Returns the latest configuration in the log or the snapshot. If neither has a configuration,
+    /// the ID of the returned entry is `LogId::NONE`.
     pub(crate) fn last_conf(&self) -> &ConfigurationEntry {
         self.confs.last()
     }
@@ -145,7 +147,7 @@ impl Log {
     pub(crate) fn append(&mut self, slice: EntrySlice) {
         assert_eq!(slice.first(), self.last().index.next(), "appended entries must be contiguous");
         for entry in slice.entries() {
-            self.terms.push(entry.id.term, 1);
+            self.terms.push(entry.id.term, /* count */ 1);
             if let Some(conf) = ConfigurationEntry::from_entry(entry) {
                 assert!(self.confs.add(conf), "configurations must be appended in index order");
             }

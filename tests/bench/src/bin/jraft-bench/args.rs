@@ -28,7 +28,7 @@ pub(crate) struct BenchArgs {
     pub(crate) data: PathBuf,
     /// Durability of the log
     #[arg(long, value_enum)]
-    pub(crate) sync: Sync,
+    pub(crate) sync: SyncMode,
     /// Warm-up before the measurement, in seconds
     #[arg(long, default_value_t = 5)]
     pub(crate) warmup: u64,
@@ -77,7 +77,7 @@ pub(crate) struct BenchArgs {
 
 /// Durability of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Sync {
+pub(crate) enum SyncMode {
     /// On disk, with fsync before acknowledging.
     True,
     /// On disk, without fsync.
@@ -99,7 +99,7 @@ impl BenchArgs {
     /// Returns the node options.
     pub(crate) fn options(&self) -> Result<NodeOptions, SettingsError> {
         let mut base = NodeOptions::default();
-        base.raft.sync = self.sync != Sync::False;
+        base.raft.sync = self.sync != SyncMode::False;
         base.apply_mode = match self.apply {
             Apply::Thread => ApplyMode::Thread,
             Apply::Inline => ApplyMode::Inline,

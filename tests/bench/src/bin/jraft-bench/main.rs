@@ -26,7 +26,7 @@ use jraft_example::real_time;
 use serde::Serialize;
 use slog::{Level, Logger};
 
-use args::{BenchArgs, Sync};
+use args::{BenchArgs, SyncMode};
 use load::Load;
 use machine::{BenchMachine, SharedState};
 
@@ -39,17 +39,17 @@ async fn main() -> ExitCode {
 async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let log = to_stderr(Level::Info);
     let signal = real_time::shutdown_signal()?;
-    let machine = Arc::new(SharedState::default());
-    let service = start(args, &machine, &log).await?;
+    let shared_state = Arc::new(SharedState::default());
+    let service = start(args, &shared_state, &log).await?;
     let result = tokio::select! {
         biased;
         _ = signal => Ok(()),
         status = service.stopped() => Err(io::Error::other(status.to_string())),
-        result = run_load_as_leader(args, &service, &machine) => result,
-        () = log_progress(args.progress_ms, service.node(), &machine, &log) => Ok(()),
-        () = machine.track_snapshot_saves(service.node()) => Ok(()),
+        result = run_load_as_leader(args, &service, &shared_state) => result,
+        () = log_progress(args.progress_ms, service.node(), &shared_state, &log) => Ok(()),
+        () = shared_state.track_snapshot_saves(service.node()) => Ok(()),
     };
-    print(&machine.exit_report(&args.me))?;
+    print(&shared_state.exit_report(&args.me))?;
     real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
     Ok(result.map(|()| ExitCode::SUCCESS)?)
 }
@@ -63,7 +63,7 @@ fn print(line: &impl Serialize) -> io::Result<()> {
 
 async fn start(
     args: &BenchArgs,
-    machine: &Arc<SharedState>,
+    shared_state: &Arc<SharedState>,
     log: &Logger,
 ) -> Result<RaftGroupService, Box<dyn Error>> {
     let options = args.options()?;
@@ -72,7 +72,7 @@ async fn start(
         .runtime(&runtime)
         .initial_conf(args.peers.clone())
         .options(options);
-    let builder = if args.sync == Sync::Memory {
+    let builder = if args.sync == SyncMode::Memory {
         builder
             .log_engine(&SharedLogEngine::new(MemoryLogEngine::new()))
             .meta_storage(MemoryMetaStorage::new())
@@ -80,7 +80,7 @@ async fn start(
     } else {
         builder.data_dir(&args.data)
     };
-    Ok(builder.start(BenchMachine::new(machine, args.state_mib)).await?)
+    Ok(builder.start(BenchMachine::new(shared_state, args.state_mib)).await?)
 }
 
 /// Waits for leadership, runs the load once, then stays up so that followers can catch up. The
@@ -88,16 +88,16 @@ async fn start(
 async fn run_load_as_leader(
     args: &BenchArgs,
     service: &RaftGroupService,
-    machine: &Arc<SharedState>,
+    shared_state: &Arc<SharedState>,
 ) -> io::Result<()> {
     let lifetime = Duration::from_secs(args.warmup + args.seconds) + DELAY_AFTER_LOAD;
     let end = real_time::now() + lifetime;
     while real_time::now() < end {
-        if machine.is_leader() {
+        if shared_state.is_leader() {
             real_time::sleep(DELAY_BEFORE_LOAD).await;
-            if machine.is_leader() {
+            if shared_state.is_leader() {
                 if args.seconds > 0 {
-                    let load = Load { node: service.node().clone(), machine: Arc::clone(machine) };
+                    let load = Load { node: service.node().clone(), machine: Arc::clone(shared_state) };
                     print(&load.run(args).await?)?;
                 }
                 real_time::sleep(DELAY_AFTER_LOAD).await;
@@ -111,7 +111,7 @@ async fn run_load_as_leader(
 
 /// Periodically logs progress and issues a read, which also exercises follower reads. Runs until
 /// dropped.
-async fn log_progress(interval_ms: u64, node: &Node, machine: &SharedState, log: &Logger) {
+async fn log_progress(interval_ms: u64, node: &Node, shared_state: &SharedState, log: &Logger) {
     let reads = Arc::new(AtomicU64::new(0));
     if interval_ms == 0 {
         return std::future::pending().await;
@@ -125,7 +125,9 @@ async fn log_progress(interval_ms: u64, node: &Node, machine: &SharedState, log:
         });
         let reads = reads.load(Ordering::Relaxed);
         slog::info!(log, "progress";
-            "reads" => reads, "is_leader" => machine.is_leader(), "applied" => machine.applied_count());
+            "reads" => reads,
+            "is_leader" => shared_state.is_leader(),
+            "applied" => shared_state.applied_count());
     }
 }
 

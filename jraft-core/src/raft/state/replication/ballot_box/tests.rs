@@ -42,7 +42,7 @@ fn commits_with_majority() {
 }
 
 #[test]
-fn smaller_configuration_commits_earlier_entries() {
+fn quorum_of_later_configuration_also_commits_earlier_entries() {
     let mut ballots = ballot_box("a:1,b:1,c:1,d:1", 2);
     acknowledge(&mut ballots, "a:1", 2, None);
     ballots.append_pending(LogIndex(3), &conf("a:1,b:1,c:1"));
@@ -79,7 +79,7 @@ fn joint_range_needs_both_majorities() {
 }
 
 #[test]
-fn earlier_terms_are_not_committed_by_counting() {
+fn entries_of_earlier_terms_are_not_committed_by_counting_replicas() {
     // The leader's term starts at index 6.
     let mut ballots = BallotBox::new(LogIndex(6));
     ballots.append_pending(LogIndex(6), &conf("a:1,b:1,c:1"));
