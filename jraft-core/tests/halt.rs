@@ -332,7 +332,8 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
 fn wiped_learner_skips_entry_that_halted_it() {
     in_virtual_time(async {
         let host = TestHost::new();
-        let leader = start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), WITH_FIX).await;
+        let leader =
+            start(host.builder_with_empty_storage("a:1", "a:1,b:1/learner"), WITH_FIX).await;
         // With the initial configuration "-", a node waits for a leader to contact it.
         let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
         leader.handle().propose(POISON).await.unwrap();

@@ -146,7 +146,10 @@ fn change_peers_at_random_with_snapshots() {
             ))
             .await;
         let history = group.history(0).await;
-        assert!((acknowledged..=acknowledged + unknown).contains(&history.len()), "{acknowledged}, {unknown}");
+        assert!(
+            (acknowledged..=acknowledged + unknown).contains(&history.len()),
+            "{acknowledged}, {unknown}"
+        );
         assert!(history.is_sorted() && unknown < 20, "{unknown}");
         for i in 1..6 {
             assert_eq!(group.history(i).await, history);

@@ -259,7 +259,8 @@ fn rejects_install_while_saving_snapshot() {
             );
         }
         follower.service.node().watch().until(|status| status.applied == next.index).await;
-        let (pause, new) = (follower.machine.save_gate.block_next(), RemoteSnapshot::new(20, "twenty"));
+        let (pause, new) =
+            (follower.machine.save_gate.block_next(), RemoteSnapshot::new(20, "twenty"));
         let install_during_save = async {
             while follower.service.node().status().snapshot_progress.is_none() {
                 sleep_ms(1).await;

@@ -57,7 +57,8 @@ impl ObservedAddrs {
         let first_tried_at = observation
             .first_tried_at
             .filter(|first_tried_at| now.since(*first_tried_at) < MIN_TRIAL_INTERVAL);
-        if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_DURATION) {
+        if first_tried_at.is_some_and(|first_tried_at| now.since(first_tried_at) >= TRIAL_DURATION)
+        {
             return None;
         }
         observation.first_tried_at = Some(first_tried_at.unwrap_or(now));

@@ -27,7 +27,10 @@ fn raft_requests_round_trip() {
                 rejection: None,
                 report: Default::default(),
             };
-            assert_eq!(call(vote("counter", /* term */ 7)).await, Ok(RaftResponse::RequestVote(response)));
+            assert_eq!(
+                call(vote("counter", /* term */ 7)).await,
+                Ok(RaftResponse::RequestVote(response))
+            );
             let rejection = Status::new(RaftError::ENOENT, "no such group");
             assert_eq!(call(vote("unknown", 7)).await, Err(RpcError::Remote(rejection)));
             // The arguments of `append` are the first index and the number of entries.

@@ -535,7 +535,9 @@ fn reconnects_after_enoent_and_dns_change() {
         let client = old_server.factory.client();
         let member = "member:1".parse().unwrap();
         // Both servers respond with ENOENT, because neither hosts the group "unknown".
-        let call = async || client.call(&member, vote("unknown", /* term */ 7), TIMEOUT).await.unwrap_err();
+        let call = async || {
+            client.call(&member, vote("unknown", /* term */ 7), TIMEOUT).await.unwrap_err()
+        };
         call().await;
         *net.address.lock() = new_addr;
         while new_server.node.requests.lock().is_empty() {
@@ -561,7 +563,9 @@ fn reaches_candidate_at_its_observed_address() {
             format!("member.invalid:{}", server.endpoint.port()).parse().unwrap();
         let ping = || client.call(&member, RaftRequest::Ping, TIMEOUT);
         assert!(ping().await.unwrap_err().is_not_sent());
-        let RaftRequest::RequestVote(mut request) = vote("counter", /* term */ 7) else { unreachable!() };
+        let RaftRequest::RequestVote(mut request) = vote("counter", /* term */ 7) else {
+            unreachable!()
+        };
         request.server = member.clone().into();
         client.call(&server.endpoint, RaftRequest::RequestVote(request), TIMEOUT).await.unwrap();
         while let Err(error) = ping().await {

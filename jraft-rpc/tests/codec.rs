@@ -127,7 +127,8 @@ fn declared_length_does_not_allocate() {
 
 #[test]
 fn rejects_unknown_response_status() {
-    let mut bytes = encode(success_frame(/* id */ 7, /* class */ "", /* content */ b""));
+    let mut bytes =
+        encode(success_frame(/* id */ 7, /* class */ "", /* content */ b""));
     // Byte 11 is the low byte of the response status, and 0x20 is not a defined status.
     bytes[11] = 0x20;
     let result = crate::support::decode(Accepts::Responses, MAX_CONTENT, &bytes);

@@ -37,9 +37,12 @@ fn round_trip_request(
     versions: SupportedVersions,
 ) -> (Vec<u8>, SupportedVersions) {
     let (first_index, wall_ms, id, timeout_ms) = (5, 0, 1, 1);
-    let RaftRequest::AppendEntries(mut request) = append(first_index, entry_count) else { unreachable!() };
+    let RaftRequest::AppendEntries(mut request) = append(first_index, entry_count) else {
+        unreachable!()
+    };
     request.versions = versions;
-    let bytes = encode_request(&RaftRequest::AppendEntries(request), wall_ms).to_frame(id, timeout_ms);
+    let bytes =
+        encode_request(&RaftRequest::AppendEntries(request), wall_ms).to_frame(id, timeout_ms);
     let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes) else {
         panic!("expected a request")
     };
@@ -72,7 +75,8 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
 
 #[test]
 fn heartbeats_carry_supported_versions() {
-    let (default_content, decoded_default) = round_trip_request(/* entry_count */ 0, SupportedVersions::MIN);
+    let (default_content, decoded_default) =
+        round_trip_request(/* entry_count */ 0, SupportedVersions::MIN);
     let (content, decoded) = round_trip_request(0, REPORT.versions);
     assert_eq!((decoded_default, decoded), (SupportedVersions::MIN, REPORT.versions));
     // The versions are encoded as protobuf fields 103 (value 2) and 104 (value 300), after the

@@ -54,7 +54,8 @@ fn connection_awaiting_responses_is_not_idle() {
             Server::start(Arc::new(PipeNet::new()), FakeNode::holding_append_responses(), options)
                 .await;
         let mut raw_client = server.connect_raw().await;
-        let request = encode_request(&append(/* first_index */ 1, /* count */ 1), /* wall_ms */ 1);
+        let request =
+            encode_request(&append(/* first_index */ 1, /* count */ 1), /* wall_ms */ 1);
         raw_client.send(&request.to_frame(/* id */ 1, /* timeout_ms */ 300_000)).await;
         raw_client.send(&ping_frame(2)).await;
         wait_ms(120_000).await;

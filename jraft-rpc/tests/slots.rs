@@ -221,7 +221,8 @@ fn silent_connections_do_not_delay_calls() {
             let result =
                 client.invoke(&server.endpoint, UserMessage::new("test.Echo", "x"), TIMEOUT).await;
             assert!(result.is_ok(), "{result:?}");
-            let vote = client.call(&server.endpoint, vote("counter", /* term */ round), TIMEOUT).await;
+            let vote =
+                client.call(&server.endpoint, vote("counter", /* term */ round), TIMEOUT).await;
             assert!(vote.is_ok(), "{vote:?}");
             assert_eq!(
                 member.call(&server.endpoint, append(round, 1), TIMEOUT).await,

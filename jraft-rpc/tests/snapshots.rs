@@ -49,7 +49,8 @@ fn encode_modified<M: Message + Default>(
     modify: impl FnOnce(&mut M),
 ) -> Bytes {
     let frame = request_frame_bytes(request);
-    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame) else {
+    let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame)
+    else {
         panic!("expected a request")
     };
     let mut message = M::decode(frame.content).unwrap();
@@ -83,7 +84,11 @@ fn decode_response_frame(bytes: &[u8]) -> ResponseFrame {
 }
 
 fn response_frame(class: Class, message: &impl Message) -> ResponseFrame {
-    decode_response_frame(&encode(success_frame(/* id */ 1, class.name(), &message.encode_to_vec())))
+    decode_response_frame(&encode(success_frame(
+        /* id */ 1,
+        class.name(),
+        &message.encode_to_vec(),
+    )))
 }
 
 #[test]
@@ -97,7 +102,8 @@ fn requests_round_trip() {
         (Class::GetFileRequest, RaftRequest::GetFile(boundary_request)),
     ] {
         let frame = request_frame_bytes(&request);
-        let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame) else {
+        let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT_BYTES, &frame)
+        else {
             panic!("expected a request")
         };
         assert_eq!(Class::find(&frame.class), Some(class));

@@ -24,7 +24,10 @@ fn counts_bytes_and_bad_requests() {
         options.max_frame_bytes = 1024;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let client = server.factory.client();
-        client.call(&server.endpoint, append(/* first_index */ 1, /* count */ 1), TIMEOUT).await.unwrap();
+        client
+            .call(&server.endpoint, append(/* first_index */ 1, /* count */ 1), TIMEOUT)
+            .await
+            .unwrap();
         let port_stats = server.listener.stats();
         let peer_stats = client.stats().remove(0);
         assert!(port_stats.received_bytes > 100 && port_stats.sent_bytes > 50, "{port_stats:?}");

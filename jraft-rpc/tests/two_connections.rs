@@ -39,7 +39,9 @@ fn heartbeats_and_votes_bypass_entries() {
         let call = |request| fixture.client.call(&fixture.endpoint, request, TIMEOUT);
         // The server does not read this request yet, so it fills the bulk connection.
         let large_call = call(append_with_payloads(1, vec![Bytes::from(vec![7; 8 << 20])]));
-        let RaftRequest::AppendEntries(mut probe) = append(3, /* count */ 0) else { unreachable!() };
+        let RaftRequest::AppendEntries(mut probe) = append(3, /* count */ 0) else {
+            unreachable!()
+        };
         probe.kind = AppendKind::Probe;
         let probe = call(RaftRequest::AppendEntries(probe));
         let user_call =

@@ -47,8 +47,11 @@ fn access_control_matches_security_md() {
         let other_ca = Authority::new("foreign");
         let (certificate_and_key, other_ca_pem) =
             (other_ca.sign(&certificate_params(&[NAMES[1], ADMIN])), other_ca.pem());
-        let foreign =
-            write_tls_files(&world.directory("foreign"), &certificate_and_key, &(other_ca_pem + &world.ca.pem()));
+        let foreign = write_tls_files(
+            &world.directory("foreign"),
+            &certificate_and_key,
+            &(other_ca_pem + &world.ca.pem()),
+        );
         // Each sender, with the columns of `table` that apply to it: 0 is "member", 1 is "admin", 2
         // is "other certificate", and 3 is "no valid certificate".
         let senders: [(&str, TlsFiles, &[usize]); 8] = [

@@ -63,9 +63,16 @@ impl Admin {
 
 /// Starts a node that waits to be added to a group.
 fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroupService {
-    cluster::start(world, "unit", me, /* peers */ "", &dir.path().join("new"), &cluster::options(1000))
-        .unwrap()
-        .0
+    cluster::start(
+        world,
+        "unit",
+        me,
+        /* peers */ "",
+        &dir.path().join("new"),
+        &cluster::options(1000),
+    )
+    .unwrap()
+    .0
 }
 
 #[test]

@@ -48,8 +48,7 @@ fn overloaded_node_completes_every_task() {
     let mut options = test_options();
     options.raft.disruptor_buffer_size = 2;
     // `me` is both the node's address and the whole initial configuration.
-    let (service, history) =
-        cluster::start(&world, GROUP, &me, &me, dir.path(), &options).unwrap();
+    let (service, history) = cluster::start(&world, GROUP, &me, &me, dir.path(), &options).unwrap();
     let node = service.node();
     world.block_on(node.watch().until(|status| status.role == Role::Leader));
     let (completed, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));

@@ -108,7 +108,8 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let world = World::with_virtual_time();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
-    let command_line = [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
+    let command_line =
+        [&["counter-server", data, "counter", "a:1", "a:1,b:2,c:3"], settings].concat();
     let args = ServerArgs::parse_from(command_line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
     let peer_stub = Arc::new(PreVoteOnlyPeers::default());

@@ -77,7 +77,8 @@ fn run_client(peers: &str, command: &[&str]) -> String {
 fn restart_keeps_value() {
     let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
-    let start = || Server::start(dir.path(), &me, /* peers */ &me, /* settings */ &[]).wait_until_ready();
+    let start =
+        || Server::start(dir.path(), &me, /* peers */ &me, /* settings */ &[]).wait_until_ready();
     let server = start();
     assert_eq!(run_client(&me, &["add", "5"]), "5");
     server.kill();

@@ -58,14 +58,8 @@ impl<const N: usize> TestGroup<N> {
     /// Starts node `index` with the initial configuration `peers`, which may be empty.
     fn start_node(&mut self, index: usize, peers: &str) {
         let data = self.dir.path().join(index.to_string());
-        let started = cluster::start(
-            &self.world,
-            GROUP,
-            &self.addresses[index],
-            peers,
-            &data,
-            &self.options,
-        );
+        let started =
+            cluster::start(&self.world, GROUP, &self.addresses[index], peers, &data, &self.options);
         self.running[index] = Some(started.unwrap());
     }
 
@@ -330,7 +324,8 @@ fn random_membership_changes_under_load() {
                 }
             });
         }
-        group.change_members(&ConfigurationChange::set_peers(group.conf(&members).peers().to_vec()));
+        group
+            .change_members(&ConfigurationChange::set_peers(group.conf(&members).peers().to_vec()));
     }
     group.world.wait(Duration::from_secs(1));
     assert!(acked.load(Ordering::SeqCst) >= 100, "{acked:?}");

@@ -256,8 +256,11 @@ fn crash_points_match_source() {
     let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = string_suffixes_in_source("sim_point!(\"");
     // The points before and after each effect are named by `("before x", "after x")` pairs.
-    named.extend(string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")));
-    let after = string_suffixes_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
+    named.extend(
+        string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")),
+    );
+    let after =
+        string_suffixes_in_source("\", \"after ").into_iter().map(|name| format!("after {name}"));
     named.extend(after);
     // The "abandoned" points belong to `Effect::DropUnexecutedEffects`, which occurs only after an
     // invariant violation, so no passing run reaches them.

@@ -73,7 +73,10 @@ fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
 
 /// Starts three TLS members, each on a default runtime with its own threads and the real clock.
 /// Also returns their runtimes.
-fn start_group(name: &'static str, files: impl Fn(usize) -> TlsFiles) -> (TestCluster, [Runtime; 3]) {
+fn start_group(
+    name: &'static str,
+    files: impl Fn(usize) -> TlsFiles,
+) -> (TestCluster, [Runtime; 3]) {
     start_all(TestCluster::unstarted(name), |index| runtime(files(index)))
 }
 
@@ -258,7 +261,8 @@ fn handshake_flood_causes_no_election() {
 #[ignore = "takes several seconds"]
 fn group_commits_during_handshake_flood() {
     let certificates = Certificates::new();
-    let (mut cluster, _runtimes) = start_group("flood", |index| certificates.issue(&format!("m{index}")));
+    let (mut cluster, _runtimes) =
+        start_group("flood", |index| certificates.issue(&format!("m{index}")));
     let attacker = cluster::runtime_without_logging().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood reaches 200 handshakes", TIMEOUT, || {

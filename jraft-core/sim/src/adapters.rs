@@ -49,7 +49,12 @@ pub(crate) fn app_spec<A: App>(
     AppSpec {
         init: Box::new(move || {
             let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
-            Box::new(AppAdapter { app, invariants, client_fn: client_fn.clone(), found_hash_set: false })
+            Box::new(AppAdapter {
+                app,
+                invariants,
+                client_fn: client_fn.clone(),
+                found_hash_set: false,
+            })
         }),
         command_generator: generate.map(|generate| -> CommandGenerator {
             Box::new(move |rng| match encode_command::<A>(&generate(rng)) {

@@ -181,7 +181,8 @@ mod tests {
         };
         let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), 2);
         let plan = Plan::default();
-        Page { test: "t", violation: "a < b", plan: &plan, peer_ids: &peer_ids, rows: &rows }.render()
+        Page { test: "t", violation: "a < b", plan: &plan, peer_ids: &peer_ids, rows: &rows }
+            .render()
     }
 
     #[test]

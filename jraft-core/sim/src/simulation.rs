@@ -295,7 +295,8 @@ fn minimize_failure(
     };
     let mut run_candidate =
         |plan: &plan::Plan| extract_violation(run_one(plan, /* with_timeline */ false));
-    let shrunk = shrink(plan, max_shrink_runs, &mut run_candidate, /* on progress */ &mut |_| {});
+    let shrunk =
+        shrink(plan, max_shrink_runs, &mut run_candidate, /* on progress */ &mut |_| {});
     let (plan, violation) = match shrunk {
         Ok(shrunk) => (shrunk.plan, shrunk.violation),
         Err(_) => (plan.clone(), first_violation),

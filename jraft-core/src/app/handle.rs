@@ -12,7 +12,7 @@ use super::App;
 use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
 use crate::closure::Rejection;
-use crate::forwarding::{AppliedReply, ReplyFuture, RawHandle, RequestId, envelope_header};
+use crate::forwarding::{AppliedReply, RawHandle, ReplyFuture, RequestId, envelope_header};
 use crate::node::{Node, ProposeError};
 
 /// Proposes commands to an [`App`] and reads its state, on any member.

@@ -25,7 +25,8 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     }
     let leaderless_since = last_leadership.map(|leadership| leadership.ended_at());
     let mut reports = BTreeMap::new();
-    for record in records.iter().filter(|record| record.at >= leaderless_since.unwrap_or_default()) {
+    for record in records.iter().filter(|record| record.at >= leaderless_since.unwrap_or_default())
+    {
         match record.kind {
             RecordKind::NoLeader { code: cause } => {
                 reports.insert(&record.by, (rank(cause), cause, record));
@@ -45,7 +46,8 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
         reports.retain(|_, (.., record)| record.at >= newest_start);
     }
     let (_, cause, record) = *reports.values().min_by_key(|(rank, ..)| rank)?;
-    let since_text = leaderless_since.map_or_else(String::new, |at| format!(" since {}", DateTime(at)));
+    let since_text =
+        leaderless_since.map_or_else(String::new, |at| format!(" since {}", DateTime(at)));
     let text = format!("No leader{since_text}: {}.", describe(cause, record));
     let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
     Some(Diagnosis { at: leaderless_since.unwrap_or(record.at), code: cause, text, facts })

@@ -150,7 +150,11 @@ fn finds_transfer_cause_on_leader_or_successor() {
     {
         let with_timeout_now = |scenario: Scenario| {
             let leader = "a:1".parse().unwrap();
-            scenario.with_record("b:1", TERM_END + 590, RecordKind::TimeoutNowReceived { leader, cause })
+            scenario.with_record(
+                "b:1",
+                TERM_END + 590,
+                RecordKind::TimeoutNowReceived { leader, cause },
+            )
         };
         // The old leader's process has since exited.
         let exited = with_timeout_now(
@@ -169,7 +173,8 @@ fn finds_transfer_cause_on_leader_or_successor() {
 fn ignores_earlier_failed_transfer() {
     let transfer_started = RecordKind::TransferStarted { term: 7, cause: Cause::Transfer };
     let scenario = Scenario::new().with_record("a:1", TERM_END - 5000, transfer_started);
-    let scenario = scenario.with_record("a:1", TERM_END - 4000, RecordKind::BecameLeader { term: 7 });
+    let scenario =
+        scenario.with_record("a:1", TERM_END - 4000, RecordKind::BecameLeader { term: 7 });
     assert_eq!(scenario.with_step_down(Cause::DiskHung, 50).cause(), Cause::DiskHung);
 }
 
@@ -236,7 +241,10 @@ fn distinguishes_pause_from_clock_jump() {
     let scenario = Scenario::new()
         .with_step_down(Cause::QuorumLost, 5050)
         .with_leader_lost(Cause::Unresponsive, 5000);
-    assert_eq!(scenario.with_record("a:1", TERM_END, timer_delay(/* suspended */ true)).cause(), Cause::Suspended);
+    assert_eq!(
+        scenario.with_record("a:1", TERM_END, timer_delay(/* suspended */ true)).cause(),
+        Cause::Suspended
+    );
     // A timer delay long before the step-down is not considered its cause.
     let scenario = Scenario::new()
         .with_step_down(Cause::QuorumLost, 950)
@@ -365,7 +373,8 @@ fn no_leader_diagnosis_uses_current_reports() {
     // `b` takes precedence.
     let data_lost = no_leader(restarted.clone(), "b:1", 8500, Cause::DataLoss);
     assert_eq!(code(&data_lost), Some(Cause::DataLoss));
-    let elected = restarted.with_record("b:1", TERM_END + 9000, RecordKind::BecameLeader { term: 8 });
+    let elected =
+        restarted.with_record("b:1", TERM_END + 9000, RecordKind::BecameLeader { term: 8 });
     assert_eq!(code(&elected), None);
     // All members restarted, so no previous leader is known.
     let bootstrap = no_leader(Scenario(Vec::new()), "b:1", 0, Cause::NoQuorum);

@@ -12,7 +12,7 @@ use super::envelope;
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
-use super::proposal::{ReplyFuture, RawProposal};
+use super::proposal::{RawProposal, ReplyFuture};
 use super::request_id::RequestId;
 use super::versions::Requirements;
 #[cfg(feature = "app")]

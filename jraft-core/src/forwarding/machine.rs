@@ -64,7 +64,12 @@ impl EnvelopeMachine {
     /// Handles an entry that `inner` must not see: a control entry, a duplicate request or a fence
     /// (an entry that invalidates its sender's commands that are still in flight). Returns `false`
     /// for any other entry.
-    fn try_handle_internal(&mut self, entry: &LogEntry, envelope: &Envelope, slot: &mut Slot) -> bool {
+    fn try_handle_internal(
+        &mut self,
+        entry: &LogEntry,
+        envelope: &Envelope,
+        slot: &mut Slot,
+    ) -> bool {
         let previous_result = self.previous_result(entry, envelope);
         if matches!(envelope.content, Content::Command(_)) && previous_result.is_none() {
             return false;

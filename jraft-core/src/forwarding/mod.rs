@@ -54,9 +54,9 @@ pub use self::handle::RawHandle;
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 #[cfg(feature = "app")]
 pub(crate) use self::member::AppInfo;
+pub use self::proposal::RawProposal;
 #[cfg(feature = "app")]
 pub(crate) use self::proposal::ReplyFuture;
-pub use self::proposal::RawProposal;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -84,7 +84,11 @@ impl ForwardTracker {
             fence: None,
             waiters,
         };
-        Self { origin: AtomicU64::new(0), cached_applied_term: AtomicU64::new(0), state: Mutex::new(state) }
+        Self {
+            origin: AtomicU64::new(0),
+            cached_applied_term: AtomicU64::new(0),
+            state: Mutex::new(state),
+        }
     }
 
     /// Sets the origin, with its lowest bit set so that it is never 0. The caller picks a new

@@ -53,7 +53,14 @@ impl<'a> Entries<'a> {
         on_commit: &'a mut dyn FnMut(LogIndex),
         is_past_shutdown_deadline: &'a dyn Fn() -> bool,
     ) -> Self {
-        Self { entries, slots, last_yielded: None, on_commit, is_past_shutdown_deadline, commands: None }
+        Self {
+            entries,
+            slots,
+            last_yielded: None,
+            on_commit,
+            is_past_shutdown_deadline,
+            commands: None,
+        }
     }
 
     /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)

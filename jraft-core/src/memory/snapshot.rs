@@ -73,7 +73,8 @@ impl SnapshotStorage for MemorySnapshotStorage {
             )));
         }
         let snapshot = Arc::new(Snapshot { files, table });
-        *published = Published { newest: Some(Arc::clone(&snapshot)), is_install_pending: is_from_leader };
+        *published =
+            Published { newest: Some(Arc::clone(&snapshot)), is_install_pending: is_from_leader };
         Ok(snapshot)
     }
 

@@ -52,10 +52,10 @@ impl NodeImpl {
             .map(|(method, started_at)| (method, now.since(started_at)))
     }
 
-    /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at least
-    /// [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is the
-    /// result of the previous check. The end of a long call is reported by one more event, with an
-    /// empty method name.
+    /// Sends [`Event::StuckCall`] to the node's driver task if the current call has run for at
+    /// least [`LONG_CALL_THRESHOLD`], and returns whether the call has run that long. `was_long` is
+    /// the result of the previous check. The end of a long call is reported by one more event, with
+    /// an empty method name.
     fn check_current_call(&self, was_long: bool) -> bool {
         let long_call =
             self.current_fsm_call().filter(|(_, elapsed)| *elapsed >= LONG_CALL_THRESHOLD);

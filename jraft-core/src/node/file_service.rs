@@ -51,7 +51,8 @@ impl FileService {
     ) -> OpenReader {
         let mut readers = self.0.lock();
         let id = loop {
-            let generate_id = readers.generate_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
+            let generate_id =
+                readers.generate_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
             let id = (generate_id() >> 1).cast_signed();
             if !readers.open.contains_key(&id) {
                 break id;

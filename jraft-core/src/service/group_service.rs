@@ -154,7 +154,10 @@ impl Member {
     pub(super) async fn release_engine(&self) {
         let engine = self.engine.lock().take();
         if let Some(engine) = engine {
-            self.node.inner().await_shutdown_step(/* component */ "the disk", engine.release()).await;
+            self.node
+                .inner()
+                .await_shutdown_step(/* component */ "the disk", engine.release())
+                .await;
         }
     }
 

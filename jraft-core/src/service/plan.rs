@@ -75,7 +75,8 @@ impl StartPlan {
         #[cfg(feature = "wal")]
         if let Some((path, snapshot_dir)) = self.snapshot_recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
-            super::storages::Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env).await?;
+            super::storages::Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env)
+                .await?;
         }
         let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let id = self.id.clone();

@@ -107,7 +107,13 @@ mod tests {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let group: GroupId = "g".parse().unwrap();
         let members: Configuration = "a:1,b:1".parse().unwrap();
-        let mut snapshots = DataDir::snapshots(disk.clone(), &old_dir, &group, /* max_snapshots */ 1, log.clone());
+        let mut snapshots = DataDir::snapshots(
+            disk.clone(),
+            &old_dir,
+            &group,
+            /* max_snapshots */ 1,
+            log.clone(),
+        );
         snapshots.open().unwrap();
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));

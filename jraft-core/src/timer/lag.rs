@@ -116,7 +116,8 @@ mod tests {
         let mut lag_tracker = LagTracker::new(&SuspendedClock(Duration::from_secs(7)));
         let mut wake_up = |deadline_ms: u64, now_ms: u64, suspended_secs: u64| {
             lag_tracker.set_deadline(Some(at(deadline_ms)));
-            lag_tracker.record_wakeup(at(now_ms), &SuspendedClock(Duration::from_secs(suspended_secs)));
+            lag_tracker
+                .record_wakeup(at(now_ms), &SuspendedClock(Duration::from_secs(suspended_secs)));
             lag_tracker.late_wakeups()
         };
         assert_eq!(wake_up(100, 149, 7), [], "lag below the threshold must not be recorded");

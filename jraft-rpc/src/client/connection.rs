@@ -356,10 +356,7 @@ impl Connection {
         let had_calls = !waiters.is_empty();
         let maybe_sent = previous_phase == Phase::Up;
         for waiter in waiters {
-            self.fail(
-                waiter,
-                reason.clone().into_rpc_error(to.clone(), maybe_sent),
-            );
+            self.fail(waiter, reason.clone().into_rpc_error(to.clone(), maybe_sent));
         }
         had_calls
     }

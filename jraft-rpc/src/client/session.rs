@@ -72,7 +72,8 @@ impl Connection {
         let has_received_frame = self.has_received_frame.load(Ordering::Relaxed);
         SessionOutcome {
             started_at,
-            was_healthy: has_received_frame || self.now().since(connected_at) >= MIN_HEALTHY_DURATION,
+            was_healthy: has_received_frame
+                || self.now().since(connected_at) >= MIN_HEALTHY_DURATION,
             reason,
         }
     }

@@ -79,7 +79,6 @@ impl PendingConnections {
     ///
     /// If the pool is full, evicts another connection, and waits until the task that serves the
     /// evicted connection has closed it.
-    #[expect(clippy::missing_panics_doc, reason = "the semaphore is never closed")]
     pub async fn add(&self, Accepted { stream, from }: Accepted) -> (Accepted, PendingSlot) {
         if self.is_full() {
             self.evict();

@@ -59,7 +59,11 @@ pub(super) fn slot_usage<T>(now: MonoTime, slots: impl Iterator<Item = (T, Slot)
             }
         }
     }
-    SlotUsage { clients, members, longest_idle_client: longest_idle_client.map(|(connection, _)| connection) }
+    SlotUsage {
+        clients,
+        members,
+        longest_idle_client: longest_idle_client.map(|(connection, _)| connection),
+    }
 }
 
 /// The minimum idle time before a connection may be evicted. Closing it earlier could lose a
@@ -83,10 +87,16 @@ mod tests {
             ("new client", slot(ConnectionKind::Client, false, 1000)),
         ];
         for expected in ["old client", "client"] {
-            assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle_client, Some(expected));
+            assert_eq!(
+                slot_usage(at(1010), slots.iter().copied()).longest_idle_client,
+                Some(expected)
+            );
             slots.retain(|(name, _)| *name != expected);
         }
         assert_eq!(slot_usage(at(1010), slots.iter().copied()).longest_idle_client, None);
-        assert_eq!(slot_usage(at(2000), slots.iter().copied()).longest_idle_client, Some("new client"));
+        assert_eq!(
+            slot_usage(at(2000), slots.iter().copied()).longest_idle_client,
+            Some("new client")
+        );
     }
 }

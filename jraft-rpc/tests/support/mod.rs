@@ -368,7 +368,8 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
     })
 }
 
-/// Returns a request with `count` entries starting at `first_index`, or a heartbeat if `count` is 0.
+/// Returns a request with `count` entries starting at `first_index`, or a heartbeat if `count` is
+/// 0.
 pub fn append(first_index: u64, count: u64) -> RaftRequest {
     append_with_payloads(
         first_index,

@@ -104,10 +104,11 @@ fn certificate_names_determine_access() {
                 "{names:?}"
             );
         }
-        server.expect_log(
-            "only admins may send this request, but the sender is spiffe://prod/orders/a",
-        )
-        .await;
+        server
+            .expect_log(
+                "only admins may send this request, but the sender is spiffe://prod/orders/a",
+            )
+            .await;
         assert!(server.listener.stats().bad_requests.forbidden > 20);
     });
 }

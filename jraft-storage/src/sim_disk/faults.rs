@@ -80,7 +80,8 @@ impl Faults {
         {
             return Some(HookAction::Fail(io::ErrorKind::Other));
         }
-        let drops_pages = matches!(op, Op::Sync(_)) && std::mem::take(&mut self.drop_pages_on_next_sync);
+        let drops_pages =
+            matches!(op, Op::Sync(_)) && std::mem::take(&mut self.drop_pages_on_next_sync);
         drops_pages.then_some(HookAction::FailAndDropPages(io::ErrorKind::Other))
     }
 }

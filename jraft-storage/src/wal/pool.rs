@@ -202,7 +202,8 @@ impl Pool {
             Some(Job::Fill) => {
                 let filled_bytes =
                     spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
-                let is_late = self.compute_progress(spare_files, /* is_filling */ true).urgency == Urgency::Late;
+                let is_late = self.compute_progress(spare_files, /* is_filling */ true).urgency
+                    == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
                 self.fill(spare_files, (filled_bytes + chunk).min(self.options.segment_bytes))?;
                 let is_complete =
@@ -413,9 +414,10 @@ pub(super) fn retire_segment(
     spare: Option<&Path>,
 ) -> Result<(), StorageError> {
     match spare {
-        Some(spare) => {
-            file_cache.disk.rename(&segment.path, spare).context_or_disk_full("rename", &segment.path)?
-        }
+        Some(spare) => file_cache
+            .disk
+            .rename(&segment.path, spare)
+            .context_or_disk_full("rename", &segment.path)?,
         None => file_cache.disk.remove(&segment.path).context("remove", &segment.path)?,
     }
     segment.mark_retired();

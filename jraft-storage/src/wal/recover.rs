@@ -13,7 +13,7 @@ use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::pool::{SPARE_SUFFIX, ZEROS, new_spare_path, retire_segment};
 use super::replay::{Replay, ScannedRecord, decode_link};
-use super::scan::{Batch, TailScan, SegmentReader};
+use super::scan::{Batch, SegmentReader, TailScan};
 use super::segment::{Segment, corruption_error};
 use crate::disk::{Context, Disk};
 
@@ -157,12 +157,17 @@ impl Scan<'_> {
                 return Ok(reason);
             };
             self.check_link(&batch, &mut next_reader, reason)?;
-            (self.current, self.offset, self.chain) = (self.current + 1, DATA_START, next.checksum_seed);
+            (self.current, self.offset, self.chain) =
+                (self.current + 1, DATA_START, next.checksum_seed);
             reader = next_reader;
         }
     }
 
-    fn replay_batch(&mut self, batch: &Batch, reader: &mut SegmentReader) -> Result<(), StorageError> {
+    fn replay_batch(
+        &mut self,
+        batch: &Batch,
+        reader: &mut SegmentReader,
+    ) -> Result<(), StorageError> {
         let segment = Arc::clone(self.segment());
         for (offset, record) in &batch.records {
             let bytes = reader.record_bytes(*offset, record)?;

@@ -122,7 +122,9 @@ impl ReplayedGroup {
             self.summary.terms.push((LogIndex(index), Term(term)));
         }
         if kind == EntryType::Configuration {
-            let entry = scanned.record.entry(&Bytes::copy_from_slice(scanned.bytes), /* offset */ 0)?;
+            let entry = scanned
+                .record
+                .entry(&Bytes::copy_from_slice(scanned.bytes), /* offset */ 0)?;
             self.summary.configurations.extend(ConfigurationEntry::from_entry(&entry));
         }
         Ok(())

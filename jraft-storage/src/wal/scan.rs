@@ -148,7 +148,8 @@ impl TailScan {
             if !bytes[i..].starts_with(&BATCH_MAGIC) {
                 continue;
             }
-            if let Some(header) = BatchHeader::decode(&bytes[i..], offset + i as u64, checksum_seed) {
+            if let Some(header) = BatchHeader::decode(&bytes[i..], offset + i as u64, checksum_seed)
+            {
                 self.durable_watermark = self.durable_watermark.max(Some(header.durable));
                 self.batches_end = self.batches_end.max(header.end());
             }

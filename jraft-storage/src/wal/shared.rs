@@ -73,7 +73,8 @@ impl State {
                 return Ok(count);
             }
             tail.start_batch();
-            tail.last_checksum = record::encode_entry(&mut tail.bytes, tail.last_checksum, group, length, entry);
+            tail.last_checksum =
+                record::encode_entry(&mut tail.bytes, tail.last_checksum, group, length, entry);
             tail.record_count += 1;
             index.push(&tail.segment, entry.id.index.0, offset, end);
         }
@@ -86,7 +87,15 @@ impl Tail {
     /// `last_checksum`.
     pub(super) fn new(segment: Arc<Segment>, offset: u64, last_checksum: u32) -> Self {
         let bytes = Vec::new();
-        Self { segment, offset, bytes, record_count: 0, checksum_before_batch: last_checksum, last_checksum, in_flight: None }
+        Self {
+            segment,
+            offset,
+            bytes,
+            record_count: 0,
+            checksum_before_batch: last_checksum,
+            last_checksum,
+            in_flight: None,
+        }
     }
 
     /// Returns the offset of the next record.
@@ -119,7 +128,13 @@ impl Tail {
         extra_and_payload: (&[u8], &[u8]),
     ) {
         self.start_batch();
-        self.last_checksum = record::encode_control(&mut self.bytes, self.last_checksum, kind_and_group, index_and_term, extra_and_payload);
+        self.last_checksum = record::encode_control(
+            &mut self.bytes,
+            self.last_checksum,
+            kind_and_group,
+            index_and_term,
+            extra_and_payload,
+        );
         self.record_count += 1;
     }
 
@@ -150,7 +165,8 @@ impl Tail {
             durable,
             previous_checksum: self.checksum_before_batch,
         };
-        self.bytes[..BATCH_HEADER_BYTES].copy_from_slice(&header.encode(self.segment.checksum_seed));
+        self.bytes[..BATCH_HEADER_BYTES]
+            .copy_from_slice(&header.encode(self.segment.checksum_seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);
         self.offset += self.bytes.len() as u64;
         let batch = (offset, Arc::new(std::mem::take(&mut self.bytes)));

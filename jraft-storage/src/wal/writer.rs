@@ -104,7 +104,10 @@ impl Writer {
                 let length = entry_length(first)?;
                 let (count, pending_bytes) = {
                     let mut state = this.shared.lock();
-                    (state.buffer_entries(group, rest, MAX_PENDING_BYTES)?, state.tail.pending_bytes())
+                    (
+                        state.buffer_entries(group, rest, MAX_PENDING_BYTES)?,
+                        state.tail.pending_bytes(),
+                    )
                 };
                 rest = &rest[count..];
                 if pending_bytes >= MAX_PENDING_BYTES {
@@ -169,8 +172,10 @@ impl Writer {
     pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
             this.release_segments()?;
-            this.pool
-                .record_write_progress(this.written.offset, std::mem::take(&mut this.unreported_bytes));
+            this.pool.record_write_progress(
+                this.written.offset,
+                std::mem::take(&mut this.unreported_bytes),
+            );
             Ok(())
         })
     }

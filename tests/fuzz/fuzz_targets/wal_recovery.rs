@@ -37,12 +37,21 @@ struct Input<'a> {
 
 #[derive(Arbitrary, Debug)]
 enum Operation {
-    Append { size: u8, checksum: bool },
+    Append {
+        size: u8,
+        checksum: bool,
+    },
     AppendConfiguration,
-    TruncatePrefix { count: u8 },
-    TruncateSuffix { count: u8 },
+    TruncatePrefix {
+        count: u8,
+    },
+    TruncateSuffix {
+        count: u8,
+    },
     /// Removes all entries, and skips `gap` indexes before the next one.
-    Reset { gap: u8 },
+    Reset {
+        gap: u8,
+    },
     Sync,
 }
 
@@ -95,7 +104,8 @@ fuzz_target!(|input: Input<'_>| {
     }
     // libFuzzer observes the operands of comparisons, so it can learn the expected checksum and
     // forge a valid record with `Overwrite`. The log may then contain entries never written.
-    let is_overwritten = input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
+    let is_overwritten =
+        input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
     if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
     }

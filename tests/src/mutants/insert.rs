@@ -167,7 +167,11 @@ mod tests {
                 "if a < b {  if jraft_spi::is_mutant_active(\"M1\") { d(); } else { c(); }  }",
             ),
         ] {
-            assert_eq!(apply_mutants("if a < b { c(); }", &[edit]).as_deref(), Ok(mutated), "{edit}");
+            assert_eq!(
+                apply_mutants("if a < b { c(); }", &[edit]).as_deref(),
+                Ok(mutated),
+                "{edit}"
+            );
         }
     }
 

@@ -256,7 +256,10 @@ mod tests {
         disk.on_snapshot_sealed(id(3, 3));
         drop(disk);
         assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
-        world.facts.nodes[0].durability.lock().on_snapshot_published(/* last disk operation */ 1);
+        world.facts.nodes[0]
+            .durability
+            .lock()
+            .on_snapshot_published(/* last disk operation */ 1);
         world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
         assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &install_response(4)), "I-12");
     }

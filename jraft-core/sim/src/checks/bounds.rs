@@ -81,7 +81,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;
 
-    /// Returns a leader with `inflight` requests in flight to one peer. By default, the limit is 256.
+    /// Returns a leader with `inflight` requests in flight to one peer. By default, the limit is
+    /// 256.
     fn leader(inflight: usize) -> FakeNode {
         // Each tuple holds a peer, its match index, its next index and its requests in flight.
         let peers = vec![(peer(1), 0, 1, 0), (peer(2), 0, 1, inflight)];

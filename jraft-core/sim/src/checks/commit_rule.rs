@@ -56,7 +56,13 @@ fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Ve
     }
 }
 
-fn check_quorum(node: usize, id: LogId, leader_term: Term, view: &dyn NodeView, facts: &Facts) -> Verdict {
+fn check_quorum(
+    node: usize,
+    id: LogId,
+    leader_term: Term,
+    view: &dyn NodeView,
+    facts: &Facts,
+) -> Verdict {
     if id.term != leader_term {
         return Err(format!(
             "I-10: leader {node} of term {leader_term} committed {id} of another term by \

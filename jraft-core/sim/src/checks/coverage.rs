@@ -219,7 +219,8 @@ impl CoverageTracker {
         let (previous, node_state) = (&facts.nodes[node], &mut self.nodes[node]);
         if !node_state.is_inspected {
             (node_state.is_inspected, node_state.last_written) = (true, view.last_log().index);
-            self.coverage.torn_starts += u64::from(previous.durability.lock().lost_writes_on_restart());
+            self.coverage.torn_starts +=
+                u64::from(previous.durability.lock().lost_writes_on_restart());
         }
         let deferred = std::mem::replace(&mut node_state.deferred, view.deferred_message_count());
         if deferred == 0 && node_state.deferred > 0 {
@@ -540,7 +541,8 @@ mod tests {
         // entry.
         let (mut world, last) = (world(), ConfigurationEntry::default());
         world.start(0).unwrap();
-        let loads = |applied| Observation::LoadsSnapshot { node: 0, last: id(applied, 1), state_hash: 0 };
+        let loads =
+            |applied| Observation::LoadsSnapshot { node: 0, last: id(applied, 1), state_hash: 0 };
         world.observe(&loads(1)).unwrap();
         inspect(&mut world, 1, Role::Leader, 1, &[1; 9]);
         world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();

@@ -39,8 +39,9 @@ fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
     let (term, candidate) = (view.term(), &facts.peers[node]);
     let has_voted = |peer: &PeerId| {
         let voter = facts.node_index(peer);
-        voter
-            .is_some_and(|voter| facts.nodes[voter].durability.lock().was_vote_durable(term, candidate))
+        voter.is_some_and(|voter| {
+            facts.nodes[voter].durability.lock().was_vote_durable(term, candidate)
+        })
     };
     match find_voter_set_without_quorum(view.conf(), has_voted) {
         Some((count, voters)) => Err(format!(

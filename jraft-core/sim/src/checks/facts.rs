@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::Observation;
 use super::confs::Confs;
 use super::node_view::NodeView;
-use super::record::{DiskCopy, Fingerprint, DurabilityTracker};
+use super::record::{DiskCopy, DurabilityTracker, Fingerprint};
 
 /// A node's state when it was last inspected.
 pub struct NodeFacts {
@@ -82,7 +82,11 @@ pub struct Facts {
 
 impl Facts {
     /// Creates the facts for voters that have not started yet.
-    pub fn new(options: NodeOptions, peers: Vec<PeerId>, trackers: Vec<Arc<Mutex<DurabilityTracker>>>) -> Self {
+    pub fn new(
+        options: NodeOptions,
+        peers: Vec<PeerId>,
+        trackers: Vec<Arc<Mutex<DurabilityTracker>>>,
+    ) -> Self {
         let node = |durability| NodeFacts {
             up: false,
             epoch: 0,
@@ -230,7 +234,7 @@ impl Facts {
             Observation::Wiped { node } => self.wipe(*node),
             Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
-            Observation::Applies { node, fingerprint, state_hash: state_hash } => {
+            Observation::Applies { node, fingerprint, state_hash } => {
                 self.nodes[*node].applied = fingerprint.id.index;
                 let entry = self.committed.get_mut(fingerprint.id.index.0 as usize - 1);
                 if let Some(entry) = entry.filter(|entry| entry.fingerprint.is_none()) {

@@ -49,7 +49,9 @@ impl StopOnDiskFailure {
                 ));
             }
             process.error_state_since.get_or_insert(facts.now);
-        } else if view.role().is_active() && facts.nodes[node].durability.lock().has_received_disk_error() {
+        } else if view.role().is_active()
+            && facts.nodes[node].durability.lock().has_received_disk_error()
+        {
             if process.error_state_since.is_some() {
                 return Err(format!("I-14: node {node} left the error state without a restart"));
             }
@@ -132,7 +134,8 @@ mod tests {
 
     #[test]
     fn allows_responses_decided_before_failure() {
-        let (mut world, request) = (World::new(StopOnDiskFailure::new(3)), append(1, 3, (0, 0), &[]));
+        let (mut world, request) =
+            (World::new(StopOnDiskFailure::new(3)), append(1, 3, (0, 0), &[]));
         world.start(0).unwrap();
         world.receives(0, &request).unwrap();
         world.inspect(0, &failed_node()).unwrap();

@@ -14,7 +14,9 @@ pub struct MachineSafety;
 
 impl Check for MachineSafety {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
-        let Observation::Applies { node, fingerprint, state_hash } = observation else { return Ok(()) };
+        let Observation::Applies { node, fingerprint, state_hash } = observation else {
+            return Ok(());
+        };
         let id = fingerprint.id;
         let Some(entry) = facts.committed_at(id.index).filter(|entry| entry.id == id) else {
             let committed = facts.committed_at(id.index).map(|entry| entry.id);

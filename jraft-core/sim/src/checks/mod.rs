@@ -234,7 +234,11 @@ pub struct Checker {
 impl Checker {
     /// Creates a checker with all checks.
     pub fn new(facts: Facts) -> Self {
-        Self { coverage_tracker: CoverageTracker::default(), checks: all_checks(facts.nodes.len()), facts }
+        Self {
+            coverage_tracker: CoverageTracker::default(),
+            checks: all_checks(facts.nodes.len()),
+            facts,
+        }
     }
 
     /// Runs all checks on an observation, then updates the facts.

@@ -121,7 +121,8 @@ impl Check for Progress {
         let is_up = |peer: &PeerId| facts.node_index(peer).is_some_and(|node| facts.nodes[node].up);
         let conf = facts.committed_conf(LogIndex(facts.committed.len() as u64));
         // Bootstrap needs all voters. Afterwards a quorum is enough.
-        let is_bootstrap_blocked = facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
+        let is_bootstrap_blocked =
+            facts.committed.is_empty() && !conf.conf.peers().iter().all(is_up);
         let has_quorum = is_quorum(conf, is_up) && !is_bootstrap_blocked;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;

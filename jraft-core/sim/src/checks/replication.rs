@@ -198,7 +198,12 @@ mod tests {
         world.inspect(0, &with_both_peers).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3, 3]).with_peer(2, 0, 1)).unwrap();
         world.inspect(0, &with_both_peers).unwrap();
-        let conf = conf(/* index */ 3, /* term */ 3, /* voters */ &[0, 2], /* old */ &[]);
+        let conf = conf(
+            /* index */ 3,
+            /* term */ 3,
+            /* voters */ &[0, 2],
+            /* old */ &[],
+        );
         world.inspect(0, &FakeNode { conf, ..leader(0, 4) }).unwrap();
     }
 

@@ -161,7 +161,9 @@ mod tests {
         publish(&mut world, 0, id(3, 3), 7, SAVED_LOCALLY).unwrap();
         world.persist_meta(1, 3, None);
         publish(&mut world, 1, id(3, 3), 7, INSTALLED).unwrap();
-        world.observe(&Observation::LoadsSnapshot { node: 1, last: id(3, 3), state_hash: 7 }).unwrap();
+        world
+            .observe(&Observation::LoadsSnapshot { node: 1, last: id(3, 3), state_hash: 7 })
+            .unwrap();
     }
 
     #[test]
@@ -172,11 +174,19 @@ mod tests {
         assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "I-21");
         assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "I-21");
         assert_violates(
-            &world().observe(&Observation::LoadsSnapshot { node: 1, last: id(3, 3), state_hash: 8 }),
+            &world().observe(&Observation::LoadsSnapshot {
+                node: 1,
+                last: id(3, 3),
+                state_hash: 8,
+            }),
             "I-21",
         );
         assert_violates(
-            &world().observe(&Observation::LoadsSnapshot { node: 0, last: id(1, 1), state_hash: 7 }),
+            &world().observe(&Observation::LoadsSnapshot {
+                node: 0,
+                last: id(1, 1),
+                state_hash: 7,
+            }),
             "I-21",
         );
         let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::facts::Facts;
 use super::node_view::NodeView;
-use super::record::{Durability, Fingerprint, DurabilityTracker};
+use super::record::{Durability, DurabilityTracker, Fingerprint};
 use super::{Check, Observation, Verdict};
 
 /// The sequence number that the fixture reports for every disk operation.
@@ -176,7 +176,8 @@ pub(super) struct World<C> {
 impl<C: Check> World<C> {
     pub(super) fn new(check: C) -> Self {
         let disks: Vec<FakeDisk> = (0..3).map(|_| FakeDisk::default()).collect();
-        let new_tracker = |disk: &FakeDisk| Arc::new(Mutex::new(DurabilityTracker::new(disk.clone())));
+        let new_tracker =
+            |disk: &FakeDisk| Arc::new(Mutex::new(DurabilityTracker::new(disk.clone())));
         let trackers = disks.iter().map(new_tracker).collect();
         let facts = Facts::new(NodeOptions::default(), (0..3).map(peer).collect(), trackers);
         Self { check, facts, disks, received_at: 0 }

@@ -181,7 +181,8 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
         // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
         let joiner_fork_count = Arc::new(AtomicU64::new(0));
         // The initial token is an arbitrary wrong value, which loading the snapshot must overwrite.
-        let state = Locks { fork_count: Arc::clone(&joiner_fork_count), token: 99, ..Locks::default() };
+        let state =
+            Locks { fork_count: Arc::clone(&joiner_fork_count), token: 99, ..Locks::default() };
         let joiner = host.builder("b:1", "").start_app(state).await.unwrap();
         let watch =
             joiner.handle().wait_for(|locks| locks.held.get("lock").map(|(_, token)| *token));

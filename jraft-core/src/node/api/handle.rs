@@ -396,13 +396,13 @@ impl Node {
     }
 
     /// Returns the applied index.
-    #[cfg_attr(not(feature = "app"), allow(dead_code))]
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
     pub(crate) fn applied(&self) -> LogIndex {
         self.inner.view.applied()
     }
 
     /// Runs `callback` on the FSM worker once this node has applied `index`.
-    #[cfg_attr(not(feature = "app"), allow(dead_code))]
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
     pub(crate) fn when_applied(
         &self,
         index: LogIndex,

@@ -125,7 +125,8 @@ impl NodeImpl {
             }
         }
         let metrics = &self.metrics.callers;
-        let counter = if result.is_ok() { &metrics.read_index_reads } else { &metrics.failed_reads };
+        let counter =
+            if result.is_ok() { &metrics.read_index_reads } else { &metrics.failed_reads };
         counter.add(local_readers.len() as u64);
         let applied = self.view.applied();
         // A halted state machine may have applied only part of an entry. Fail the reads, so that

@@ -35,7 +35,8 @@ impl LoadSampler {
         };
         let sample = LoadSample {
             written_entries: log_report.written_entries - self.written_entries,
-            max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations).max(log_report.disk_stall_ms),
+            max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations)
+                .max(log_report.disk_stall_ms),
             max_apply_ms: max_since(&apply_durations, &self.apply_durations),
             queued_proposals: node.proposals.len() as u64,
         };

@@ -143,9 +143,11 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
                 (_, Role::Transferring) => {
                     RecordKind::TransferStarted { term, cause: reason.cause() }
                 }
-                (old, _) if old.is_leader_like() => {
-                    RecordKind::SteppedDown(step_down_details(from.1.0, reason, peer_health.as_deref()))
-                }
+                (old, _) if old.is_leader_like() => RecordKind::SteppedDown(step_down_details(
+                    from.1.0,
+                    reason,
+                    peer_health.as_deref(),
+                )),
                 _ => RecordKind::Other,
             }
         }
@@ -173,9 +175,9 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
             peer: peer.clone(),
             last_contact_ms: in_millis(*since_contact),
         },
-        LogEvent::Halted(halted) => {
-            RecordKind::StateMachineFailed { reason: truncate_text(halted.reason.message().to_owned()) }
-        }
+        LogEvent::Halted(halted) => RecordKind::StateMachineFailed {
+            reason: truncate_text(halted.reason.message().to_owned()),
+        },
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
         LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
@@ -191,7 +193,11 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
     }
 }
 
-fn step_down_details(term: u64, reason: &Reason, peer_health: Option<&PeerHealthSummary>) -> StepDown {
+fn step_down_details(
+    term: u64,
+    reason: &Reason,
+    peer_health: Option<&PeerHealthSummary>,
+) -> StepDown {
     let peers = peer_health.iter().flat_map(|peer_health| &peer_health.peers);
     let last_contacts = peers.map(|peer| {
         let error = peer.error.as_ref().map(|error| truncate_text(error.to_string()));

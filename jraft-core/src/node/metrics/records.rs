@@ -7,7 +7,7 @@ use jraft_spi::Cause;
 use jraft_spi::env::MonoTime;
 
 use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
-use crate::explain::{Record, RecordKind, DateTime};
+use crate::explain::{DateTime, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;

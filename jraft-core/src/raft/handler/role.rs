@@ -148,7 +148,8 @@ impl NodeState {
         // A leader is known, so late pre-vote responses must not start an election.
         self.election.pre_vote = None;
         self.election.no_leader = NoLeader::default();
-        self.election.priority = Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
+        self.election.priority =
+            Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         self.leader = Some(leader.clone());
         step.notify_fsm(FsmNotice::StartFollowing { leader, term, reason });
     }

@@ -127,9 +127,10 @@ impl Effect {
             Self::ReadLog { .. } => ("before read log", "after read log"),
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
-            Self::SaveSnapshot(_) | Self::LoadSnapshot(_) | Self::CancelDownload(_) | Self::Snapshot(..) => {
-                ("before snapshot effect", "after snapshot effect")
-            }
+            Self::SaveSnapshot(_)
+            | Self::LoadSnapshot(_)
+            | Self::CancelDownload(_)
+            | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
             Self::Respond { .. } => ("before respond", "after respond"),
             Self::RespondChange { .. } => ("before respond change", "after respond change"),

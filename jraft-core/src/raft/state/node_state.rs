@@ -147,7 +147,8 @@ impl NodeState {
             (false, true) => step.update_timer(TimerKind::Election, TimerAction::Stop),
             _ => {}
         }
-        self.election.priority = Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
+        self.election.priority =
+            Priority::new(&self.setup, &self.conf, /* lost_leader */ None);
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);

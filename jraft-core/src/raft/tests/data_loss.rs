@@ -341,7 +341,12 @@ fn wiped_member_outside_forced_configuration_reports_remedy() {
         group.advance_ms(2000);
         // From node 0's pre-vote request, node 2 learns that another node has data. Node 2 reports
         // this in its response to node 1's pre-vote request.
-        group.pre_vote(/* from */ 0, /* to */ 2, /* term */ 1, /* last_log */ at(1, 1));
+        group.pre_vote(
+            /* from */ 0,
+            /* to */ 2,
+            /* term */ 1,
+            /* last_log */ at(1, 1),
+        );
         group.fire(1, TimerKind::Election);
         group.settle();
     }
@@ -476,7 +481,12 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();
-    let mut response = group.pre_vote(/* from */ 1, /* to */ 2, /* term */ 9, /* last_log */ at(99, 9));
+    let mut response = group.pre_vote(
+        /* from */ 1,
+        /* to */ 2,
+        /* term */ 9,
+        /* last_log */ at(99, 9),
+    );
     assert!(
         response
             .get()

@@ -176,8 +176,11 @@ fn campaigns_at_start_only_in_new_group_without_priorities() {
     group.restart(1);
     assert!(group.early_campaigners.is_empty(), "a node with a log must wait for its timeout");
     // The first member has priority 9.
-    let group =
-        Group::from_images(NodeOptions::default(), vec![DiskImage::default(); 3], "a:1:0:9,b:1,c:1");
+    let group = Group::from_images(
+        NodeOptions::default(),
+        vec![DiskImage::default(); 3],
+        "a:1:0:9,b:1,c:1",
+    );
     assert!(
         group.early_campaigners.is_empty(),
         "with priorities configured, no member may campaign at startup"

@@ -73,7 +73,9 @@ fn election_timeout_alone_does_not_change_term() {
         group.deliver_packet(Packet {
             from: 1,
             to: 0,
-            payload: Payload::Response(Ok(vote_response(/* term */ 0, /* granted */ true))),
+            payload: Payload::Response(Ok(vote_response(
+                /* term */ 0, /* granted */ true,
+            ))),
             ..packet.clone()
         });
     }
@@ -235,7 +237,11 @@ fn duplicate_grants_start_leadership_once() {
         grant_vote(&mut group, packet, 1);
     }
     assert_role(&group, 0, Role::Leader, 1);
-    assert_eq!(group.state(0).last_log(), at(/* index */ 2, /* term */ 1), "the leader must append one initial entry");
+    assert_eq!(
+        group.state(0).last_log(),
+        at(/* index */ 2, /* term */ 1),
+        "the leader must append one initial entry"
+    );
     assert_eq!(group.checker.stats.elections, 1);
 }
 

@@ -286,7 +286,9 @@ impl Group {
         let logs = intact_members.map(|member| member.disk.durable.log.clone());
         let last_id = |log: &Vec<LogEntry>| log.last().map(|entry| entry.id);
         let most_current_log = logs.max_by_key(last_id).expect("one member must be intact");
-        for i in (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>() {
+        for i in
+            (0..self.members.len()).filter(|&i| self.members[i].has_lost_data).collect::<Vec<_>>()
+        {
             self.crash(i);
             let log = most_current_log[..rng.below(most_current_log.len() + 1)].to_vec();
             let term = self.disk(i).durable.meta.term.max(last_id(&log).unwrap_or_default().term);

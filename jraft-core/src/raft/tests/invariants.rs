@@ -290,8 +290,8 @@ impl InvariantChecker {
         let last = state.last_log();
         assert_eq!(state.committed(), last.index, "I-37: the leader has uncommitted entries");
         let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
-        let has_entry =
-            successor.has_lost_data || successor.disk.durable.term_at(last.index) == Some(last.term);
+        let has_entry = successor.has_lost_data
+            || successor.disk.durable.term_at(last.index) == Some(last.term);
         assert!(has_entry, "I-37: {target} lacks {last}");
     }
 

@@ -451,7 +451,8 @@ fn joint_leader_needs_both_majorities() {
 #[test]
 fn learners_are_replicated_but_not_counted() {
     let options = NodeOptions::default();
-    let mut group = Group::from_images(options, vec![DiskImage::default(); 3], "a:1,b:1,c:1/learner");
+    let mut group =
+        Group::from_images(options, vec![DiskImage::default(); 3], "a:1,b:1,c:1/learner");
     group.elect(0);
     let task = group.propose(0, 1);
     group.settle();
@@ -531,7 +532,13 @@ fn append_request_fits_max_frame_size() {
     assert_eq!(max_entries_per_request(64 << 20), 11);
     // A frame reserves 512 bytes for the header, and 8 for the group name and peer IDs. The data
     // entries in this test are estimated at 199 to 204 bytes each.
-    assert_eq!((max_entries_per_request(512 + 8 + 3 * 204), max_entries_per_request(512 + 8 + 3 * 199 - 1)), (3, 2));
+    assert_eq!(
+        (
+            max_entries_per_request(512 + 8 + 3 * 204),
+            max_entries_per_request(512 + 8 + 3 * 199 - 1)
+        ),
+        (3, 2)
+    );
     assert_eq!(max_entries_per_request(600), 1);
 }
 

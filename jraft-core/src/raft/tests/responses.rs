@@ -103,7 +103,8 @@ fn heartbeat_rejection_is_ignored_after_replicator_reset() {
     group.settle();
     assert_eq!(group.disk(1).durable.log, group.disk(0).durable.log);
     // The rejection of the old heartbeat arrives only now, and must be ignored.
-    let rejection = append_response(/* term */ 1, /* success */ false, /* last */ Some(0));
+    let rejection =
+        append_response(/* term */ 1, /* success */ false, /* last */ Some(0));
     reply(&mut group, &heartbeat[0], rejection);
     assert!(group.net.is_empty(), "{:?}", group.net.front().map(Packet::append_kind));
 }

@@ -146,8 +146,8 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
 }
 
 /// Describes the effects that concern snapshots. For example, "reset 10" empties the log so that
-/// the next index is 10, "compact 3" keeps the entries from index 3, and "clearinstallmarker" removes the
-/// on-disk marker of an unfinished install.
+/// the next index is 10, "compact 3" keeps the entries from index 3, and "clearinstallmarker"
+/// removes the on-disk marker of an unfinished install.
 fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
         Effect::SaveSnapshot(_) => Some("save".to_owned()),

@@ -233,7 +233,11 @@ fn commit_broadcast_skips_followers_receiving_entries() {
         group.settle();
         group.propose(0, 1);
         group.fire(0, TimerKind::CommitBroadcast);
-        assert_eq!(group.take(|packet| packet.kind() == "Heartbeat").len(), 0, "no broadcast must be sent");
+        assert_eq!(
+            group.take(|packet| packet.kind() == "Heartbeat").len(),
+            0,
+            "no broadcast must be sent"
+        );
         group.settle();
     }
 }
@@ -278,7 +282,9 @@ fn stuck_members_are_not_transfer_targets() {
     assert_eq!(group.state(0).role(), Role::Leader);
     // An elapsed time of zero means that the stuck call has returned.
     for i in [1, 2] {
-        assert!(!group.act(i, |state, step| state.on_long_state_machine_call(Duration::ZERO, step)));
+        assert!(
+            !group.act(i, |state, step| state.on_long_state_machine_call(Duration::ZERO, step))
+        );
     }
     run_heartbeats(&mut group, 0, 100);
     report_stuck_call(&mut group, 0, 20..21);

@@ -172,7 +172,8 @@ fn stalled_disk_defers_only_responses_that_need_durability() {
     let mut group = voter(1, None, &[]);
     group.pause_disk(0);
     let mut vote = group.vote(1, 0, 2, LogId::NONE);
-    let mut entries = group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], /* committed */ 0));
+    let mut entries =
+        group.append(append((2, 0), 3, LogId::NONE, &[data(1, 3)], /* committed */ 0));
     let mut heartbeat = group.heartbeat(2, 0, 3);
     assert!(vote.get().is_none() && entries.get().is_none() && heartbeat.get().is_none());
     assert_eq!(
@@ -294,8 +295,11 @@ fn only_follower_of_same_term_accepts_timeout_now() {
 
 #[test]
 fn learner_never_campaigns() {
-    let mut group =
-        Group::from_images(NodeOptions::default(), vec![DiskImage::default()], "b:1,c:1,a:1/learner");
+    let mut group = Group::from_images(
+        NodeOptions::default(),
+        vec![DiskImage::default()],
+        "b:1,c:1,a:1/learner",
+    );
     assert!(group.members[0].timers.is_empty(), "a learner must have no timer");
     group.advance_ms(60_000);
     group.fire(0, TimerKind::Election);

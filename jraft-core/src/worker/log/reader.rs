@@ -66,8 +66,11 @@ pub(crate) type ReadThread = WorkerThread<Job>;
 /// throttled while the log worker is busy. Otherwise it runs on the event loop, and reads must not
 /// block.
 pub(crate) fn start(env: &Env, name: &str, log_worker: Option<Arc<LogThread>>) -> Arc<ReadThread> {
-    let spawn_target =
-        if log_worker.is_some() { SpawnTarget::Thread(format!("read {name}")) } else { SpawnTarget::Loop };
+    let spawn_target = if log_worker.is_some() {
+        SpawnTarget::Thread(format!("read {name}"))
+    } else {
+        SpawnTarget::Loop
+    };
     let throttle = log_worker.map(|worker| Throttle::for_reads(Arc::clone(&env.clock), worker));
     let handle = Arc::<ReadThread>::default();
     handle.start(env, "log reader", &spawn_target, Reader(throttle));

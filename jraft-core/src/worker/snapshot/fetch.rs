@@ -155,7 +155,9 @@ impl Download<'_> {
                 && file.checksum == local_file.checksum
                 && copy_local_file(&*local_snapshot, &file.name, &mut io::sink(), &mut checksum)
                     .is_ok()
-                && local_file.size_and_crc.is_none_or(|expected| expected == checksum.size_and_crc())
+                && local_file
+                    .size_and_crc
+                    .is_none_or(|expected| expected == checksum.size_and_crc())
         };
         is_same.then_some(local_snapshot)
     }

@@ -95,7 +95,8 @@ impl Net for TlsNet {
         let current = self.shared.active_config();
         if current.files.connect_plain {
             // A plaintext connection has no certificates and no identity, and never expires.
-            let peer = PeerCredentials::new(Vec::new(), Side::Server, /* identity */ None, u64::MAX);
+            let peer =
+                PeerCredentials::new(Vec::new(), Side::Server, /* identity */ None, u64::MAX);
             return ready(Ok(self.shared.register_revocable(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);

@@ -20,7 +20,8 @@ fn corrupted_content(corrupt: impl FnOnce(&SimDisk)) -> Vec<u8> {
 
 #[test]
 fn corrupts_bits_and_sectors() {
-    let content = corrupted_content(|disk| disk.flip_bit(&path("f"), /* byte */ 700, /* bit */ 7));
+    let content =
+        corrupted_content(|disk| disk.flip_bit(&path("f"), /* byte */ 700, /* bit */ 7));
     assert_eq!((content[699], content[700], content[701]), (2, 0x82, 2));
     let content = corrupted_content(|disk| disk.zero_sector(&path("f"), 1));
     assert_eq!((content[511], content[512], content[1023], content[1024]), (1, 0, 0, 3));

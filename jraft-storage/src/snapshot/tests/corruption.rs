@@ -11,7 +11,9 @@ type Corruption = fn(&SimDisk, &Path);
 
 /// Pairs of the expected error text and a function that corrupts a snapshot directory.
 const CORRUPTIONS: &[(&str, Corruption)] = &[
-    ("data: checksum mismatch", |disk, dir| disk.flip_bit(&dir.join("data"), /* byte */ 1234, /* bit */ 3)),
+    ("data: checksum mismatch", |disk, dir| {
+        disk.flip_bit(&dir.join("data"), /* byte */ 1234, /* bit */ 3)
+    }),
     ("data: size mismatch: expected 3000 bytes, found 2999", |disk, dir| {
         disk.truncate(&dir.join("data"), 2999)
     }),

@@ -192,8 +192,12 @@ fn local_snapshot_clears_stale_install_marker() {
 #[test]
 fn state_machine_can_write_draft_directory_directly() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage =
-        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), /* max_snapshots */ 1, null_logger());
+    let mut storage = FileSnapshotStorage::new(
+        Arc::new(RealDisk::new()),
+        dir.path(),
+        /* max_snapshots */ 1,
+        null_logger(),
+    );
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -284,8 +288,12 @@ fn resume_discards_file_with_crc_collision() {
 fn non_utf8_file_name_fails_only_that_snapshot() {
     use std::os::unix::ffi::OsStrExt;
     let dir = tempfile::tempdir().unwrap();
-    let mut storage =
-        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), /* max_snapshots */ 1, null_logger());
+    let mut storage = FileSnapshotStorage::new(
+        Arc::new(RealDisk::new()),
+        dir.path(),
+        /* max_snapshots */ 1,
+        null_logger(),
+    );
     storage.open().unwrap();
     let create_non_utf8_file = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
@@ -309,7 +317,8 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
 fn seal_does_not_overwrite_hard_linked_table() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new());
-    let mut storage = FileSnapshotStorage::new(disk, dir.path(), /* max_snapshots */ 2, null_logger());
+    let mut storage =
+        FileSnapshotStorage::new(disk, dir.path(), /* max_snapshots */ 2, null_logger());
     storage.open().unwrap();
     let old_snapshot = save(&mut storage, 10, false).unwrap();
     let table = old_snapshot.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);

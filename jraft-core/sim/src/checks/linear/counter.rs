@@ -100,7 +100,8 @@ fn check_real_time_order(transitions: &[Transition<'_>]) -> Result<(), Vec<Strin
     let mut returns = returns.into_iter().peekable();
     let mut highest: Option<&Transition<'_>> = None;
     for call in calls {
-        while let Some(finished) = returns.next_if(|other| other.returned_at < call.operation.invoked)
+        while let Some(finished) =
+            returns.next_if(|other| other.returned_at < call.operation.invoked)
         {
             if highest.is_none_or(|highest| highest.to < finished.to) {
                 highest = Some(finished);

@@ -84,9 +84,10 @@ fn allows_torn_tail_but_not_lost_entries() {
 
 #[test]
 fn crash_may_undo_unsynced_compaction_or_reset() {
-    for (change, first) in
-        [(DurabilityTracker::on_log_compacted as fn(&mut DurabilityTracker, LogIndex), 2), (DurabilityTracker::on_log_reset, 9)]
-    {
+    for (change, first) in [
+        (DurabilityTracker::on_log_compacted as fn(&mut DurabilityTracker, LogIndex), 2),
+        (DurabilityTracker::on_log_reset, 9),
+    ] {
         let (mut tracker, disk) = tracker_and_disk();
         tracker.on_log_appended(&entries(0, &[1, 1]));
         tracker.on_log_synced(1, &Ok(()));
@@ -118,7 +119,10 @@ fn tracks_durable_snapshot() {
     tracker.on_snapshot_opened(last_id(4), 3);
     assert!(tracker.take_violation().is_none());
     disk.make_durable_below(4);
-    assert_eq!((tracker.durable_snapshot(), tracker.durable_last_index()), (last_id(4), LogIndex(4)));
+    assert_eq!(
+        (tracker.durable_snapshot(), tracker.durable_last_index()),
+        (last_id(4), LogIndex(4))
+    );
     assert_eq!(tracker.durable_term_at(LogIndex(4)), Some(Term(1)));
     tracker.on_snapshot_opened(LogId::NONE, 5);
     assert!(tracker.take_violation().unwrap().starts_with("I-15: "));

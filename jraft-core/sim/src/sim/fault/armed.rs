@@ -176,7 +176,10 @@ pub trait FaultListener: Send + Sync {
 }
 
 /// Creates the hook that injects the armed faults into a node's disk.
-pub fn disk_hook(armed_faults: Arc<Mutex<ArmedFaults>>, listener: impl FaultListener + 'static) -> Hook {
+pub fn disk_hook(
+    armed_faults: Arc<Mutex<ArmedFaults>>,
+    listener: impl FaultListener + 'static,
+) -> Hook {
     Arc::new(move |op, when| {
         if when == HookPhase::After {
             return HookAction::Proceed;

@@ -115,9 +115,9 @@ impl RaftClientService for Client {
             .with(observer.executor.now());
         let probe = self.inner.probe_port_closed(to);
         Box::pin(async move {
-            let refused_at = probe
-                .await
-                .or_else(|| false_refusal_rng.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at));
+            let refused_at = probe.await.or_else(|| {
+                false_refusal_rng.chance(FALSE_REFUSALS_PER_MILLE).then_some(probed_at)
+            });
             if refused_at.is_some() {
                 observer.observe(&Observation::ConnectionRefused { node });
             }

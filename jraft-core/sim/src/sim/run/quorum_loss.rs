@@ -75,7 +75,8 @@ fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
 /// Returns the leader and its term if `nodes` are the only voters, and their logs are equal and
 /// fully committed.
 fn converged_leader(world: &World, nodes: &[usize]) -> Option<(usize, Term)> {
-    let optional_statuses = nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
+    let optional_statuses =
+        nodes.iter().map(|&node| Some((node, world.observer.node(node)?.status())));
     let statuses: Vec<_> = optional_statuses.collect::<Option<_>>()?;
     let (leader, leader_status) =
         statuses.iter().find(|(_, status)| status.role == Role::Leader)?;

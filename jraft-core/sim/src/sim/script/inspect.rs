@@ -109,7 +109,11 @@ impl Scenario {
                 .and_then(|peer| self.world.peers().iter().position(|other| *other == peer));
             let vote = vote.map_or_else(|| "none".to_owned(), |node| self.node_name(node));
             let log = format_terms(
-                durability.durable_log().fingerprints.iter().map(|fingerprint| fingerprint.id.term.0),
+                durability
+                    .durable_log()
+                    .fingerprints
+                    .iter()
+                    .map(|fingerprint| fingerprint.id.term.0),
             );
             format!("{name}: term {} vote for {vote}, log {log}", meta.term)
         };

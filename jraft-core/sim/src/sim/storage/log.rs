@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use crate::checks::Observation;
 use crate::checks::disk_log::DiskLog;
-use crate::checks::record::{Fingerprint, DurabilityTracker};
+use crate::checks::record::{DurabilityTracker, Fingerprint};
 use crate::sim::executor::env::{Sleep, process_env};
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::fault::armed::ArmedFaults;
@@ -231,7 +231,10 @@ impl LogEngine for SimLogEngine {
     fn flush(&mut self) -> Result<(), StorageError> {
         let result = self.wal.lock().flush();
         if self.context.executor.is_alive(self.context.pid) {
-            self.context.durability.lock().on_log_flushed(self.context.disk.last_op_number(), &result);
+            self.context
+                .durability
+                .lock()
+                .on_log_flushed(self.context.disk.last_op_number(), &result);
         }
         result
     }

@@ -20,7 +20,7 @@ use super::plan::Plan;
 use crate::checks::Observation;
 use crate::checks::disk_log::LogSlice;
 use crate::checks::node_view::NodeView;
-use crate::checks::record::{DurableChange, Fingerprint, DurabilityTracker};
+use crate::checks::record::{DurabilityTracker, DurableChange, Fingerprint};
 
 /// A trace writer, which may be disabled. Clones write to the same output.
 #[derive(Clone, Default)]

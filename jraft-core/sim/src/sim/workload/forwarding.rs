@@ -161,7 +161,8 @@ impl Client {
             let _ = sender.send(checker.check(result).await);
         };
         executor.spawn(Some(pid), "request", Box::pin(task));
-        let deadline = executor.sleep(/* node */ None, Duration::from_millis(self.load.timeout_ms));
+        let deadline =
+            executor.sleep(/* node */ None, Duration::from_millis(self.load.timeout_ms));
         tokio::select! {
             biased;
             outcome = outcome => outcome.unwrap_or(AttemptOutcome::Unknown),
@@ -212,8 +213,12 @@ impl AttemptChecker {
             Err(ProposeError::Unknown { status }) => {
                 let now = executor.now();
                 executor.sleep(/* node */ None, MAX_STATUS_LAG).await;
-                let verdict =
-                    requests.check_unknown_outcome(self.attempt, &status, now, self.min_wait_nanos());
+                let verdict = requests.check_unknown_outcome(
+                    self.attempt,
+                    &status,
+                    now,
+                    self.min_wait_nanos(),
+                );
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
             Err(other) => (

@@ -401,7 +401,8 @@ impl StateMachine for SimStateMachine {
             }
         }
         if self.observer.executor.is_alive(self.pid) {
-            let (node, last, state_hash) = (self.pid.node, snapshot.last(), self.machine_state.hash());
+            let (node, last, state_hash) =
+                (self.pid.node, snapshot.last(), self.machine_state.hash());
             self.observer.observe(&Observation::LoadsSnapshot { node, last, state_hash });
             if let Some(requests) = &self.observer.request_tracker {
                 requests.record_snapshot_load(node, self.observer.executor.now());

@@ -40,7 +40,10 @@ impl World {
                 let world = Arc::clone(self);
                 // Delay the restart by 1 ms, so that the old process is dropped first.
                 let restart = move || {
-                    world.executor.clone().schedule_after(1_000_000, move || world.ensure_running(node))
+                    world
+                        .executor
+                        .clone()
+                        .schedule_after(1_000_000, move || world.ensure_running(node))
                 };
                 self.stop_then(node, restart);
             }
@@ -102,7 +105,8 @@ impl World {
         }
         let (published_state, armed_faults) =
             (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed_faults));
-        let machine = SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed_faults);
+        let machine =
+            SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed_faults);
         // The peer ID omits the election priority, because a node reads its priority from the
         // configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());

@@ -221,7 +221,8 @@ impl World {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
             sim_node.disk.set_hook(Some(disk_hook(Arc::clone(&sim_node.armed_faults), listener)));
-            let (armed_faults, durability) = (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.durability));
+            let (armed_faults, durability) =
+                (Arc::clone(&sim_node.armed_faults), Arc::clone(&sim_node.durability));
             sim_node.disk.set_read_fault(Some(Arc::new(move |_, _, _| {
                 let must_fail = armed_faults.lock().on_read();
                 // The recovery check treats an unreadable sector like disk corruption.
@@ -302,7 +303,8 @@ impl World {
             // A node may recover wrong data from a corrupt disk. That is a violation only if the
             // node goes on to start with that data, so this step does not report it.
             let is_corrupt = *sim_node.is_corrupt.lock();
-            let violation = if is_corrupt { None } else { sim_node.durability.lock().take_violation() };
+            let violation =
+                if is_corrupt { None } else { sim_node.durability.lock().take_violation() };
             if let Some(violation) = violation {
                 self.executor.fail(format!("{violation} (node {})", pid.node));
             }
@@ -322,7 +324,8 @@ impl World {
         let sim_node = &self.nodes[node];
         // Check whether a fault was injected, not whether the storage reported an error: a storage
         // error without an injected fault is a bug.
-        let has_fault = sim_node.armed_faults.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
+        let has_fault =
+            sim_node.armed_faults.lock().has_disk_fault() || *sim_node.is_corrupt.lock();
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor

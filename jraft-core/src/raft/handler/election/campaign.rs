@@ -94,7 +94,10 @@ impl NodeState {
             ),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
-            (!self.has_log() && self.has_seen_candidate_with_log(now), CampaignBlocker::GroupExists),
+            (
+                !self.has_log() && self.has_seen_candidate_with_log(now),
+                CampaignBlocker::GroupExists,
+            ),
             (
                 self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
                 CampaignBlocker::Halted,

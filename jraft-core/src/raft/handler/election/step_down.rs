@@ -79,7 +79,11 @@ impl NodeState {
     /// A leader starts a leadership transfer at the second warning about the same call. If the
     /// target is stuck on the same entry, it has detected that by then, and rejects the transfer.
     /// In that case this node remains the leader, and retries at the next warning.
-    pub(in crate::raft) fn on_long_state_machine_call(&mut self, elapsed: Duration, step: &mut Step) -> bool {
+    pub(in crate::raft) fn on_long_state_machine_call(
+        &mut self,
+        elapsed: Duration,
+        step: &mut Step,
+    ) -> bool {
         let warning_number = self.health.fsm.observe(elapsed);
         if warning_number > 1
             && let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now)
@@ -107,7 +111,9 @@ impl NodeState {
 
     /// Makes one attempt to transfer leadership away from this halted leader.
     fn attempt_transfer_after_halt(&mut self, step: &mut Step) {
-        let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) else { return };
+        let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now) else {
+            return;
+        };
         let (timeout, responder) = (self.timing().election_timeout, None);
         let Some(halt) = &mut self.health.halt else { return };
         halt.record_attempt(step.now, timeout);

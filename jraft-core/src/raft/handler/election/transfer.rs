@@ -90,7 +90,8 @@ impl NodeState {
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
     pub(super) fn advance_transfer(&mut self, step: &mut Step) {
-        let Some((transfer, is_lagging, is_drain_incomplete)) = self.transfer_progress(step.now) else {
+        let Some((transfer, is_lagging, is_drain_incomplete)) = self.transfer_progress(step.now)
+        else {
             return;
         };
         let target = transfer.target.clone();

@@ -261,7 +261,13 @@ impl NodeState {
         match self.best_successor(step.now).map(|successor| successor.peer.clone()) {
             Some(successor) => {
                 let timeout = self.timing().election_timeout;
-                self.start_transfer(successor, timeout, Cause::Removed, /* responder */ None, step);
+                self.start_transfer(
+                    successor,
+                    timeout,
+                    Cause::Removed,
+                    /* responder */ None,
+                    step,
+                );
             }
             None => self.step_down(self.term, Reason::Removed, step),
         }

@@ -47,8 +47,7 @@ impl NodeState {
             return step.reply(reply, RaftResponse::AppendEntries(response));
         }
         let applied_hash = self.health.applied_hashes.latest();
-        response.report =
-            MemberReport { applied: applied_hash, ..self.member_report() };
+        response.report = MemberReport { applied: applied_hash, ..self.member_report() };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 

@@ -107,7 +107,10 @@ impl NodeState {
 
     /// Requests the lease again after a failed transfer. Warns once per term if the quorum follows
     /// this leader but grants no lease.
-    pub(in crate::raft::handler) fn resume_lease_requests_and_warn_if_no_lease(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn resume_lease_requests_and_warn_if_no_lease(
+        &mut self,
+        step: &mut Step,
+    ) {
         let Some(leadership) = &mut self.leadership else { return };
         let was_requesting = leadership.is_requesting_lease();
         if !was_requesting

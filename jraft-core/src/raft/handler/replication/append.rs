@@ -84,7 +84,9 @@ impl NodeState {
             return self.reject_append(request, reply, Some(last), step);
         }
         match request.kind {
-            AppendKind::Heartbeat | AppendKind::Probe => self.accept_heartbeat_or_probe(request, reply, step),
+            AppendKind::Heartbeat | AppendKind::Probe => {
+                self.accept_heartbeat_or_probe(request, reply, step)
+            }
             AppendKind::Entries => self.accept_entries(request, reply, step),
         }
     }
@@ -137,7 +139,12 @@ impl NodeState {
 
     /// Accepts a heartbeat or a probe. The response confirms that the log matches at
     /// `request.prev`, but acknowledges no entries.
-    fn accept_heartbeat_or_probe(&mut self, request: &AppendEntriesRequest, reply: ReplyTo, step: &mut Step) {
+    fn accept_heartbeat_or_probe(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
         let ack = AppendAck {
             term: request.term,
             commit: request.committed.min(request.prev.index),

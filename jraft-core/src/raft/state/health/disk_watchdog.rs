@@ -82,7 +82,11 @@ impl DiskWatchdog {
 
     /// Returns how long the timed write has been in progress, if that exceeds `limit`. Reports each
     /// write only once.
-    pub(crate) fn detect_stalled_write(&mut self, limit: Duration, now: MonoTime) -> Option<Duration> {
+    pub(crate) fn detect_stalled_write(
+        &mut self,
+        limit: Duration,
+        now: MonoTime,
+    ) -> Option<Duration> {
         let timed_write =
             self.timed_write.as_mut().filter(|timed_write| !timed_write.is_reported)?;
         let elapsed = now.since(timed_write.started_at);

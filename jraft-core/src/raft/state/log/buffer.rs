@@ -87,8 +87,9 @@ impl BatchSizer {
     pub(crate) fn try_add(&mut self, entry: &LogEntry) -> bool {
         let limit = self.limit;
         let frame_bytes = self.frame_bytes + entry.estimated_bytes();
-        let is_full =
-            self.count >= limit.entries || self.bytes >= limit.bytes || frame_bytes > limit.frame_bytes;
+        let is_full = self.count >= limit.entries
+            || self.bytes >= limit.bytes
+            || frame_bytes > limit.frame_bytes;
         if self.count > 0 && is_full {
             return false;
         }

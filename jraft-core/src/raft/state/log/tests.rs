@@ -56,7 +56,8 @@ fn panics_on_compacting_uncommitted_entries() {
 #[test]
 fn install_retains_suffix_of_matching_log() {
     let mut log = log();
-    let is_suffix_retained = log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1"));
+    let is_suffix_retained =
+        log.install_snapshot(LogId::new(LogIndex(5), Term(3)), conf((3, 2), "a:1"));
     assert!(is_suffix_retained);
     assert_eq!(
         (log.first(), log.last().index, log.committed()),
@@ -71,7 +72,10 @@ fn install_resets_conflicting_or_short_log() {
         let mut log = log();
         let is_suffix_retained = log.install_snapshot(snapshot_last, conf((8, 4), "a:1"));
         assert!(!is_suffix_retained, "{snapshot_last}");
-        assert_eq!((log.last(), log.committed(), log.durable()), (snapshot_last, snapshot_last.index, snapshot_last.index));
+        assert_eq!(
+            (log.last(), log.committed(), log.durable()),
+            (snapshot_last, snapshot_last.index, snapshot_last.index)
+        );
         assert_eq!(log.term_at(snapshot_last.index), Some(Term(4)));
         assert_eq!((log.bytes_in_memory(), log.last_conf()), (0, &conf((8, 4), "a:1")));
         let next = snapshot_last.index.0 + 1;

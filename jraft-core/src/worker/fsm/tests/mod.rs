@@ -77,7 +77,14 @@ impl FsmHost for Recorder {
 fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     let (machine, host) = (Box::new(recorder.clone()), Arc::new(recorder.clone()));
-    FsmWorker::new(machine, host, Arc::default(), Arc::new(FsmThread::new(/* max_completions */ 1)), reader, /* snapshots */ None)
+    FsmWorker::new(
+        machine,
+        host,
+        Arc::default(),
+        Arc::new(FsmThread::new(/* max_completions */ 1)),
+        reader,
+        /* snapshots */ None,
+    )
 }
 
 /// Passes `notices` to a new worker, and returns the state machine callbacks that it made.

@@ -97,7 +97,8 @@ async fn run_load_as_leader(
             real_time::sleep(DELAY_BEFORE_LOAD).await;
             if shared_state.is_leader() {
                 if args.seconds > 0 {
-                    let load = Load { node: service.node().clone(), machine: Arc::clone(shared_state) };
+                    let load =
+                        Load { node: service.node().clone(), machine: Arc::clone(shared_state) };
                     print(&load.run(args).await?)?;
                 }
                 real_time::sleep(DELAY_AFTER_LOAD).await;

@@ -121,7 +121,8 @@ impl Churn {
         let non_members: Vec<usize> =
             (0..MAX_SERVERS).filter(|index| !self.members.contains(index)).collect();
         let members: Vec<usize> = self.members.iter().copied().collect();
-        let (can_grow, can_shrink) = (!non_members.is_empty(), members.len() > INITIAL_CLUSTER_SIZE);
+        let (can_grow, can_shrink) =
+            (!non_members.is_empty(), members.len() > INITIAL_CLUSTER_SIZE);
         let (grows, shrinks) = match (can_grow, can_shrink) {
             (true, false) => (true, self.one_in(2)),
             (false, _) => (false, true),

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use jraft_core::env::{Rng, SeededRng};
-use jraft_example::cluster::{self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_duration};
+use jraft_example::cluster::{
+    self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_duration,
+};
 use jraft_example::load::WorkloadOptions;
 use jraft_example::real_time;
 use serde::Serialize;
@@ -229,7 +231,8 @@ async fn run_round(
         ));
         return Ok(Some(gap));
     }
-    let index = if args.random { (victim_draw % INITIAL_CLUSTER_SIZE as u64) as usize } else { leader };
+    let index =
+        if args.random { (victim_draw % INITIAL_CLUSTER_SIZE as u64) as usize } else { leader };
     let name = harness.address(index);
     let (action, failover) = if args.mode == Mode::Stop {
         ("stop", harness.stop(index).await?)

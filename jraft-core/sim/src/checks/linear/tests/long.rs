@@ -90,8 +90,11 @@ fn detects_stale_read_at_end() {
 /// history first, and the plain search (`check`) must detect this.
 #[test]
 fn detects_future_read_regardless_of_preprocessing() {
-    let mut history =
-        register_history(Load { unknown_percent: 0, ..LONG_LOAD }, /* cas_percent */ 30, &mut SimRng::new(4));
+    let mut history = register_history(
+        Load { unknown_percent: 0, ..LONG_LOAD },
+        /* cas_percent */ 30,
+        &mut SimRng::new(4),
+    );
     let last = history.iter().rev().find_map(|operation| operation.call.written_value());
     let read = history.iter().position(|operation| operation.call == RegisterCall::Read).unwrap();
     let at = history[read].invoked + 1;
