@@ -252,13 +252,14 @@ fn role_changes_are_logged_with_terms_and_reason() {
         service.shutdown().await;
         let lines = lines.0.lock().unwrap().clone();
         for expected in [
-            "not started of term 0 becomes follower of term 0 reason=started",
-            "follower of term 0 becomes candidate of term 1 reason=it is the only voter",
-            "candidate of term 1 becomes leader of term 1 reason=won the election",
-            "leader of term 1 becomes follower of term 1 reason=Raft node is going to quit.",
-            "follower of term 1 becomes shutting down of term 1 reason=Raft node is going to quit.",
+            "not started (term 0) to follower (term 0) reason=started",
+            "follower (term 0) to candidate (term 1) reason=it is the only voter",
+            "candidate (term 1) to leader (term 1) reason=won the election",
+            "leader (term 1) to follower (term 1) reason=Raft node is going to quit.",
+            "follower (term 1) to shutting down (term 1) reason=Raft node is going to quit.",
         ] {
-            assert!(lines.iter().any(|line| line == expected), "{expected:?} in {lines:#?}");
+            let expected = format!("role changed from {expected}");
+            assert!(lines.contains(&expected), "{expected:?} in {lines:#?}");
         }
     });
 }

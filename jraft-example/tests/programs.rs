@@ -295,7 +295,7 @@ fn writes_each_line_atomically() {
         server.stdout(output()).stderr(output()).spawn().unwrap()
     };
     let mut first = start();
-    read_lines_until(&["ready", "becomes leader"], &receiver);
+    read_lines_until(&["ready", "to leader (term"], &receiver);
     // A second server fails because the data directory is in use. Its error must also be written as
     // a whole line.
     let mut second = start();

@@ -120,11 +120,11 @@ start_server() { # MEMBER: starts or restarts one counter-server
 
 leader() { # prints the member number of the leader of the latest term, according to the members' logs
   local line term
-  line=$(grep -Eo '[a-z]+ of term [0-9]+ becomes leader of term [0-9]+' "$work_dir"/?.err | sort -n -k 9 | tail -1)
+  line=$(grep -Eo 'to leader \(term [0-9]+' "$work_dir"/?.err | sort -n -k 4 | tail -1)
   term=${line##* }
-  [ -n "$line" ] && ! grep -q "leader of term $term becomes" "$work_dir"/?.err && basename "${line%%.err*}"
+  [ -n "$line" ] && ! grep -q "leader (term $term) to" "$work_dir"/?.err && basename "${line%%.err*}"
 }
-count_step_downs() { cat "$work_dir"/?.err | grep -c 'INFO leader of term [0-9]* becomes'; }
+count_step_downs() { cat "$work_dir"/?.err | grep -c 'role changed from leader '; }
 applied() { # [MEMBER]: prints its applied entry count, or the maximum over all members
   tail -qn 200 "$work_dir"/${1:-?}.err | grep -o ' applied: [0-9]*' | awk '$2 > max {max = $2} END {print max + 0}'
 }

@@ -87,7 +87,7 @@ kill_member() { # INDEX DESCRIPTION
 
 log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process became leader
   local line
-  line=$(grep -h ' becomes leader of term ' "$data"/*.err | sort -k 3,3 | tail -1)
+  line=$(grep -h ' to leader (term ' "$data"/*.err | sort -k 3,3 | tail -1)
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 

@@ -68,7 +68,7 @@ impl Process {
     /// Returns the number of elections that the process has won.
     fn elections_won(&self) -> usize {
         let log = fs::read_to_string(&self.log).unwrap();
-        log.lines().filter(|line| line.contains("becomes leader")).count()
+        log.lines().filter(|line| line.contains("to leader (term")).count()
     }
 
     fn terminate(&self) {

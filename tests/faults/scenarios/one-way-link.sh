@@ -10,9 +10,10 @@
 
 require nft nftables
 
-inject_fault() { # drops only forwarded traffic; clients run on the bridge and are unaffected
+inject_fault() { # MEMBER: drops only forwarded traffic; clients run on the bridge and are unaffected
+  local bridge_port="to$1" # the bridge's interface to the member's host
   in_namespace "$client_ns" nft -f - <<<"table bridge faults {
-    chain forward { type filter hook forward priority 0; ether type ip $([ "$direction" = inbound ] && echo oifname || echo iifname) to$1 drop; }
+    chain forward { type filter hook forward priority 0; ether type ip $([ "$direction" = inbound ] && echo oifname || echo iifname) $bridge_port drop; }
   }"
 }
 remove_fault() { in_namespace "$client_ns" nft delete table bridge faults; }

@@ -32,7 +32,7 @@ pub(crate) enum LogEvent {
     #[error("slow state machine call; method={0} duration_ms={ms}", ms = .1.as_millis())]
     SlowCall(&'static str, Duration),
     /// The role or the term changed. `peer_health` is set when a leader steps down.
-    #[error("{} of term {} becomes {} of term {}", .from.0, .from.1, .to.0, .to.1)]
+    #[error("role changed from {} (term {}) to {} (term {})", .from.0, .from.1, .to.0, .to.1)]
     Role {
         from: (Role, Term),
         to: (Role, Term),

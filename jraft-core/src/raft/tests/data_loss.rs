@@ -20,12 +20,12 @@ use crate::raft::state::reason::Reason;
 impl Group {
     /// Creates `size` nodes with data directories. Node 0 is the leader and has recorded all
     /// incarnations.
-    pub(super) fn with_directories_and_leader(size: usize) -> Self {
-        Self::new(size).with_data_directories_and_leader()
+    pub(super) fn with_directory_ids_and_leader(size: usize) -> Self {
+        Self::new(size).with_assigned_directory_ids_and_leader()
     }
 
     /// Gives each node a data directory, elects node 0, and lets it record all incarnations.
-    pub(super) fn with_data_directories_and_leader(mut self) -> Self {
+    pub(super) fn with_assigned_directory_ids_and_leader(mut self) -> Self {
         for i in 0..self.members.len() {
             self.members[i].directory_id = i as u64 + 1;
             self.restart(i);
@@ -53,7 +53,7 @@ impl Group {
 #[test]
 fn leader_records_incarnations_once() {
     let mut group =
-        Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
+        Group::bootstrapped(3, NodeOptions::default()).with_assigned_directory_ids_and_leader();
     assert_eq!(group.incarnations(0), [1, 2, 3]);
     assert_eq!(group.incarnations(2), [1, 2, 3]);
     let last = group.state(0).last_log();
@@ -87,7 +87,7 @@ fn members_without_directories_have_no_incarnation() {
 
 #[test]
 fn vote_of_wiped_member_does_not_count() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.isolate(1);
     let task = group.propose(0, 1);
     group.settle();
@@ -114,7 +114,7 @@ fn vote_of_wiped_member_does_not_count() {
 /// then wiped. Its vote must not elect node 2, which lacks committed entries.
 #[test]
 fn wiped_node_does_not_elect_stale_candidate() {
-    let mut group = Group::with_initial_members(4, &[0, 1, 2]).with_data_directories_and_leader();
+    let mut group = Group::with_initial_members(4, &[0, 1, 2]).with_assigned_directory_ids_and_leader();
     group.crash(2);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
@@ -143,7 +143,7 @@ fn wiped_node_does_not_elect_stale_candidate() {
 
 #[test]
 fn wiped_member_counts_toward_quorum_after_being_removed_and_re_added() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.wipe(2);
     group.isolate(1);
     let task = group.propose(0, 1);
@@ -170,7 +170,7 @@ fn wiped_member_counts_toward_quorum_after_being_removed_and_re_added() {
 
 #[test]
 fn member_with_unrecorded_incarnation_does_not_campaign() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     // Give node 2 a new incarnation but a complete log. This happens if it is wiped and a SOFAJRaft
     // leader, which knows nothing of incarnations, replicates the log to it.
     group.members[2].directory_id = 30;
@@ -201,7 +201,7 @@ fn membership_change_is_accepted_while_incarnation_entry_is_uncommitted() {
 
 #[test]
 fn wiped_majority_does_not_bootstrap_second_group() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -248,7 +248,7 @@ fn wiped_majority_does_not_bootstrap_second_group() {
 
 #[test]
 fn swapped_directories_are_reported_with_owner() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.propose(0, 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i));
@@ -307,7 +307,7 @@ fn initial_configuration_with_foreign_node_is_reported() {
 #[test]
 fn removed_member_reports_its_removal() {
     for knows_removal in [true, false] {
-        let mut group = Group::with_directories_and_leader(3);
+        let mut group = Group::with_directory_ids_and_leader(3);
         let _response = group.change(0, &ConfigurationChange::remove_peers([peer(2)]));
         group.settle();
         if !knows_removal {
@@ -329,7 +329,7 @@ fn removed_member_reports_its_removal() {
 /// member.
 #[test]
 fn wiped_member_outside_forced_configuration_reports_remedy() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.wipe(1);
     group.wipe(2);
     group.isolate(0);
@@ -380,7 +380,7 @@ fn bootstrap_waits_for_all_members_and_reports_missing_ones() {
 
 #[test]
 fn leader_readmits_member_after_data_loss() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let task = group.propose(0, 1);
     group.settle();
     assert_eq!(group.outcome(task), "committed");
@@ -414,7 +414,7 @@ fn leader_readmits_member_after_data_loss() {
 fn replacing_member_with_itself_readmits_it() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).with_data_directories_and_leader();
+    let mut group = Group::bootstrapped(3, options).with_assigned_directory_ids_and_leader();
     group.wipe(2);
     for _ in 0..40 {
         group.advance_ms(100);
@@ -433,7 +433,7 @@ fn replacing_member_with_itself_readmits_it() {
 /// 0, has started to readmit node 1 with its new incarnation.
 #[test]
 fn vote_from_old_incarnation_does_not_lose_committed_entries() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     for _ in 0..12 {
         group.advance_ms(100);
         group.run_heartbeat_round(0);
@@ -464,7 +464,7 @@ fn vote_from_old_incarnation_does_not_lose_committed_entries() {
 
 #[test]
 fn stale_directory_copy_does_not_count_until_readmitted() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let copy = group.disk(2).durable.clone();
     let task = group.propose(0, 1);
     group.settle();
@@ -517,7 +517,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
 
 #[test]
 fn stale_copy_is_detected_by_append_before_heartbeat() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let copy = group.disk(2).durable.clone();
     for i in 0..5 {
         group.propose(0, i);
@@ -534,7 +534,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
 
 #[test]
 fn stale_copy_is_detected_despite_equal_log_length() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let mut copy = group.disk(2).durable.clone();
     let last = group.state(2).last_log();
     group.advance_ms(3000);

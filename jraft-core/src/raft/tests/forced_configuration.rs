@@ -9,7 +9,7 @@ use super::convergence::{heal_and_converge, leader_with_highest_term};
 use super::disk::{Disk, DiskImage, meta_with_vote};
 use super::messages::append;
 use super::random::{
-    ActionWeights, DataLoss, TestRng, assign_directories_and_elect_leader, run_random_action,
+    ActionWeights, DataLoss, TestRng, assign_directory_ids_and_elect_leader, run_random_action,
     run_random_schedule,
 };
 use super::support::{Group, at, data, peer};
@@ -23,7 +23,7 @@ const SEEDS: u64 = 150;
 
 #[test]
 fn first_leader_generates_cluster_id_and_all_persist_it() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let cluster_id = group.state(0).conf().cluster_id;
     assert!(cluster_id.current != 0 && cluster_id.parent == 0, "{cluster_id:?}");
     group.run_heartbeat_round(0);
@@ -42,7 +42,7 @@ fn first_leader_generates_cluster_id_and_all_persist_it() {
 #[test]
 fn follower_accepts_leader_whose_log_lacks_cluster_id() {
     let mut group =
-        Group::bootstrapped(3, NodeOptions::default()).with_data_directories_and_leader();
+        Group::bootstrapped(3, NodeOptions::default()).with_assigned_directory_ids_and_leader();
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
     image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
@@ -57,7 +57,7 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
 
 #[test]
 fn request_with_other_cluster_id_is_rejected() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_round(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
     let other_id = ClusterId { current: 99, parent: 0 };
@@ -79,7 +79,7 @@ fn request_with_other_cluster_id_is_rejected() {
 
 #[test]
 fn returning_members_do_not_disrupt_survivor() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let old_id = group.state(0).conf().cluster_id;
     group.crash(0);
     group.crash(1);
@@ -111,7 +111,7 @@ fn returning_members_do_not_disrupt_survivor() {
 /// from the start, and so sees every cluster ID in it.
 #[test]
 fn new_member_replays_all_forced_configurations() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.crash(0);
     group.restart(2);
     group.force_conf(1, &[1, 2]);
@@ -141,7 +141,7 @@ fn new_member_replays_all_forced_configurations() {
 /// A healthy group rejects a forced configuration, whichever member receives the request.
 #[test]
 fn healthy_group_rejects_forced_configuration() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_round(0);
     let original_conf = group.state(0).conf().clone();
     for i in 0..3 {
@@ -164,7 +164,7 @@ fn healthy_group_rejects_forced_configuration() {
 /// the one that the log records for it.
 #[test]
 fn forced_configuration_recovers_swapped_directories() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     let task = group.propose(0, /* count */ 1);
     group.settle();
     (0..3).for_each(|i| group.crash(i));
@@ -196,7 +196,7 @@ fn forced_configuration_recovers_swapped_directories() {
 /// has newer data. No leader can be elected, and the members' diagnoses must explain what to do.
 #[test]
 fn diagnosis_gives_remedy_after_forcing_configuration_on_stale_members() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.elect(2);
     group.crash(0);
     group.crash(1);
@@ -226,7 +226,7 @@ fn diagnosis_gives_remedy_after_forcing_configuration_on_stale_members() {
 /// The only survivor was wiped and has recovered part of the log.
 #[test]
 fn wiped_member_leads_after_forced_configuration() {
-    let mut group = Group::with_directories_and_leader(3);
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.wipe(1);
     group.run_heartbeat_round(0);
     assert_ne!(
@@ -263,7 +263,7 @@ fn forcing_configuration_on_all_members_keeps_intact_log() {
             continue;
         }
         stuck_groups += 1;
-        let mut rng = TestRng(SeededRng::new(seed).stream("told"));
+        let mut rng = TestRng(SeededRng::new(seed).stream("forced configuration"));
         group.restore_log_prefixes(&mut rng);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);
         for &i in &all_nodes {
@@ -378,7 +378,7 @@ fn survivors_and_returning_members_never_mix_logs() {
     for seed in 0..SEEDS {
         let mut rng = TestRng(SeededRng::new(seed).stream("histories"));
         let mut group = Group::with_options(5, NodeOptions::default());
-        assign_directories_and_elect_leader(&mut group);
+        assign_directory_ids_and_elect_leader(&mut group);
         // Distribute the cluster ID to all members.
         group.run_heartbeat_round(0);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);

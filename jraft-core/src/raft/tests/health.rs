@@ -33,7 +33,7 @@ impl Group {
 fn wiped_member_is_not_ready_until_readmitted() {
     let mut options = NodeOptions::default();
     options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).with_data_directories_and_leader();
+    let mut group = Group::bootstrapped(3, options).with_assigned_directory_ids_and_leader();
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));

@@ -3,7 +3,7 @@
 //! The `support` module runs a group of `NodeState`s with a network, disks and a clock that the
 //! test controls. After every step, the `invariants` module checks the safety invariants (I-1, I-2
 //! and so on in `tests/sim/INVARIANTS.md`). The `random` module runs random event schedules; set
-//! `JRAFT_DECISION_SEEDS` to change how many.
+//! `JRAFT_RANDOM_SCHEDULES` to change how many.
 
 mod cluster_version;
 mod convergence;

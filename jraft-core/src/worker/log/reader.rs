@@ -40,8 +40,8 @@ pub(crate) struct AppReadJob {
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
     /// A permit that limits the number of queued reads. The job owns the permit, so cancelling the
-    /// read does not release it early. The type is erased because clippy would otherwise treat
-    /// every `Node` as a lock guard.
+    /// read does not release it early. Clippy treats any type that can contain a permit as a lock
+    /// guard, and `Node` holds the queue of these jobs. The permit's type is erased to avoid that.
     pub(crate) _permit: Box<dyn Send>,
 }
 

@@ -41,8 +41,8 @@ impl PriorityTransfer {
     }
 
     /// Delays the next attempt after leadership is transferred to this node. An operator may have
-    /// requested that transfer to do maintenance on the preferred member, so it must not be
-    /// reversed immediately.
+    /// moved leadership here in order to service the preferred member, so this node must not
+    /// transfer it back immediately.
     pub(crate) fn on_timeout_now(&mut self, now: MonoTime) {
         self.last_transfer_at = now;
         self.backoff = self.backoff.max(MIN_BACKOFF);
