@@ -139,6 +139,7 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
 fn three_nodes_replicate_tasks() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
+    // Waits until the last log, commit and applied indexes are equal on all nodes.
     cluster.await_equal_indexes_at_least(1);
     for number in 0..10 {
         cluster.commit_number(number);
@@ -203,6 +204,7 @@ fn group_survives_leader_failure() {
     (10..20).for_each(|number| cluster.commit_number(number));
     cluster.wipe(old);
     cluster.start_node(old, &test_options());
+    // A member that has lost its data counts toward the quorum only after it is readmitted.
     cluster.readmit(old);
     (20..30).for_each(|number| cluster.commit_number(number));
     cluster.await_convergence();

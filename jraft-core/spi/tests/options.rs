@@ -106,6 +106,7 @@ fn snake_case(java: &str) -> String {
     })
 }
 
+/// Returns the value, default and documentation of the option `name`, if it exists.
 fn row(options: &NodeOptions, name: &str) -> Option<OptionRow> {
     options.rows().into_iter().find(|row| row.name == name)
 }

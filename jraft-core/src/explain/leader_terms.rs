@@ -1,4 +1,8 @@
 //! Reconstructs the leader of each term and gathers the evidence on how its leadership ended.
+//!
+//! The input is the members' records of recent events. In a record, `by` is the member that
+//! recorded the event, and `at` is its time. All timestamps are in milliseconds since the Unix
+//! epoch.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +12,7 @@ use super::record::{Record, RecordKind, StepDown};
 
 /// Maximum time between an event and a loss of leadership that it may have caused.
 const CAUSE_WINDOW_MS: u64 = 10_000;
-/// Shorter timer delays are not shown as evidence.
+/// A timer that fired late is shown as evidence only if it was at least this late.
 const MIN_TIMER_DELAY_MS: u64 = 200;
 /// Maximum number of records in a diagnosis, to keep it readable.
 const MAX_EVIDENCE_RECORDS: usize = 16;
@@ -178,7 +182,8 @@ impl<'a> TermEnd<'a> {
         if self.next_term.is_some() || self.step_down_record().is_some() {
             return true;
         }
-        // If the leader recorded its election, it would also have recorded a step-down.
+        // If the leader's own record of its election is available, a step-down record would be
+        // available too. There is none, so the leadership has not ended.
         let became_leader = RecordKind::BecameLeader { term: self.old_term.term };
         if self.leader_records().any(|record| record.kind == became_leader) {
             return false;
@@ -235,7 +240,8 @@ impl<'a> TermEnd<'a> {
     }
 
     /// Returns whether the records of `member` show that its process ran from `start` to `end`: it
-    /// did not restart, and no stall covered more than half of the interval.
+    /// did not restart, and no stall (detected by timers that fired late) covered more than half of
+    /// the interval.
     pub(super) fn was_running(&self, member: &PeerId, start: u64, end: u64) -> bool {
         let is_interruption = |record: &Record| match record.kind {
             RecordKind::Started => (start..=end).contains(&record.at),

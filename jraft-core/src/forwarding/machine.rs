@@ -1,10 +1,11 @@
 //! The state machine that wraps the application's state machine in a forwarding group, that is, a
 //! group in which every member accepts commands and forwards them to the leader.
 //!
-//! It strips the envelope (the library's header) from each command, executes control entries,
-//! filters duplicate requests and delivers the results of the commands that this member forwarded.
-//! It owns the library's part of the replicated state: the group time (the latest timestamp in the
-//! log), the application version and the dedup table.
+//! It strips the envelope (the library's header) from each command, executes control entries (the
+//! library's own entries), filters duplicate requests, and passes the results of the commands that
+//! this member forwarded to the `tracker`, where their callers wait. It owns the library's part of
+//! the replicated state: the group time (the latest timestamp in the log), the application version
+//! and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -95,7 +96,8 @@ impl EnvelopeMachine {
         self.dedup.lookup(envelope.request_id?, fingerprint(&entry.data[start..]))
     }
 
-    /// Starts hashing the state at `index`.
+    /// Starts hashing the state at `index` for a hash check, which compares the members' states to
+    /// detect divergence.
     fn start_hashing(&mut self, index: LogIndex) {
         let mark_unavailable = |reason: &str| {
             self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
@@ -207,6 +209,8 @@ impl EnvelopeMachine {
         self.envelopes = envelopes;
     }
 
+    /// Passes `result` to the caller that waits for it on this member, if any. `slot` holds the
+    /// entry's task if the entry was proposed on this node.
     fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
         if let Some(forward_id) = envelope.forward_id {
             self.forwarding.tracker.on_command_applied(forward_id, result.clone());

@@ -2,6 +2,9 @@
 //!
 //! A frame of SOFAJRaft's Bolt protocol identifies its message type by the name of a Java class,
 //! the frame's *class*. A *processor* is the server's handler for one class of requests.
+//!
+//! Vote and append responses have fields that SOFAJRaft lacks. Among them are `incarnation`, the ID
+//! of the responder's data directory, and a [`MemberReport`] of its versions and health.
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
@@ -288,6 +291,8 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     }))
 }
 
+/// Encodes the hash of the entries that a member has applied, from index `after` (exclusive) to
+/// `last` (inclusive).
 fn encode_applied_hash(AppliedHash { after, last, hash }: AppliedHash) -> Vec<u64> {
     vec![after.0, last.0, hash]
 }

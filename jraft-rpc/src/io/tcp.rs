@@ -32,6 +32,7 @@ impl Net for TcpNet {
         })
     }
 
+    /// Resolves the host name. Returns an empty list if the host is an IP address or is unknown.
     fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
         let endpoint = endpoint.clone();
         Box::pin(async move {

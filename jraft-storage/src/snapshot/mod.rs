@@ -38,7 +38,8 @@ pub(crate) use published::FileSnapshot;
 use recover::find_newest_intact;
 use root::{PUBLISHED_PREFIX, SnapshotRoot};
 
-/// Directory for flight recorder dumps, next to the snapshot directory.
+/// Directory for dumps of the flight recorder (the node's history of recent events), next to the
+/// snapshot directory.
 const RECORDER: &str = "recorder";
 
 /// A [`SnapshotStorage`] that stores each snapshot as a directory, in SOFAJRaft's format.
@@ -160,6 +161,7 @@ impl SnapshotStorage for FileSnapshotStorage {
         Ok(self.set_newest(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
     }
 
+    /// Saves a dump of the flight recorder.
     fn save_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
         let dir = parent_dir(self.root.path()).join(RECORDER);
         recorder::write(&*self.root.disk, &dir, name, lines)

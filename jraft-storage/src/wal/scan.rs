@@ -33,7 +33,8 @@ pub(super) struct TailScan {
     /// The highest durable watermark in any valid batch header. A header's watermark is the
     /// position up to which the log had been fsynced when that batch was written.
     pub(super) durable_watermark: Option<Position>,
-    /// The offset at which the last batch ends. If the scan found no batch, its start offset.
+    /// The offset at which the last batch ends, or the start offset of the scan if it found no
+    /// batch.
     pub(super) batches_end: u64,
     /// The offset after the last non-zero byte. If all bytes are zero, the start offset of the
     /// scan.

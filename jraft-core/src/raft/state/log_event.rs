@@ -70,8 +70,8 @@ pub(crate) enum LogEvent {
         error.as_ref().map_or_else(|| "unexpected response".to_owned(), ToString::to_string)
     )]
     ReplicationFailed { peer: PeerId, failures: u32, error: Option<RpcError> },
-    /// This node received a vote or another response from the given member, which has lost its
-    /// data.
+    /// The given member has lost its data. This node detected that from a vote or another response
+    /// that the member sent.
     #[error(
         "voter lost its data or runs with another member's directory, and is excluded from \
          the quorum until a leader readmits it. If directories were swapped, stop those \

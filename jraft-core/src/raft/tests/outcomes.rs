@@ -108,12 +108,13 @@ fn leader_writes_queued_entries_when_stepping_down() {
     assert_eq!(group.disk(0).durable.log.len(), 4, "the persisted log must have no gap");
     // Node 1, as leader of term 4, overwrites everything after the first entry.
     let overwrite = super::messages::append(
-        (1, 0),
-        4,
-        super::support::at(1, 1),
-        &[super::support::data(2, 4)],
-        1,
+        /* from, to */ (1, 0),
+        /* term */ 4,
+        /* prev */ super::support::at(1, 1),
+        &[super::support::data(/* index */ 2, /* term */ 4)],
+        /* committed */ 1,
     );
+    // `append_result` returns the response's term, success flag and last index.
     assert!(group.append(overwrite).append_result().unwrap().1);
     assert_eq!(group.disk(0).durable.log.len(), 2);
 }

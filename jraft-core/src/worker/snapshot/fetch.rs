@@ -22,7 +22,7 @@ use crate::raft::state::ids::JobId;
 use crate::sync::atomic::Ordering;
 use crate::worker::storage_error_status;
 
-/// The response to a GetFile request, or `None` if the event loop has stopped.
+/// Resolves to the response to a GetFile request, or to `None` if the event loop has stopped.
 type PendingChunk = BoxFuture<'static, Option<Result<RaftResponse, RpcError>>>;
 
 /// A chunk request in flight. `position` is the number of requests that were in flight when it was

@@ -24,8 +24,8 @@ pub(crate) type ServerRef = Weak<dyn RaftServerService>;
 
 impl World {
     /// Sends a node every kind of request that a leader or candidate of the foreign group would
-    /// send. The node must reject them (I-38). Nodes that run SOFAJRaft, or that have not persisted
-    /// a cluster ID yet, are skipped.
+    /// send. The node must reject them (I-38 in `tests/sim/INVARIANTS.md`). Nodes that run
+    /// SOFAJRaft, or that have not persisted a cluster ID yet, are skipped.
     pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
         let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
         let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
@@ -61,6 +61,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
         return Vec::new();
     };
     let (peer, mut cluster_id) = (receiver.clone(), ConfigurationEntry::default().cluster_id);
+    // The simulated group's ID is random, so a fixed ID is practically certain to differ from it.
     cluster_id.current = 1;
     let last_log = LogId::new(LogIndex(1 << 40), FOREIGN_TERM);
     let vote_request = |pre_vote| {

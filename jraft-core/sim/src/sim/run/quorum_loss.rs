@@ -52,8 +52,10 @@ pub(crate) fn run(world: &Arc<World>) {
     // Count this phase in the run's statistics of injected faults.
     world.fault_counts.lock().increment("quorum lost");
     let leader_before = converged_leader(world, survivors);
+    // Restart the largest possible minority of the old configuration.
     lost_nodes[..(voters - 1) / 2].iter().for_each(|&node| world.ensure_running(node));
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
+    // A voluntary leadership transfer to a member of higher priority is not a violation.
     let leader_may_change =
         leader_before.is_some_and(|(leader, _)| world.might_transfer_for_priority(leader));
     if converged_leader(world, survivors) != leader_before

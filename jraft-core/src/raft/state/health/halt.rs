@@ -29,7 +29,7 @@ impl Halt {
         Self { halted, next_attempt_at: now, rejecting_peers: Vec::new() }
     }
 
-    /// Returns whether a transfer attempt is due. If so, makes all peers eligible again.
+    /// Returns whether a transfer attempt is due. If so, forgets which peers rejected the last one.
     pub(crate) fn begin_attempt_if_due(&mut self, now: MonoTime) -> bool {
         let is_due = now >= self.next_attempt_at;
         if is_due {
@@ -38,6 +38,7 @@ impl Halt {
         is_due
     }
 
+    /// Records that a transfer has started, and schedules the next attempt.
     pub(crate) fn record_attempt(&mut self, now: MonoTime, election_timeout: Duration) {
         self.next_attempt_at = now + election_timeout * ELECTION_TIMEOUTS_BETWEEN_TRANSFER_ATTEMPTS;
     }

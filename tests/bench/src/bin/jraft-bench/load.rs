@@ -154,7 +154,8 @@ fn submit(
     }
 }
 
-/// Returns whether this operation is a read. Reads are spread evenly.
+/// Returns whether operation `number` is a read, given that `percent` of all operations are reads.
+/// Reads are spread evenly.
 const fn is_read(number: u64, percent: u8) -> bool {
     number * percent as u64 / 100 > (number - 1) * percent as u64 / 100
 }
