@@ -135,6 +135,7 @@ fn limits_memory_across_connections() {
                     remaining -= sent;
                     *written_bytes.lock() += sent;
                 }
+                // `None` means that the server has closed the connection.
                 assert_eq!(raw_client.frame().await, None);
             }));
         }
@@ -241,6 +242,7 @@ fn evicts_silent_connection_when_out_of_descriptors() {
         net.1.lock().push_back(io::Error::from_raw_os_error(24));
         let started = Instant::test_now();
         drop(server.connect_raw().await);
+        // `None` means that the server has closed the connection.
         assert_eq!(silent_client.frame().await, None);
         assert!(started.elapsed().as_secs() < 1, "{:?}", started.elapsed());
         busy_client.send(&ping_frame(2)).await;

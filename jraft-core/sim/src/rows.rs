@@ -1,4 +1,5 @@
-//! Converts timeline lines into readable rows, merging identical events of different members.
+//! Converts the events of a simulation's timeline (`Line`) into the rows of a table that has one
+//! column per member. Identical events of different members share a row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,6 +95,7 @@ pub(crate) fn headlines(rows: &[Row]) -> Vec<(usize, &Row)> {
         rows.iter().any(|row| row.kind == RowKind::Violation && row.global_text.is_none());
     let is_headline = |row: &Row| match row.kind {
         RowKind::Milestone | RowKind::Fault => true,
+        // A violation that a member's column already shows is not repeated as a global headline.
         RowKind::Violation => row.global_text.is_none() || !has_node_violation,
         RowKind::Detail | RowKind::Event | RowKind::Command => false,
     };
@@ -146,7 +148,7 @@ impl<'a> RowBuilder<'a> {
             return;
         }
         if let LineKind::Applied(index) = line.kind {
-            // Earlier rows already show this entry, so the member is catching up or replaying its
+            // If earlier rows already show this entry, the member is catching up or replaying its
             // log after a restart.
             if !self.applied.insert(&line.text) {
                 return self.add_reapplied_entry(line.at, node, index);

@@ -153,6 +153,7 @@ impl Overview {
     /// that also considers itself the leader, and describes that node's group.
     pub fn new(group: &GroupId, statuses: &[MemberStatus], previous: Option<&Self>) -> Self {
         let leader = confirmed_leader(statuses);
+        // `members` is the group's configuration, which only a leader reports.
         let conf = leader.and_then(|leader| leader.members.as_ref());
         let mut statuses: Vec<_> = statuses.iter().collect();
         statuses.sort_by_key(|member| {
@@ -204,6 +205,7 @@ impl MemberRow {
         if kind == Membership::OtherGroup {
             warnings.push(OTHER_GROUP_WARNING.to_owned());
         }
+        // The `leader` field of a status is the leader that the node knows.
         let knows_current_leader =
             member.leader.is_ok() && leader.is_none_or(|current| member.leader == current.leader);
         Self {

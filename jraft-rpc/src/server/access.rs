@@ -10,7 +10,8 @@ use jraft_spi::message::RaftRequest;
 use crate::bolt::Class;
 use crate::io::PeerIdentity;
 
-/// Returns the access that a SOFAJRaft request requires, or `None` if `class` is a response.
+/// Returns the access that a SOFAJRaft request requires. `class` is the message type, named after
+/// its Java class. Returns `None` if that type is a response.
 ///
 /// The match has no wildcard arm, so adding a request type causes a compile error until its access
 /// is declared here.
@@ -73,6 +74,7 @@ pub(super) fn impersonation_reason(
     (!is_valid_for_host(sender.endpoint().host())).then(reason)
 }
 
+/// Returns the sender that the request names. As in SOFAJRaft, that field is called `server`.
 const fn claimed_sender(request: &RaftRequest) -> Option<&PeerId> {
     match request {
         RaftRequest::RequestVote(vote) => Some(&vote.server),

@@ -105,6 +105,8 @@ fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
     (!has_leader_changed()).then_some((processes, dir))
 }
 
+/// Runs a three-node benchmark and checks its output. The arguments are the values of the options
+/// `--sync`, `--apply` and `--payload` (a size in bytes).
 fn check_benchmark(sync: &str, apply: &str, payload: &str) {
     let load = ["--sync", sync, "--apply", apply, "--payload", payload, "--seconds", "1"];
     let extra_args = [&load[..], &["--inflight", "16"]].concat();
@@ -165,6 +167,7 @@ fn digest_resumes_from_snapshot() {
     let lines = first.wait_for_exit();
     let [load, exit_line] = &lines[..] else { panic!("{lines:?}") };
     assert!((1..=1000).contains(&load["ops_per_s"].as_u64().unwrap()), "{load}");
+    // This is the p99 latency of the proposals that committed while a snapshot was being saved.
     assert!(load["p99_saving_us"].is_u64(), "{load}");
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));

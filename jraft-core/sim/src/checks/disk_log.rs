@@ -143,6 +143,7 @@ impl Change {
     }
 }
 
+/// Reports to `listener` the changes that turn `log` into `recovered`.
 fn notify_recovered(
     log: LogSlice<'_>,
     recovered: LogSlice<'_>,

@@ -137,7 +137,7 @@ impl NodeImpl {
     }
 
     fn check_readable(&self, index: LogIndex) -> Result<(), UserLogError> {
-        // `Shutting` and the roles that follow it mean that shutdown has begun.
+        // In the order of `Role`, `Shutting` and all greater values mean that shutdown has begun.
         if self.view.role() >= Role::Shutting {
             return Err(shutdown_error());
         }

@@ -137,7 +137,8 @@ fn two_leaders_in_one_term_force_new_term() {
 #[track_caller]
 fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);
-    // The invariant checker must know that an earlier leader committed these entries in term 3.
+    // The invariant checker must know that an earlier leader committed these entries. `Term(3)` is
+    // the term in which they were committed.
     group.checker.committed =
         [at(1, 1), at(2, 1), at(3, 2), at(4, 2)].map(|id| (id, Term(3))).into();
     let entries: Vec<LogEntry> =

@@ -1,6 +1,9 @@
 //! Tests for cluster IDs and forced configurations. After a group loses its quorum, an operator
 //! forces a new configuration on the surviving members. The other members may return later. Forcing
 //! a configuration creates a new cluster ID, whose `parent` is the previous one.
+//!
+//! The data directories in these tests are not real: a directory is only an ID (the member's
+//! incarnation) that changes when the member's disk is wiped.
 
 use jraft_spi::env::{Rng, SeededRng};
 use jraft_spi::{ClusterId, Configuration, LogEntry, LogId, LogIndex, NodeOptions};
@@ -263,6 +266,7 @@ fn forcing_configuration_on_all_members_keeps_intact_log() {
             continue;
         }
         stuck_groups += 1;
+        // The stream name is arbitrary. It only selects a random sequence for this seed.
         let mut rng = TestRng(SeededRng::new(seed).stream("forced configuration"));
         group.restore_log_prefixes(&mut rng);
         let action_weights = ActionWeights::without_membership_changes(&mut rng);

@@ -39,8 +39,8 @@ pub(crate) enum FsmCommand {
     },
     /// Track orphans: tasks that were still pending when this node stepped down.
     Orphans(Vec<AcceptedTask>),
-    /// Report an unknown outcome to the orphans of the given term and earlier terms. Sent when they
-    /// have timed out.
+    /// Complete the orphans of the given term and earlier terms with an unknown outcome. Sent when
+    /// those orphans have timed out.
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
     CompleteDroppedTask(Callback, Outcome),

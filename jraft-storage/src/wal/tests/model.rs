@@ -202,6 +202,8 @@ impl Runner {
         Self { disk, model: Model::new(), log: None, executor: None }
     }
 
+    /// Creates a runner whose log preallocates segment files on a background worker. The worker is
+    /// polled `polls_per_call` times after each call.
     pub(super) fn with_file_worker(polls_per_call: usize) -> Self {
         Self { executor: Some((ManualExecutor::default(), polls_per_call)), ..Self::new() }
     }

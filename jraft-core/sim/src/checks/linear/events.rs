@@ -35,7 +35,8 @@ impl Events {
                 invoked <= returned,
                 "operation returned at {returned}, before its invocation at {invoked}"
             );
-            // At equal times calls sort before returns, so that the operations count as concurrent.
+            // The tuples are `(time, is_return, operation)`. At equal times calls sort before
+            // returns, so that the operations count as concurrent.
             order.push((invoked, false, operation));
             order.push((returned, true, operation));
         }

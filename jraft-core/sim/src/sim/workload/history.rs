@@ -266,6 +266,8 @@ impl History {
             Self::verdict_to_result(check_counter(&history, Budget::default()))
                 .map_err(|explanation| format!("{explanation} (counter {key})"))?;
         }
+        // The commands and reads of the application under test must have log positions that are
+        // consistent with their real-time order.
         let logged_operation = |(number, op): (u64, &Op)| op.logged_operation(number, requests?);
         check_order((0..).zip(&ops).filter_map(logged_operation).collect())
     }

@@ -28,7 +28,8 @@ impl NodeState {
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
-        // Leases can delay a campaign only if this leader uses them.
+        // A voter may have to wait for a lease to expire before it can campaign, but only if this
+        // leader requests leases.
         let can_campaign_at_once = |successor: &Replicator| {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
@@ -46,6 +47,8 @@ impl NodeState {
         let reported_halt =
             reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
         reported_halt
+            // `health.halt` is set if this leader's own state machine has halted. It then records
+            // the peers that have rejected a transfer.
             || self
                 .health
                 .halt

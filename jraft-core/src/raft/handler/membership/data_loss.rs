@@ -34,9 +34,10 @@ impl NodeState {
     /// quorum. It does not count if the voter lost its data; the leader then treats that voter like
     /// a learner.
     ///
-    /// Returns `None` if the response must be ignored, because the request predates the peer's
-    /// current incarnation. The request's `version` reveals this: a replicator gets a new version
-    /// whenever its progress is reset.
+    /// Returns `None` if the response must be ignored. That applies to the first response with a
+    /// new incarnation, which resets the voter's replication progress, and to responses to requests
+    /// that were sent before that reset. The request's `version` identifies the latter: a
+    /// replicator gets a new version whenever its progress is reset.
     pub(in crate::raft::handler) fn check_incarnation(
         &mut self,
         sent: &SentRequest,
@@ -167,6 +168,7 @@ impl NodeState {
         let Some(leadership) = &self.leadership else { return };
         entry.cluster_id = leadership.sender.cluster_id;
         for peer in entry.list_peers() {
+            // An unknown incarnation becomes 0, which `record_incarnation` ignores.
             entry.record_incarnation(&peer, leadership.incarnations.get(&peer).unwrap_or_default());
         }
     }

@@ -22,6 +22,7 @@ pub(crate) struct Priority {
     /// The target priority of each round.
     targets: Vec<i32>,
     round: usize,
+    /// Set by `stop_deferring_to_higher_priorities`: this node may campaign in every round.
     never_defers: bool,
 }
 

@@ -72,7 +72,7 @@ impl AppliedHasher {
 
 #[cfg(feature = "sim")]
 fn interval() -> u64 {
-    // Only simulations run in strict mode.
+    // `is_strict` is true only while a simulation is running.
     if jraft_spi::sim::is_strict() { SIM_REPORT_INTERVAL } else { REPORT_INTERVAL }
 }
 

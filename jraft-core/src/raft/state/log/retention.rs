@@ -107,7 +107,7 @@ impl Retention {
         self.checkpoints.get(1).or_else(|| self.checkpoints.front()).map(|checkpoint| checkpoint.at)
     }
 
-    /// Drops the checkpoints of the entries compacted up to `base`.
+    /// Drops the checkpoints of compacted entries. `base` is the index of the last compacted entry.
     pub(crate) fn compact(&mut self, base: LogIndex) {
         while self.checkpoints.get(1).is_some_and(|checkpoint| checkpoint.last <= base) {
             self.checkpoints.pop_front();
