@@ -13,7 +13,8 @@ use jraft_core::storage::{
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
-/// The check hashes ranges of 4,096 entries. This is enough entries to complete the first range.
+/// The number of entries to propose. It is enough to complete the first of the ranges of 4,096
+/// entries that the check hashes.
 const ENTRY_COUNT: i64 = 5000;
 const ALTERED_INDEX: LogIndex = LogIndex(1234);
 

@@ -126,6 +126,7 @@ impl<const N: usize> TestGroup<N> {
                         count == self.acknowledged.len()
                             || panic!("unexpected count of applied numbers: {count}")
                     }
+                    // Returns `false` to retry after a rejection, and panics on any other error.
                     Err(error) => !error.is_rejected() && panic!("{error}"),
                 }
             });
@@ -142,8 +143,8 @@ impl<const N: usize> TestGroup<N> {
     }
 }
 
-/// SOFAJRaft's version of this test uses replicator listeners. This library has none, so the test
-/// uses `list_members`, which succeeds only on the leader.
+/// SOFAJRaft's version of this test uses replicator listeners. This library has no such listeners,
+/// so the test uses `list_members`, which succeeds only on the leader.
 #[test]
 fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
@@ -227,6 +228,7 @@ fn removing_leader_lowers_target_priority() {
     group
         .world
         .until("another member is leader", || (1..3).any(|index| group.node(index).is_leader()));
+    // The target priority is the minimum priority that a member needs to campaign.
     group
         .world
         .until("the target priority is lowered", || group.node(0).status().target_priority == 60);

@@ -43,7 +43,7 @@ impl fmt::Display for Record {
     }
 }
 
-/// The structured content of a record. Includes only what is relevant to leader changes.
+/// The structured content of a record. It includes only what is needed to explain leader changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum RecordKind {

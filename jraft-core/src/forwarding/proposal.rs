@@ -103,7 +103,7 @@ impl ReplyFuture {
         Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
     }
 
-    /// Returns a delivery and the callback that completes it. Used when the simulator intercepts a
+    /// Returns a future and the callback that completes it. Used when the simulator intercepts a
     /// proposal instead of submitting it to the node.
     #[cfg(feature = "sim")]
     pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
@@ -118,7 +118,8 @@ impl ReplyFuture {
         (Self { state, requirements: Requirements::new(1, None), member }, callback)
     }
 
-    /// Returns the error for a command whose forwarding task was dropped.
+    /// Returns the error for a command whose forwarding task was dropped because the node's event
+    /// loop stopped.
     fn loop_stopped_error(&self, may_commit: bool) -> ProposeError {
         let message = "the node's event loop has stopped";
         if may_commit {

@@ -62,6 +62,7 @@ struct TrackerState {
     /// The latest fence and the term in which it was sent. `None` if no fence was sent, or if
     /// `forget_fence` discarded it.
     fence: Option<(Term, ForwardId)>,
+    /// The unresolved commands, by command number.
     waiters: BTreeMap<u64, Waiter>,
 }
 
@@ -192,6 +193,8 @@ impl ForwardTracker {
         }
     }
 
+    /// Calls `update_state` and removes the waiters that satisfy `matches`, both under one lock.
+    /// Then sends `resolution()` to each removed waiter.
     fn resolve_matching(
         &self,
         update_state: impl FnOnce(&mut TrackerState),

@@ -70,6 +70,7 @@ async fn authorization_results(
 fn certificate_names_determine_access() {
     run(async {
         let fixture = TlsFixture::new();
+        // `issue_files` issues a certificate for these names, and returns the TLS configuration.
         let files = fixture.issue_files(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
         let mut server = fixture.start_server(files).await;

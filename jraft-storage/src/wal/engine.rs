@@ -41,7 +41,8 @@ pub struct WalEngine {
     /// work, after reporting the result of the sync.
     worker: Option<FileWorker>,
     dir: PathBuf,
-    /// The number and log summary of each recovered group that has not been opened yet, by name.
+    /// For each recovered group that has not been opened yet, by name: the number that identifies
+    /// the group in WAL records, and a summary of its log.
     recovered_groups: BTreeMap<String, (u32, Recovered)>,
     open_group: Option<OpenGroup>,
     log: Logger,
@@ -150,6 +151,7 @@ impl WalEngine {
         groups.values().all(|index| index.is_empty() && index.first() == 1)
     }
 
+    /// Releases compacted segments, and schedules the recycling and preallocation of files.
     fn run_maintenance(&self) {
         let result = self.writer.lock().run_maintenance();
         match result {
@@ -301,6 +303,8 @@ fn wrong_group_error(dir: &Path, owner: &str, group_id: &GroupId) -> StorageErro
     ))
 }
 
+/// Checks that `segment_bytes` is in range, and rounds it down to a multiple of `DATA_START`,
+/// which is one page.
 pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, StorageError> {
     let bytes = options.segment_bytes;
     if !(Segment::MIN_BYTES..=MAX_SEGMENT_BYTES).contains(&bytes) {

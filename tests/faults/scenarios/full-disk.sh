@@ -46,6 +46,7 @@ fill_leader_disk() {
   check_cause counter disk_full
   rm "$work_dir/data$victim/ballast"
   start=$EPOCHREALTIME
+  # `acked` is the total number of acknowledged writes, which `record_load_results` updates.
   retry_for 15 has_caught_up_to "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
   log "  space freed; catch-up time: $catch_up_time s"
   check "the old leader catches up within 15 s after space is freed" "\"$catch_up_time\" != \"never\""
@@ -62,5 +63,5 @@ for case in "$@"; do
   for i in 1 2 3; do if kill -0 "${pid[$i]}" 2>/dev/null; then alive=$((alive + 1)); else start_server "$i"; fi; done
   check "no process exits: $alive of 3 are running" "$alive == 3"
   retry_for 10 write_once
-  check_counter
+  check_counter # no acknowledged write is lost, and no write is applied twice
 done

@@ -14,7 +14,7 @@ const ENTRY_OVERHEAD: usize = 1024;
 
 /// Checks that queues and buffers stay within their limits (I-30).
 pub struct Bounds {
-    /// The payload size of the largest entry so far, or 64 KiB if that is larger.
+    /// The payload size of the largest entry so far, in bytes, but at least 64 KiB.
     max_payload: usize,
 }
 
@@ -65,7 +65,7 @@ fn check_limits(view: &dyn NodeView, options: &NodeOptions, max_payload: usize) 
 }
 
 /// Returns the maximum bytes of entries in memory. A node may exceed its memory budget by one batch
-/// of proposals or replicated entries.
+/// of proposals or replicated entries. A negative budget means that there is no limit.
 fn max_bytes(options: &NodeOptions, max_payload: usize) -> usize {
     let raft = &options.raft;
     let Ok(budget) = usize::try_from(raft.max_logs_in_memory_bytes) else { return usize::MAX };

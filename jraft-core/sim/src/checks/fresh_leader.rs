@@ -84,8 +84,9 @@ mod tests {
     };
     use super::*;
 
-    /// Returns a group in which node 0 received a heartbeat 100 ms ago and has just responded. With
-    /// an election timeout of 1000 ms, the check allows node 0 to campaign after another 650 ms.
+    /// Returns a group in which node 0 received a heartbeat from node 1, the leader of term 3,
+    /// 100 ms ago, and has just responded. With an election timeout of 1000 ms, the check allows
+    /// node 0 to campaign after another 650 ms.
     fn world() -> World<FreshLeader> {
         let (mut world, heartbeat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
         world.advance_ms(5_000);
@@ -99,6 +100,7 @@ mod tests {
     fn allows_campaign_after_election_timeout_or_timeout_now() {
         let mut timed_out = world();
         timed_out.advance_ms(650);
+        // The arguments of `vote` are the candidate, its term, and its last index and term.
         timed_out.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ true)).unwrap();
         let mut transferred = world();
         transferred.receives(0, &timeout_now(1, 3)).unwrap();

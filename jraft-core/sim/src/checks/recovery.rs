@@ -57,10 +57,12 @@ mod tests {
     #[test]
     fn allows_intact_log() {
         let mut world = World::new(Recovery::new(3));
-        // Node 0 persists two entries of term 1. Both have the payload "x".
+        // Node 0 persists two entries of term 1. Both have the payload "x". `fingerprint`
+        // identifies an entry by its index, term and payload.
         world.persist_entries(0, &[1, 1]);
         world.start(0).unwrap();
         open_log(&world, &[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]);
+        // The fake node is in term 1, and `[1, 1]` lists the terms of its entries.
         world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1])).unwrap();
         world.observe(&Observation::Exited { node: 0 }).unwrap();
     }

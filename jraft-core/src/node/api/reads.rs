@@ -175,6 +175,7 @@ impl NodeImpl {
         let now = self.env.clock.now();
         let mut expired = Vec::new();
         let mut parked = self.readers.parked.lock();
+        // A batch without strong references is finished: its `on_applied` callback is gone.
         while let Some((_, read_index, batch)) = parked
             .pop_front_if(|(deadline, _, batch)| *deadline <= now || batch.strong_count() == 0)
         {
@@ -190,8 +191,8 @@ impl NodeImpl {
     }
 }
 
-/// Completes the reads of a parked batch. They are completed after the batch's lock is released,
-/// because completing a read wakes an application task.
+/// Completes the reads of a parked batch (reads that wait for the same index). They are completed
+/// after the batch's lock is released, because completing a read wakes an application task.
 fn complete_parked(batch: &Batch, result: &ReadResult) {
     let readers = std::mem::take(&mut *batch.lock());
     complete_all(readers, result);

@@ -119,6 +119,7 @@ impl InvariantChecker {
         }
     }
 
+    /// `was_leader` is set if node `i` was already the leader of this term before the step.
     fn check_leader(&mut self, i: usize, was_leader: bool, state: &NodeState, members: &[Member]) {
         let recorded_leader = *self.leaders.entry(state.term()).or_insert(i);
         assert_eq!(recorded_leader, i, "I-1: two leaders in term {}", state.term());
@@ -321,6 +322,8 @@ impl InvariantChecker {
         }
     }
 
+    /// Checks that node `i` has persisted its vote for the candidate in `request` (I-13), and has
+    /// not voted for another one in that term (I-9). `kind` names the message in a failure.
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let is_durable =

@@ -16,6 +16,7 @@ pub(super) struct Packet {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) payload: Payload,
+    /// The requesting node's record of the request. The node gets it back with the response.
     pub(super) sent: SentRequest,
     /// The generation of the requesting node, which changes on every restart. A response is dropped
     /// if the node has restarted since it sent the request.

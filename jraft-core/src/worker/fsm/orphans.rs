@@ -1,4 +1,4 @@
-//! Orphans: tasks that were still uncommitted when their leader stepped down.
+//! Orphans: tasks (proposed commands) that were still uncommitted when their leader stepped down.
 //!
 //! The outcome of an orphan is determined by the entries that this node applies later. If the node
 //! applies the task's entry, the task is committed. If the node first applies an entry of a higher

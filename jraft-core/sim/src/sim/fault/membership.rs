@@ -94,8 +94,8 @@ impl World {
         })
     }
 
-    /// Returns the incarnation of a member in the latest committed configuration, or `None` during
-    /// a membership change.
+    /// Returns the incarnation of a member in the latest committed configuration, or `None` if that
+    /// is a joint configuration or has no incarnation for the member.
     pub(crate) fn committed_incarnation(&self, node: usize) -> Option<u64> {
         let checker = self.observer.checker.lock();
         let conf = checker.facts.committed_conf(LogIndex(u64::MAX));
@@ -128,6 +128,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
     // Wait for messages delayed during the fault phase, which could depose the leader.
     let last_delayed_arrival = world.observer.checker.lock().facts.last_delayed_arrival;
     world.run_until(last_delayed_arrival, |_| false);
+    // `run_until` retries `restore_backup` until it has restored a node, or the deadline passes.
     if world.run_until(
         world.executor.now() + world.election_and_commit_limit_nanos(),
         World::restore_backup,

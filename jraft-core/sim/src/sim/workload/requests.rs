@@ -22,8 +22,8 @@ pub struct RequestTracker(Mutex<TrackerState>);
 #[derive(Default)]
 struct TrackerState {
     by_number: BTreeMap<u64, Request>,
-    /// Maps the request IDs that an application's own client code uses to operation numbers, which
-    /// are the keys of `by_number`.
+    /// Maps each request ID that client code supplied to its operation number, the key in
+    /// `by_number`.
     by_id: BTreeMap<RequestId, u64>,
     /// The number of distinct request IDs used.
     id_count: usize,
@@ -175,6 +175,7 @@ impl RequestTracker {
     ) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
         let has_id = state.by_number.get(&request).is_some_and(|tracked| tracked.id.is_some());
+        // The deduplication table may have evicted the request's ID.
         let is_evicted = status.is(RaftError::ESTALE) && has_id && state.id_count > DEDUP_CAPACITY;
         let snapshot_loaded_at = state.snapshot_loaded_at.get(&attempt.pid.node);
         let has_waited = now - attempt.started_at >= min_wait;

@@ -119,11 +119,12 @@ impl NodeState {
 
     /// Removes entries that the oldest retained snapshot covers.
     ///
-    /// Three kinds of entries are kept even so:
+    /// Three kinds of entries are kept even if that snapshot covers them:
     /// - recent entries, up to the configured retention size and age;
     /// - entries that a lagging peer still needs, unless they exceed
     ///   `log_retention_for_peer_bytes`;
-    /// - entries that are not applied yet. A snapshot installed from the leader can cover those.
+    /// - entries that are not applied yet, which only a snapshot installed from the leader can
+    ///   cover.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
@@ -144,6 +145,8 @@ impl NodeState {
             self.log.compact(upto);
             self.snapshots.retention.compact(upto);
             if let Some(leadership) = &mut self.leadership {
+                // Abort the transfers of older snapshots to unresponsive peers, which would need
+                // another snapshot right afterwards.
                 leadership.abort_stale_installs(upto, step.now);
             }
             step.push(Effect::Compact { first_kept: upto.next() });

@@ -104,9 +104,10 @@ impl BatchSizer {
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// The encoded form of this slice, shared by the requests that carry it. `SharedEncoding` is a
-    /// weak reference, because the encoding contains a copy of the payloads that `bytes` does not
-    /// count. The copy is freed when the last of those requests is dropped.
+    /// The wire encoding of this slice, shared by the requests that carry it. The encoding contains
+    /// a copy of the payloads, and the `bytes` field does not count that copy. `SharedEncoding` is
+    /// therefore a weak reference, so that the copy is freed when the last of those requests is
+    /// dropped.
     encoding: SharedEncoding,
 }
 
@@ -241,6 +242,7 @@ mod tests {
         EntrySlice::new(EntryBatch::new((first..first + count).map(entry).collect()))
     }
 
+    /// Returns a buffer with one slice for each pair of first index and entry count.
     fn buffer(parts: &[(u64, u64)]) -> LogBuffer {
         let mut buffer = LogBuffer::default();
         for &(first, count) in parts {

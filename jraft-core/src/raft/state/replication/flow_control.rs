@@ -20,7 +20,8 @@ const MIN_REQUEST_BYTES: usize = 64 << 10;
 const QUEUE_TIME: Duration = Duration::from_millis(200);
 /// The minimum duration of a throughput sample.
 const RATE_INTERVAL: Duration = Duration::from_millis(200);
-/// The period of a [`WindowedFilter`]. A sample is kept for the current and the next period.
+/// The period of a [`WindowedFilter`]. A sample counts during the period in which it was recorded,
+/// and during the next one.
 const FILTER_PERIOD: Duration = Duration::from_secs(5);
 /// The lowest throughput that request timeouts allow for.
 const MIN_BYTES_PER_SEC: usize = 1 << 20;
