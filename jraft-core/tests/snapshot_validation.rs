@@ -43,6 +43,8 @@ fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 /// A follower with a snapshot up to entry 10, and unrelated files next to its data directory.
 struct Fixture {
     root_dir: tempfile::TempDir,
+    /// The node under test. `follower.leader` is its transport, through which the test acts as the
+    /// leader.
     follower: Follower,
     initial_files: BTreeMap<String, Vec<u8>>,
 }

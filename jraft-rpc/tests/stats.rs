@@ -29,6 +29,7 @@ fn counts_bytes_and_bad_requests() {
             .await
             .unwrap();
         let port_stats = server.listener.stats();
+        // The client has one entry per endpoint, and has contacted only this server.
         let peer_stats = client.stats().remove(0);
         assert!(port_stats.received_bytes > 100 && port_stats.sent_bytes > 50, "{port_stats:?}");
         assert_eq!(

@@ -45,7 +45,7 @@ run() { # KIND MODE IN_FLIGHT PAYLOAD: runs one group; sets `line` to the leader
   for port in "${ports[@]}"; do
     args=(--self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --seconds "$seconds" --inflight "$3" --payload "$4")
     case $1 in
-      sofa) run_sofa "$version" 2g "${args[@]}" --warmup "$warmup" --sync "${2/memory/false}" ;;
+      sofa) run_sofa "$version" 2g "${args[@]}" --warmup "$warmup" --sync "${2/memory/false}" ;; # 2g: the JVM's heap
       jraft) exec "$jraft_bench" "${args[@]}" --warmup 2 --sync "$2" ;;
       baseline) exec "$BASELINE_BENCH" "${args[@]}" --warmup 2 --sync "$2" ;;
     esac >"$data/$port.out" 2>"$data/$port.err" &
@@ -57,7 +57,7 @@ run() { # KIND MODE IN_FLIGHT PAYLOAD: runs one group; sets `line` to the leader
     log "no result from $1 ($*): $(tail -qn 1 "$data"/*.err)"
     line='{"ops_per_s":0,"p50_us":0,"p99_us":0}'
   }
-  stop -TERM
+  stop -TERM # sends SIGTERM to $pids, and removes $data
 }
 
 compare() { # MODE IN_FLIGHT PAYLOAD: prints one table row

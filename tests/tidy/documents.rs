@@ -1,5 +1,9 @@
 //! Checks the README's size, example and quick start, and the links and paths in all documents.
-//! Also checks that every option has an effect.
+//! Also checks that every option has an effect, and that the runbook covers every cause of a leader
+//! change.
+//!
+//! `assert_finds(count, path, text, check)` tests a check itself: `check` must report `count`
+//! findings for a sample file with that path and text.
 
 use std::collections::BTreeSet;
 

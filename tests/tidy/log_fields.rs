@@ -33,6 +33,7 @@ fn logged_fields(files: &[Source]) -> Vec<String> {
     field_names.into_iter().collect()
 }
 
+/// Returns the byte offset of the parenthesis that closes the first one in `call`.
 fn end_of_call(call: &str) -> usize {
     let mut depth = 0;
     let is_closing = |byte: u8| {

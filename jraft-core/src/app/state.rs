@@ -84,6 +84,7 @@ impl<'a, A: App> StateGuard<'a, A> {
 
     pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Cmd) -> A::Out {
         self.mutate(|app| {
+            // Pass the group's replicated time to the application before it applies the command.
             app.on_time(context);
             app.apply(cmd)
         })

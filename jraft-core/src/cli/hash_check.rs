@@ -53,9 +53,9 @@ pub(crate) type StateHashes = BTreeMap<LogIndex, StateHash>;
 /// The response to [`HashCheckRequest::Poll`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HashProgress {
-    /// The applied index. The member must read it before `hashes`. Otherwise, an entry that is
-    /// applied between the two reads would count as applied but have no hash, as if it had been
-    /// skipped.
+    /// The applied index. The member must read it before `hashes`. Otherwise, a hash check entry
+    /// that is applied between the two reads would count as applied but have no hash, as if the
+    /// member had skipped it.
     pub(crate) applied: LogIndex,
     pub(crate) halted: Option<Halted>,
     pub(crate) hashes: StateHashes,

@@ -129,6 +129,7 @@ impl ProposalQueue {
         // proposing threads, the event loop and the FSM worker would contend for it, at the cost of
         // a cache miss per task.
         let done_queue: Arc<dyn DoneQueue> = Arc::new(BatchDoneQueue(Arc::clone(&self.done_queue)));
+        // Once a task is marked as accepted, its callback runs even if the task is dropped.
         out.iter_mut()
             .filter_map(|task| task.done.as_mut())
             .for_each(|done| done.mark_accepted(&done_queue));

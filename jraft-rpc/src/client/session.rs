@@ -172,6 +172,7 @@ impl Connection {
                     Ok(None) => break,
                     Err(error) => {
                         if is_tls_required(&error) {
+                            // The server read no request, so report the pending calls as not sent.
                             self.mark_calls_undelivered();
                         }
                         return error.into();

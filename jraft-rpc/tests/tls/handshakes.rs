@@ -10,6 +10,7 @@ const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 fn slow_handshake_times_out() {
     run_paused(async {
         let fixture = TlsFixture::new();
+        // `issue_files` issues a certificate for the given names, and writes the TLS files.
         let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let started = tokio::time::Instant::now();
         let mut stream = fixture.pipes.connect(&port.endpoint).await.unwrap();

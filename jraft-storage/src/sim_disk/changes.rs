@@ -14,6 +14,7 @@ pub(super) enum NameChange {
 }
 
 impl NameChange {
+    /// Returns the affected path. For a rename, this is the new path.
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Link(path, _) | Self::Rename(_, path, _) | Self::Unlink(path, _) => path,

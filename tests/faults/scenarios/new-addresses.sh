@@ -37,7 +37,7 @@ restart_at() { # MEMBER ADDRESS: restarts the member at a new IP address
 check_write() { # PEERS: checks that one of these peers acknowledges a write within 5 s
   local start=$EPOCHREALTIME elapsed=never
   local timeout_ms=500
-  # `add` increments the counter.
+  # Try for up to 10 s to increment the counter (`add`).
   retry_for 10 add "$1" "$timeout_ms" && elapsed=$(seconds_since "$start")
   log "  time to an acknowledged write: $elapsed s"
   check "a write is acknowledged within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
@@ -66,7 +66,7 @@ for i in 1 2 3; do
   log "  killing the host of member $i; member $old_leader is the leader"
   kill_host "$i"
   check_write "$others"
-  [ "$old_leader" != "$i" ] || check_cause counter unresponsive # the group is "counter"
+  [ "$old_leader" != "$i" ] || check_cause counter unresponsive # group name, expected cause
   sleep 2
   restart_at "$i" "10.77.0.1$i"
   check_catch_up "$i"

@@ -1,5 +1,5 @@
-//! I-21: a snapshot contains exactly the state after its last entry, and loading one never moves a
-//! state machine backwards.
+//! Invariant I-21 of `tests/sim/INVARIANTS.md`: a snapshot contains exactly the state after its
+//! last entry, and loading one never moves a state machine backwards.
 //!
 //! This module also checks the snapshot part of I-11: only entries covered by a snapshot are
 //! compacted, and a snapshot may be ahead of the node's durable log only if it was installed from
@@ -135,6 +135,7 @@ mod tests {
         world
             .observe(&Observation::Applies {
                 node: 0,
+                // Index, term and data of the entry.
                 fingerprint: fingerprint(2, 1, "x"),
                 state_hash: 7,
             })
@@ -142,6 +143,8 @@ mod tests {
         world
     }
 
+    /// Returns the verdict when `node` publishes a snapshot that ends at the entry `last`. The
+    /// tests write that entry as `id(index, term)`.
     fn publish(
         world: &mut World<Snapshots>,
         node: usize,

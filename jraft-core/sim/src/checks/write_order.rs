@@ -1,5 +1,5 @@
-//! I-15, write ordering: a node persists a term before it writes entries of that term. Otherwise a
-//! crash could leave a log that is newer than the stored term.
+//! Invariant I-15 of `tests/sim/INVARIANTS.md`: a node persists a term before it writes entries of
+//! that term. Otherwise a crash could leave a log that is newer than the stored term.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

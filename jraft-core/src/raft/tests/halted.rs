@@ -13,7 +13,7 @@ use crate::raft::state::effect::{Effect, SentRequest, TimerKind};
 use crate::raft::state::event::Event;
 
 impl Group {
-    /// Halts the state machine of node `i` at index `index`.
+    /// Halts the state machine of node `i`, as if it could not apply the entry at `index`.
     fn halt(&mut self, i: usize, index: u64) {
         let halted = Halted::new(LogIndex(index), Status::new(RaftError::ESTATEMACHINE, "too new"));
         self.act(i, |state, step| state.on_halted(halted, step));
@@ -121,8 +121,8 @@ fn transfer_skips_members_known_to_be_halted() {
 
 /// After the members' state machines diverge, the leader normally sends a snapshot to a member
 /// whose data was wiped, so that the member does not replay the commands that caused the
-/// divergence. The leader cannot provide that snapshot if it has not committed the index of the
-/// divergence (99), or has halted. It must then send the log.
+/// divergence. The leader cannot provide that snapshot if the divergence is beyond its commit index
+/// (the first case), or if it has halted (the second case). It must then send the log.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (index, is_halted) in [(99, false), (3, true)] {

@@ -192,6 +192,7 @@ fn reads_need_both_majorities_in_joint_configuration() {
     // the old ones.
     let change = ConfigurationChange::set_peers([peer(0), peer(1), peer(2)].to_vec());
     drop(group.change(0, &change));
+    // Drop the AppendEntries requests, so that the group stays in the joint configuration.
     group.take(|packet| packet.append_kind().is_some());
     assert!(!group.state(0).conf().is_stable());
     group.cut_links = [(0, 2), (0, 3), (0, 4)].to_vec();

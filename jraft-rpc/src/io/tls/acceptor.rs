@@ -118,6 +118,7 @@ impl TlsAcceptor {
         };
         let identity = Arc::new(identify(&leaf, &active_config.files));
         if identity.is_member {
+            // Give later handshakes from this host priority over those from unknown hosts.
             self.limiter.record_member_host(client_addr);
         }
         self.successful_handshakes.add(1);
@@ -133,6 +134,8 @@ impl TlsAcceptor {
         let hosts = active_config.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
+        // If no member names are configured, every valid certificate counts as a member's, but none
+        // counts as listed. Only listed members are exempt from `max_connections`.
         let is_listed_member = identity.is_member && !active_config.files.members.is_empty();
         Ok(Authenticated {
             stream,

@@ -78,6 +78,8 @@ impl Interceptor {
             .executor
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
+        // The checks do not apply to an error that the client caused. Only record that the attempt
+        // has ended (`request_tracker` is an `Option`).
         if has_request_id && result.as_ref().is_err_and(is_client_error) {
             return observer
                 .request_tracker
@@ -148,8 +150,8 @@ impl ClientInterceptor for Interceptor {
         panic!("invalid command: {error}");
     }
 
-    /// Records the start of a linearizable read. The returned callback records the read's result,
-    /// and runs when the read observes the state.
+    /// Records the start of a linearizable read. The returned callback must be called when the read
+    /// observes the state, and records that state as the read's result.
     fn read(&self) -> Box<dyn FnOnce() + Send> {
         self.count_call();
         let (number, Self { observer, history, pid, .. }) =

@@ -84,6 +84,8 @@ impl Trace {
         let names: Vec<String> = peers.iter().map(PeerId::to_string).collect();
         let node_info = |name: &String| NodeInfo { name: name.clone(), state: None };
         writer.lock().nodes = names.iter().map(node_info).collect();
+        // The last `plan.learners` nodes are learners, and the last `plan.non_members` nodes are
+        // outside the initial configuration. The two sets may overlap.
         let (voters, learners) = names.split_at(plan.nodes - plan.learners);
         let is_member = |name: &&String| names[..plan.nodes - plan.non_members].contains(name);
         let members = |subset: &[String]| subset.iter().filter(is_member).cloned().collect();

@@ -39,7 +39,7 @@ impl NodeState {
         leadership.reports.merge(candidacy.reports);
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
-        // Derive from the reports the cluster version (what all members support) and the group
+        // Use the reports to compute the cluster version (what all members support) and the group
         // clock (the median of the voters' wall clocks).
         self.update_cluster_version_and_clock(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
@@ -92,7 +92,8 @@ impl NodeState {
         self.leadership = None;
         // Keep the cluster version that this leader computed until the next leader announces one.
         self.retain_cluster_version(step.now);
-        // The next leader decides whether the tasks that are still uncommitted (orphans) commit.
+        // Tasks that are still uncommitted become orphans: their outcome depends on the next
+        // leader.
         step.push(Effect::OrphanPendingTasks {
             reason: Reason::SteppedDownBecause(Box::new(reason.clone())),
         });
@@ -108,6 +109,8 @@ impl NodeState {
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
         self.advance_conf_change(step);
         self.persist_new_entries(step);
+        // The index at which the members' state machines were found to differ, if sending a
+        // snapshot can repair that. Otherwise zero.
         let state_diverged_at = self.repairable_divergence_index();
         let can_save_snapshot = self.can_save_snapshot(step.now);
         if let Some(leadership) = &mut self.leadership {
