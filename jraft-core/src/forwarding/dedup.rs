@@ -161,7 +161,7 @@ impl DedupTable {
             let id = RequestId::from_bytes(take(&mut bytes)?);
             let index = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
             let len = u32::from_be_bytes(take(&mut bytes)?);
-            dedup.insert(id, index, None);
+            dedup.insert(id, index, /* command_hash */ None);
             if len != u32::MAX {
                 let (reply, rest) = bytes.split_at_checked(usize::try_from(len).ok()?)?;
                 dedup.store_reply(id, reply);
@@ -190,6 +190,8 @@ mod tests {
         RequestId::new(GroupTime(number), /* origin */ 1, /* counter */ 0)
     }
 
+    /// Returns a table with a request for each of `ids`. All have the command hash 0 and this
+    /// `reply`.
     fn table_with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
         let mut dedup = DedupTable::default();
         for number in ids {

@@ -67,7 +67,8 @@ impl Requirements {
             check_protocol_is_known(leader)?;
         }
         // Accept the command if all members can decode it, and the log records that all of them run
-        // the application version that it needs. The rest of this function only chooses the error.
+        // the application version that the command needs. The code after this `if` block only
+        // chooses the error.
         if (self.protocol_version < envelope::PROTOCOL_VERSION
             || clock.all_members_support_current_protocol(&leader.node))
             && self.app_version <= leader.forwarding.recorded_app_version()
@@ -85,6 +86,8 @@ impl Requirements {
              only once every member responds";
             return Err(Status::new(RaftError::EBUSY, message));
         }
+        // The cluster version is the lowest version that any member runs, and `limiting_member` is
+        // the member that runs it.
         let cluster_version = node_impl.cluster_version();
         let Some(peer) = cluster_version.limiting_member else {
             let message = "not all members have reported their versions yet";

@@ -129,6 +129,7 @@ impl RemoteSnapshot {
         snapshot
     }
 
+    /// Adds a file to the snapshot.
     pub(crate) fn add(&mut self, name: &str, bytes: &[u8]) {
         let size_and_crc = Some(FileChecksum::from_reader(bytes).unwrap());
         let sha256 = sha256(|writer| writer.write_all(bytes)).ok();

@@ -63,8 +63,9 @@ impl DataDir {
         let cluster_id = source.table().last.cluster_id.child();
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
-        // Under it, the first leader needs the vote of every member. The restored members therefore
-        // cannot elect a leader while a listed member has newer data or is unreachable.
+        // While it is in effect, the first leader needs the vote of every member. The restored
+        // members therefore cannot elect a leader while a listed member has newer data or is
+        // unreachable.
         let forced_conf = Some(ForcedConfiguration { members: members.clone(), up_to_term: term });
         let mut meta = RaftMeta::new(term, /* voted_for */ None);
         meta.cluster_id = cluster_id;

@@ -21,7 +21,7 @@ fn reopen_preserves_id_log_and_metadata() {
         assert_eq!(node.meta.load().unwrap(), None);
         let meta = RaftMeta::new(3.into(), None);
         node.meta.save(&meta, Durable::new(|result| result.unwrap()));
-        node.log.storage.append(&entries(1..=9, 3)).unwrap();
+        node.log.storage.append(&entries(1..=9, /* term */ 3)).unwrap();
         sync(&mut node.engine).unwrap();
         node.engine.close().unwrap();
         node.dir.id()
@@ -29,6 +29,7 @@ fn reopen_preserves_id_log_and_metadata() {
     let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
     assert_eq!(node.dir.id(), id);
     assert_eq!(node.meta.load().unwrap().unwrap().term.0, 3);
+    // Read at most 99 entries, starting at index 1.
     assert_eq!(read(&*node.log.reader, 1, 99), entries(1..=9, 3));
     let group = "g".parse().unwrap();
     let max_snapshots = 1;

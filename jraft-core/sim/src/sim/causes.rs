@@ -80,8 +80,8 @@ pub struct CauseResult {
     pub expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// The cause of the lack of a leader during the fault, as `[expected, reported]`. `None` means
-    /// that the group has a leader.
+    /// Why the group has no leader during the fault, as `[expected, reported]`. `None` means that
+    /// the group has a leader.
     pub no_leader_causes: [Option<Cause>; 2],
 }
 
@@ -113,6 +113,7 @@ pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let plan = generate_plan(seed, fault, &mut rng);
     let with_timeline = false;
     let world = World::new(&plan, with_timeline, Trace::off())?;
+    // Connect the crash points in the code under test to this simulation.
     let hooks = HookGuard::install(&world);
     let diagnoses = depose_leader(&world, fault, &mut rng);
     HookGuard::report_panic(&world);
@@ -155,8 +156,8 @@ fn generate_plan(seed: u64, fault: Fault, rng: &mut SimRng) -> Plan {
         Workload { clients: rng.choose(&[1, 3]), think_time, payload: 300, ..Plan::default().load };
     // Each node's clock drifts by up to 1,000 ppm in either direction.
     let drifts = (0..nodes).map(|_| rng.within(0, 2000) as i64 - 1000).collect();
-    // The real transport cannot establish a connection over a one-way link.
-    // With it, blocking the leader's outbound messages would block its inbound messages too.
+    // The real transport cannot establish a connection over a one-way link, so if it were used,
+    // blocking the leader's outbound messages would block its inbound messages too.
     let real_transport = fault != Fault::BlockOutbound && rng.chance(/* per_mille */ 250);
     Plan { seed, nodes, priorities, real_transport, net, drifts, options, load, ..Plan::default() }
 }

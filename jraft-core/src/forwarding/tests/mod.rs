@@ -33,6 +33,8 @@ pub(crate) async fn send_forward_request(
     payload: Vec<u8>,
 ) -> Result<Bytes, Status> {
     let term = node.status().term;
+    // `epoch` counts the fences that the sender has issued. A fence is an entry that resolves the
+    // outcome of earlier forwarded requests; this sender issues none.
     let body = ForwardRequest { term, epoch: 0, payload: payload.into() }.encode();
     let name = request_name(node.group(), node.id());
     let timeout = Duration::from_secs(30);
@@ -127,6 +129,7 @@ fn snapshot_restores_dedup_table() {
         // Wait for compaction.
         host.runtime.env().sleep(Duration::from_millis(300)).await;
         assert_eq!(leader.handle().propose("sell").await.unwrap(), "2 sell");
+        // A joining node has an empty initial configuration.
         let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
         leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         leader.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
@@ -250,6 +253,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         members.pop().unwrap().shutdown().await;
         let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
         let empty_member = empty_member.await.unwrap();
+        // `log.snapshot` is the last index that the member's snapshot includes.
         while empty_member.node().report().log.snapshot < check.index.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }

@@ -6,7 +6,8 @@ use super::support::{Group, Member, NAMES, peer};
 use crate::node_status::Role;
 use crate::raft::state::effect::TimerKind;
 
-/// Asserts that each node with an empty outbox runs exactly the timers of its role.
+/// Asserts that each node runs exactly the timers of its role. Skips nodes whose outbox still holds
+/// effects that have not been executed.
 pub(super) fn assert_timers_match_roles(group: &Group) {
     for member in group.members.iter().filter(|member| member.outbox.is_empty()) {
         let Some(state) = &member.state else { continue };
@@ -62,7 +63,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
             add_all_voters(group, leader);
             // Propose only occasionally, so that the followers can catch up in between.
             if round % 7 == 0 {
-                group.propose(leader, 1);
+                group.propose(leader, /* count */ 1);
                 group.settle();
             }
             if has_converged(group, leader) {

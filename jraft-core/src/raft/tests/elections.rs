@@ -1,7 +1,10 @@
 //! Campaigning: pre-votes, candidacies and their timers.
 //!
 //! `Group::step` runs one handler on a node. `Group::act` also executes the handler's effects,
-//! including its disk writes unless the disk is paused. `Group::settle` delivers all messages.
+//! including its disk writes unless the disk is paused. `Group::settle` delivers all messages, and
+//! `Group::take` removes matching messages from the network. `Group::bootstrapped` creates nodes
+//! with non-empty logs, so that a majority can elect a leader; with empty logs, the first election
+//! must be unanimous.
 
 use jraft_spi::{NodeOptions, RaftError, Status};
 
@@ -46,9 +49,11 @@ fn reject_vote(group: &mut Group, request: &Packet, term: u64) {
 /// Sends node 0 a heartbeat from node 1, as if node 1 had won the election in term 1.
 fn send_heartbeat_to_candidate(group: &mut Group) {
     let (from, to, term) = (1, 0, 1);
+    // `append_result` reads the response, which is not needed here.
     group.heartbeat(from, to, term).append_result();
 }
 
+/// Asserts that node `i` has `role` in `term`, and that all nodes run the timers of their roles.
 #[track_caller]
 fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
     assert_eq!((group.state(i).role(), group.state(i).term().0), (role, term));

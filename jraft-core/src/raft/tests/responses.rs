@@ -70,14 +70,14 @@ fn pre_vote_grants_from_older_term_do_not_count() {
 fn error_after_response_does_not_block_replicator() {
     let mut group = Group::new(3);
     group.elect(0);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     let requests = group.take(carries_entries);
     group.deliver_packet(requests[0].clone());
     assert_eq!(group.deliver_if(|packet| !packet.is_request()), 1);
     // The request has been answered, and now an RPC error is reported for it too.
     group.lose(requests[0].clone());
     group.settle_except(carries_entries);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     let next_requests = group.take(carries_entries);
     assert!(
         next_requests.iter().any(|packet| packet.to == requests[0].to),
@@ -91,7 +91,7 @@ fn heartbeat_rejection_is_ignored_after_replicator_reset() {
     group.elect(0);
     group.fire(0, TimerKind::Heartbeat);
     let heartbeat = group.take(|packet| packet.kind() == "Heartbeat" && packet.to == 1);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     // Losing these requests resets the replicator of node 1 while the heartbeat is outstanding.
     for packet in group.take(|packet| packet.to == 1) {
         group.lose(packet);
@@ -113,7 +113,8 @@ fn heartbeat_rejection_is_ignored_after_replicator_reset() {
 fn leader_fails_if_its_log_is_unreadable() {
     let mut group = Group::new(3);
     group.elect(0);
-    // The version changes whenever the replicator is reset. A read for an older one is ignored.
+    // The version changes whenever the replicator is reset. The result of a log read that was
+    // started under an older version is ignored.
     let version = group.state(0).replicator(&peer(2)).version();
     // The log read for a follower returns no entries.
     group.act(0, |state, step| state.on_log_read(&peer(2), version, Vec::new(), step));
@@ -156,12 +157,13 @@ fn logged_failures(errors: &[RpcError], failures: usize) -> Vec<usize> {
     group.elect(0);
     let mut logged = Vec::new();
     for (failure, error) in (1..=failures).zip(errors.iter().cycle()) {
-        group.propose_within_iteration(0, 1);
+        group.propose_within_iteration(0, /* count */ 1);
         group.advance_ms(1000);
         group.run_iteration(0);
         group.finish_disk_operations(0);
         let sent = group.take(|packet| packet.kind() == "Append");
         assert_eq!(sent.len(), 1, "failure {failure}");
+        // A packet's `sent` field is the sender's record of the request.
         let (sent, error) = (&sent[0].sent, error.clone());
         group.step(0, |state, step| state.on_response(sent, Err(error), step));
         let is_warning = |effect: &Effect| {
@@ -194,7 +196,8 @@ fn heartbeats_and_probes_have_own_timeouts() {
     let mut group = Group::with_options(2, options);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
-    // A response has the kind of its request, so this delivers the request and takes the response.
+    // A response has the same kind as its request. `deliver_if` therefore delivers the vote
+    // request, and `take` removes the response from the network.
     group.deliver_if(|packet| packet.kind() == "Vote");
     let vote = group.take(|packet| packet.kind() == "Vote").remove(0);
     let super::net::Payload::Response(Ok(response)) = vote.payload else {

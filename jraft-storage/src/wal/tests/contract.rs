@@ -218,6 +218,7 @@ fn read_respects_limits(backend: &mut dyn Backend) {
     test_log.log.storage.append(&written[30..]).unwrap();
     for from in 1..=60 {
         // Each case is the entry limit, the byte limit, and the number of 100-byte entries read.
+        // A read returns at least one entry, and may exceed the byte limit with its last entry.
         for (entries, bytes, expected) in [
             (0, 0, 1),
             (1, 0, 1),

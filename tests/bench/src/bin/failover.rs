@@ -131,6 +131,7 @@ impl Victim {
         Ok(Self { id: me.parse()?, arguments, process })
     }
 
+    /// Suspends the process for `suspension`, or kills and restarts it if `suspension` is `None`.
     fn inject_fault(&mut self, suspension: Option<Duration>) -> Result<(), Box<dyn Error>> {
         let Some(suspension) = suspension else {
             self.process.kill()?;

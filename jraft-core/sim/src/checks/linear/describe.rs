@@ -34,6 +34,7 @@ pub(super) fn explain<M: Model>(
         state = model.step(&state, &operation.call, operation.response()).unwrap_or(state);
         order.push(format!("  {} => {state:?}", line(operation)));
     }
+    // The operations that returned but are not in `longest_order`, with their return times.
     let mut unordered: Vec<(u64, &ModelOp<M>)> = Vec::new();
     for (position, operation) in history.iter().enumerate() {
         let returned_at = operation.returned_at().filter(|_| !longest_order.contains(&position));

@@ -463,6 +463,7 @@ impl Executor {
         jraft_tripwire::arm(false);
         RUNNING.set(outer_pid);
         if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
+            // Invariant I-34 in `tests/sim/INVARIANTS.md`: a seed always produces the same run.
             self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
         let is_finished = result.unwrap_or_else(|_| {

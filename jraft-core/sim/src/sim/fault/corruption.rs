@@ -12,9 +12,10 @@ use crate::sim::world::World;
 pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
 
 impl World {
-    /// Flips one bit in `part`. `selector` determines the file and the bit.
+    /// Flips one bit in `part`. `selector` determines the file and the bit. Does nothing if the
+    /// node is running.
     pub(crate) fn flip_bit(&self, node: usize, part: &str, selector: u64) {
-        // A node that crashed is skipped, because it could not distinguish corruption of its last
+        // Skip a node that crashed: at startup, it could not distinguish corruption of its last
         // write from a torn write.
         let has_crashed =
             self.executor.last_pid(node).is_some_and(|pid| self.crashed.lock().contains(&pid));
@@ -32,7 +33,7 @@ impl World {
         self.mark_corrupt(node, "bit flip");
     }
 
-    /// Deletes all files of `part`.
+    /// Deletes all files of `part`. Does nothing if the node is running.
     pub(crate) fn delete_part(&self, node: usize, part: &str) {
         // A node has no cluster ID until the group is bootstrapped. If it loses `raft_meta` before
         // then, it cannot detect the loss and starts as a new node, so that case is skipped. The

@@ -30,8 +30,8 @@ impl World {
     }
 }
 
-/// Checks that the leader of a converged group can transfer leadership to a random voter. Voters
-/// with priority 0 are not chosen.
+/// Checks that the leader of a converged group can transfer leadership to a random voter (part of
+/// invariant I-27 in `tests/sim/INVARIANTS.md`). Voters with priority 0 are not chosen.
 pub(crate) fn check_transfer(world: &Arc<World>) {
     let is_leader =
         |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());

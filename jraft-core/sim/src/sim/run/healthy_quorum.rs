@@ -3,9 +3,9 @@
 //! (invariant I-27) and elect a stable leader (I-28).
 //!
 //! The seed selects the quorum and the outage of each outsider. In some runs the clients are paused
-//! before and during this phase, so the log of an isolated node stays up to date. The quorum then
-//! cannot reject that node's pre-votes because of a stale log, and must reject them because it has
-//! a live leader.
+//! before and during this phase, so the log of an isolated node stays up to date. These runs test
+//! that the quorum rejects pre-votes while it has a live leader, even if the candidate's log is not
+//! stale.
 //!
 //! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
 //! its term forever, and its requests would depose every leader. In such groups, the partitions
@@ -86,6 +86,7 @@ impl Outage {
 
 /// The healthy quorum, and the outages of all other nodes.
 struct HealthyQuorum {
+    /// The nodes of the healthy quorum.
     members: Vec<usize>,
     outages: Vec<(usize, Outage)>,
     /// Whether the outsiders are connected to each other.
@@ -107,7 +108,8 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
     if world.observer.checker.lock().facts.committed_at(LogIndex(1)).is_none() {
         return;
     }
-    // `chance` takes a probability per mille.
+    // `chance` takes a probability per mille. The names of the random streams in this file ("idle
+    // core", "core" and "stuck") are arbitrary, and must not change (see `rng.rs`).
     let is_idle =
         SimRng::new(world.executor.seed, "idle core").chance(500) && await_convergence(world);
     let quorum = HealthyQuorum::generate(world, is_idle);
@@ -175,6 +177,7 @@ impl HealthyQuorum {
             members.iter().copied().filter(|&node| Some(node) != leader).collect();
         let bridge = rng.choose(&bridges);
         let has_common_bridge = rng.chance(400);
+        // The module documentation explains why this depends on the option.
         let outsiders_may_send = world.options().raft.step_down_when_vote_timedout;
         let others = (0..world.nodes.len()).filter(|node| !members.contains(node));
         let outages = others.map(|node| {
@@ -252,6 +255,8 @@ impl HealthyQuorum {
         intact_members.for_each(|&node| world.ensure_running(node));
     }
 
+    /// Waits until all members of the quorum are running. Fails the run and returns `false` on
+    /// timeout.
     fn await_start(&self, world: &Arc<World>) -> bool {
         let is_started = |world: &Arc<World>| {
             self.restart_down_nodes(world);

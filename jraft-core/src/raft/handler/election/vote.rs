@@ -26,6 +26,8 @@ impl NodeState {
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
+        // `check_cluster_id` rejects the request and returns `None` if the sender belongs to
+        // another cluster, or if this node cannot process requests.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         if request.last_log != LogId::NONE {
             self.election.nonempty_log_seen_at = Some(step.now);
@@ -35,6 +37,8 @@ impl NodeState {
             match rejection {
                 None => self.grant_pre_vote(&request.server, step.now),
                 Some(VoteRejection::NewerLog) => {
+                    // This node cannot vote for the candidate, so waiting for a member with a
+                    // higher priority to win may be futile.
                     self.election.priority.stop_deferring_to_higher_priorities()
                 }
                 Some(_) => {}
@@ -63,8 +67,9 @@ impl NodeState {
         let term = self.term;
         let incarnation = self.membership.incarnation;
         let granted = rejection.is_none();
-        // `report` describes this member, for example the versions that it supports. The node
-        // driver fills in its wall clock time when it sends the response.
+        // `incarnation` is a random ID that changes when this node loses its data. `report`
+        // describes this member, for example the versions that it supports. The node driver adds
+        // the wall clock time to the report when it sends the response.
         let report = self.member_report();
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));

@@ -43,8 +43,8 @@ impl NodeState {
 
     /// Persists `RaftMeta` if it has changed.
     pub(in crate::raft) fn persist_meta(&mut self, step: &mut Step) {
-        // A change of the cluster ID or of the forced configuration must also be written, but no
-        // message waits for it, so its write has no ID yet.
+        // A change of the cluster ID or of the forced configuration (set by `reset_peers`) must
+        // also be written. No message waits for such a change, so its write has no ID yet.
         let membership_changed = std::mem::take(&mut self.persist.membership_changed);
         let write_id = match std::mem::take(&mut self.persist.meta_changed) {
             true => self.persist.writes.meta_write_id(),
@@ -56,7 +56,8 @@ impl NodeState {
         if !self.read.lease.is_active_from_before_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }
-        // The incarnation is stored as 0 if it equals the ID of the data directory.
+        // The incarnation is the ID by which other members detect that this node has lost data. It
+        // is stored as 0 if it equals the ID of the data directory.
         let is_directory_id = self.membership.incarnation == self.membership.directory_id;
         let incarnation = if is_directory_id { 0 } else { self.membership.incarnation };
         let mut meta = RaftMeta::new(self.term, self.voted_for.clone());
@@ -104,6 +105,7 @@ impl NodeState {
             );
         }
         // The job that began the install ended with the crash, so the job ID is a placeholder.
+        // The install marker is the record on disk that an install is unfinished.
         let deferred = Deferred::ClearInstallMarker(JobId::default());
         self.defer_until_persisted(self.persist.writes.last_write_id(), deferred, step);
     }

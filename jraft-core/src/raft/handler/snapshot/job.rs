@@ -110,6 +110,8 @@ impl NodeState {
         }
     }
 
+    /// Continues the job after its snapshot is published, which makes it the latest snapshot on
+    /// disk. A save is then complete. An install goes on to adjust the log and load the snapshot.
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
         self.snapshots.push(id, bytes, self.setup.options.raft.max_snapshots as usize);
@@ -179,6 +181,8 @@ impl NodeState {
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
+        // `check_cluster_id` rejects the request and returns `None` if the sender belongs to
+        // another cluster, or if this node cannot process requests.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
         // `check_step_down` makes this node follow the sender. It returns `false` if the node
         // already knows another leader in that term.

@@ -1,7 +1,8 @@
 //! `jraft-bench`: one member of a benchmark group.
 //!
-//! Its startup, load generation, payload numbering and exit match those of the SOFAJRaft program in
-//! `tests/interop/java`, so the two programs can be members of one group.
+//! It starts, generates load, writes sequence numbers into its payloads and exits in the same way
+//! as the SOFAJRaft program in `tests/interop/java`, so the two programs can be members of one
+//! group.
 
 mod args;
 mod load;
