@@ -39,6 +39,7 @@ impl Admin {
         let mut changes = explain(records);
         changes.retain(|change| change.at >= start_time);
         if args.since.is_none() {
+            // Without `--since`, keep only the most recent changes. `args.last` is their number.
             changes.drain(..changes.len().saturating_sub(args.last));
         }
         Ok(evidence.output(explain_no_leader(records).as_ref(), &changes))

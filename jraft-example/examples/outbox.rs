@@ -52,6 +52,7 @@ impl App for Shop {
 /// Sends pending emails. Spawned on every member, but active only on the leader.
 async fn send_emails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
+        // `wait_for` waits until `next_email` returns `Some` for the replicated state.
         while let Ok((order, text)) = shop.wait_for(next_email).await {
             // An email can be sent more than once: if the leader crashes before `Sent` commits, the
             // next leader sends it again. The receiver can deduplicate by order number.

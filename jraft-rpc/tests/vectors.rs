@@ -127,8 +127,8 @@ fn requests_decode_and_encode_as_recorded() {
         let Some(class) = Class::find(&frame.class) else { continue };
         let header = match frame.header.len() {
             // The server drops this request because it has no bolt header. To check its content
-            // anyway, use the first 39 bytes, which hold the group, server and peer IDs, as the
-            // header.
+            // anyway, use the first 39 bytes of the content as the header. They hold the group,
+            // server and peer IDs.
             0 if file.name.ends_with("append_without_header.request.txt") => &frame.content[..39],
             _ => &frame.header[..],
         };
@@ -169,7 +169,7 @@ fn requests_decode_and_encode_as_recorded() {
         }
         decoded_count += 1;
     }
-    // One count for each SOFAJRaft version.
+    // 77 requests from one SOFAJRaft version, and 76 from the other.
     assert_eq!(decoded_count, 77 + 76);
     check_rejections(rejections);
 }

@@ -22,7 +22,8 @@ use jraft_tests::programs::root;
 
 /// The test that runs the Raft core under random schedules.
 const SCHEDULES_TEST: &str = "raft::tests::random::random_schedules_preserve_invariants";
-/// The number of seeds that [`SCHEDULES_TEST`] runs.
+/// The number of seeds that [`SCHEDULES_TEST`] runs. It is passed to that test in an environment
+/// variable.
 const SCHEDULE_SEEDS: &str = "4000";
 
 fn mutants() -> Vec<Mutant> {

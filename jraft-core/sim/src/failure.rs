@@ -35,6 +35,7 @@ impl Failure {
             ),
             Err(error) => format!("Cannot write the timeline: {error}"),
         };
+        // The summary lists only the most important rows: leader changes, faults and the violation.
         let headlines = headlines(&rows);
         let summary = headlines
             .iter()

@@ -83,9 +83,9 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Receives the group time and the log position. The group time is a wall-clock time that is
-    /// recorded in the log, so it is the same on every member. Called before each command, and when
-    /// the time returned by [`Self::wake_at`] is reached.
+    /// Passes the current group time and log position to the application. The group time is a
+    /// wall-clock time that is recorded in the log, so it is the same on every member. Called
+    /// before each command, and when the time returned by [`Self::wake_at`] is reached.
     ///
     /// Use this method to store the parts of the context that `apply` needs. The calls are
     /// identical on every member, so this method may modify the state.
@@ -138,8 +138,8 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// into `self`.
     fn on_restored(&mut self, _old: Self) {}
 
-    /// Returns a cheap copy of the state, so that snapshots are encoded without blocking commands.
-    /// Default: `None`.
+    /// Returns a cheap copy of the state, so that a snapshot can be encoded in the background. With
+    /// the default, `None`, no commands are applied while a snapshot is being encoded.
     fn fork(&self) -> Option<Self> {
         None
     }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use super::dedup::DedupTable;
 use super::envelope::{self, Content, Envelope, ForwardRequest};
 
-/// Decodes `input` as an envelope, as a forwarded request and as a dedup table.
+/// Decodes `input` in three ways: as an envelope (the header in front of a command in a log entry),
+/// as a request forwarded to the leader, and as the table that deduplicates retried requests.
 ///
 /// # Panics
 ///

@@ -118,8 +118,8 @@ impl<'a> SnapshotWriter<'a> {
     ///
     /// Use this if a database writes its own checkpoint, and register each file with [`Self::add`].
     /// A hard link to one of the database's files is sufficient if that file is never modified in
-    /// place. Deleting the snapshot is then safe: this library normally truncates a file before
-    /// deleting it, but not if the file has other links.
+    /// place. Deleting the snapshot does not damage the database's file: this library normally
+    /// truncates a snapshot file before deleting it, but not if the file has other hard links.
     pub fn dir(&self) -> Option<&Path> {
         self.draft.dir()
     }

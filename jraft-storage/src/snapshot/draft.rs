@@ -21,8 +21,9 @@ use crate::disk::{Context, DiskFile, parent_dir};
 pub(super) struct FileDraft {
     root: SnapshotRoot,
     dir: PathBuf,
-    /// The snapshot's metadata and file list, set by `seal`. The snapshot storage holds a clone of
-    /// this `Arc` until it starts another draft.
+    /// The snapshot's metadata and file list. `seal` sets it after making the finished draft
+    /// durable. The snapshot storage holds a clone of this `Arc` until the storage starts another
+    /// draft.
     sealed_table: Arc<OnceLock<SnapshotTable>>,
     /// Whether `seal` has been called. A failed `seal` must not be retried: a failed fsync marks
     /// dirty pages clean, so a second fsync could succeed although data was lost.
@@ -196,8 +197,8 @@ impl SnapshotDraft for FileDraft {
 
 impl Drop for FileDraft {
     fn drop(&mut self) {
-        // If the storage has dropped its reference to `sealed_table`, it has started another draft.
-        // That draft now owns the directory, which must then not be removed.
+        // If the storage has dropped its reference to `sealed_table`, it has started a newer draft,
+        // which may use the same directory. In that case, do not remove the directory.
         if !self.can_resume && Arc::strong_count(&self.sealed_table) > 1 {
             // If this fails, the remaining files are removed when the next draft is created or the
             // node restarts.

@@ -9,7 +9,10 @@
 
 require python3 python3; require ping iputils-ping
 
-delay_link() { # MEMBER ONE_WAY_MS: delays its link to the bridge, in a high-priority process
+# The interface `to$1` normally connects member $1 to the shared bridge, which is named `net`. This
+# function inserts two tap devices between them. A high-priority process relays packets between the
+# tap devices, with a delay.
+delay_link() { # MEMBER ONE_WAY_MS
   local bridge=delay$1 a=a$1 b=b$1 device
   in_namespace "$client_ns" ip link add "$bridge" type bridge
   for device in "$a" "$b"; do

@@ -16,7 +16,7 @@ use crate::forwarding::versions::Requirements;
 use crate::service::admin::codec::{decode, encode};
 
 /// A check serializes the state to hash it, and no command is applied meanwhile. The periodic check
-/// is skipped if serialization is known to take at least this long.
+/// is skipped if the most recent serialization blocked commands for at least this long.
 const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
 /// The maximum delay before a new leader's first check, and before a check that did not pass is
 /// repeated.
@@ -39,10 +39,11 @@ impl HashCheckProcessor {
     }
 }
 
-/// Appends a hash check entry on the leader and returns its index.
+/// Proposes a hash check entry, and returns its index once it is committed. Each member hashes its
+/// state when it applies that entry.
 fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    // A control entry is one that the library proposes itself. This call fails unless every member
-    // runs a version that supports such entries.
+    // The hash check entry is a *control entry*: the library proposes it, not the application.
+    // `check` fails unless every member runs a version that supports control entries.
     let submission = Requirements::for_control_entry().check(leader).map(|()| {
         let group_time = leader.forwarding.clock.group_time(&leader.node).unwrap_or_default();
         leader.node.submit(envelope::hash_check(group_time).into())

@@ -17,8 +17,8 @@ use crate::worker::snapshot::SnapshotCommand;
 
 /// Maximum size of a dump file.
 const MAX_DUMP_BYTES: usize = 128 << 10;
-/// Maximum number of load samples in a dump file, equivalent to five minutes. More would leave too
-/// little space for events.
+/// Maximum number of load samples in a dump file. A load sample summarizes ten seconds of the
+/// node's activity, so this is five minutes' worth. More would leave too little space for events.
 const MAX_DUMP_SAMPLES: usize = 30;
 
 impl NodeImpl {

@@ -14,7 +14,9 @@ use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 const HOUR_MS: i64 = 3_600_000;
 
 impl Group {
-    /// Creates a group with these application versions. Node 0 leads and has all members' reports.
+    /// Creates a group in which node `i` has the application version `versions[i]`. Node 0 is the
+    /// leader, and has received each member's report: the versions and wall clock time in its
+    /// heartbeat response.
     fn with_versions(versions: &[u32]) -> Self {
         let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
@@ -52,8 +54,9 @@ impl Group {
         }
     }
 
-    /// Asserts the cluster version as node `i` sees it. `limiting_member` is the member whose lower
-    /// version holds the cluster version back, if node `i` knows of one.
+    /// Asserts that the cluster version, as node `i` sees it, consists of `protocol_version` and
+    /// `app_version`. `limiting_member` is the member whose lower version holds the cluster version
+    /// back, if node `i` knows of one.
     #[track_caller]
     fn assert_version(
         &self,
@@ -88,8 +91,8 @@ fn cluster_version_is_minimum_of_members() {
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
     group.assert_version(2, PROTOCOL_VERSION, 3, None);
-    // A downgraded member limits the cluster version to its own version, even while the leader
-    // still announces the higher one.
+    // A downgraded member caps its view of the cluster version at the version that it supports,
+    // even while the leader still announces the higher one.
     group.restart_with_version(1, 2);
     group.fire(0, TimerKind::Heartbeat);
     group.deliver_if(Packet::is_request);

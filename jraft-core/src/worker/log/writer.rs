@@ -57,6 +57,8 @@ impl LogThread {
 struct Group {
     storage: Box<dyn LogStorage>,
     meta: Box<dyn RaftMetaStorage>,
+    /// The event queue of the group's node, which is notified of durable writes and of errors.
+    /// `None` until `Command::Attach` provides it.
     inbox: Option<Arc<Inbox>>,
     /// Whether this group's writes require an fsync, rather than only a flush to the OS.
     requires_fsync: bool,
@@ -108,9 +110,9 @@ impl Worker for LogWorker {
                 self.sync();
                 self.groups.remove(&slot);
                 self.deferred_writes.retain(|(write_slot, ..)| *write_slot != slot);
-                // Retry now. Other groups' writes may have been deferred behind this group's
-                // writes. It was this group's node that requested the periodic retries, and that
-                // node has stopped.
+                // Retry now, because other groups' writes may have been deferred behind those of
+                // the closed group. No periodic retry would follow: the closed group's node
+                // requested those retries, and it has stopped.
                 self.retry().await;
                 sim_point!("group closed");
                 let _ = closed.send(());
@@ -252,6 +254,8 @@ impl LogWorker {
         }
     }
 
+    /// Queues a write until there is disk space. A metadata write replaces an immediately preceding
+    /// metadata write of the same group.
     fn defer_until_space(&mut self, slot: u64, write: Write, write_id: WriteId) {
         if self
             .deferred_writes

@@ -97,6 +97,7 @@ impl Net for TlsNet {
             // A plaintext connection has no certificates and no identity, and never expires.
             let peer =
                 PeerCredentials::new(Vec::new(), Side::Server, /* identity */ None, u64::MAX);
+            // Register the connection, so that a later configuration change can close it.
             return ready(Ok(self.shared.register_revocable(&current, peer, stream)));
         }
         let shared = Arc::clone(&self.shared);

@@ -46,7 +46,7 @@ pub(crate) struct Batch {
 pub(crate) struct RunResult {
     pub(crate) seed: u64,
     /// The report, or the reason why there is none. An error counts as a violation: generated plans
-    /// are always valid, so it indicates a bug in the simulator.
+    /// are always valid, so an error indicates a bug in the simulator.
     pub(crate) outcome: Result<Report, String>,
     pub(crate) cpu_time: Duration,
 }

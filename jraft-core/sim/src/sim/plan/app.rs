@@ -53,9 +53,9 @@ pub fn app_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Generates the plan for `seed` for a test that runs the application's own client code (a
-/// *session*) on each member. Most of these plans have a short RPC timeout, so the clients must
-/// often handle unknown outcomes.
+/// Generates the plan for `seed`, for a test that runs the application's own client code on each
+/// member. Most of these plans have a short RPC timeout, so the clients must often handle unknown
+/// outcomes.
 pub fn custom_client_plan(seed: u64) -> Plan {
     let mut plan = app_plan(seed);
     let mut rng = SimRng::new(seed, "sessions");

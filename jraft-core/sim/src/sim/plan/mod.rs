@@ -1,7 +1,8 @@
 //! Plans: complete descriptions of a run, as data and as text. A plan produces the same run on any
 //! machine.
 //!
-//! [`swarm`] and [`app`] generate plans from seeds, and [`shrink`] minimizes a failing plan.
+//! [`swarm`] generates plans from seeds to test the library, and [`app`] generates them to test an
+//! application. [`shrink`] minimizes a failing plan.
 
 pub mod app;
 pub mod options;
@@ -31,9 +32,11 @@ pub enum CrashMode {
 pub enum Action {
     /// Crashes the node.
     Crash(usize, CrashMode),
-    /// Crashes the node the `n`-th time that it reaches the named crash point.
+    /// Crashes the node the `n`-th time that it reaches a crash point. The last two fields are `n`
+    /// and the name of the crash point.
     CrashAt(usize, CrashMode, u64, String),
-    /// Crashes the node just before its `n`-th disk operation, counted from now.
+    /// Crashes the node just before its `n`-th disk operation, counted from now. The last field is
+    /// `n`.
     CrashAtOp(usize, CrashMode, u64),
     /// Starts the node if it is down, or restarts it if it has failed.
     Boot(usize),
@@ -59,7 +62,7 @@ pub enum Action {
     FailSync(usize, bool),
     /// Fails the next disk write.
     FailWrite(usize),
-    /// Fails the `n`-th disk read, counted from now.
+    /// Fails the `n`-th disk read, counted from now. The last field is `n`.
     FailRead(usize, u64),
     /// Fails the state machine on its next batch: with a panic if `true`, otherwise with an error.
     FailStateMachine(usize, bool),
@@ -83,9 +86,11 @@ pub enum Action {
     DeletePart(usize, String),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
-    /// Erases the disk and restarts the node. Has no effect unless every other voter has persisted
-    /// the ID of the node's data directory, which it needs to detect the data loss. Also has no
-    /// effect until the previously erased node, if any, counts towards the quorum again.
+    /// Erases the disk and restarts the node.
+    ///
+    /// The action is skipped unless every other voter has persisted the ID of the node's data
+    /// directory, because the voters need that ID to detect the data loss. It is also skipped while
+    /// a previously erased node does not yet count towards the quorum again.
     Wipe(usize),
     /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
     /// to its backup.
@@ -157,7 +162,7 @@ pub struct Plan {
     pub policy: Policy,
     /// The network behaviour.
     pub net: NetProfile,
-    /// The disk latency.
+    /// The minimum and maximum fsync latency of the log and of the Raft metadata.
     pub disk: DiskLatency,
     /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
@@ -173,13 +178,15 @@ pub struct Plan {
     pub load: Workload,
     /// The duration of the fault phase in milliseconds.
     pub fault_ms: u64,
-    /// Whether to run the phase in which only a quorum is healthy.
+    /// Whether the fault phase is followed by a phase in which the faults end for only a quorum of
+    /// the nodes. That quorum must then commit entries.
     pub healthy_quorum: bool,
-    /// The number of members that survive a permanent quorum loss at the end; 0 skips that phase.
+    /// The number of members that survive in the final phase, in which the quorum is lost
+    /// permanently. 0 skips that phase.
     pub survivors: usize,
     /// The scheduled actions.
     pub events: Vec<Event>,
-    /// The invariant that was violated when the plan was saved.
+    /// The expected violation: the invariant that was violated when the plan was saved.
     pub expect: Option<String>,
 }
 

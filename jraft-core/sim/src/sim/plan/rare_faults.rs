@@ -48,6 +48,7 @@ fn add_slow_uplink(plan: &mut Plan) {
     let entry_ms = timeout / rng.choose(&[4, 8]);
     plan.net.uplink =
         (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
+    // With one shared connection, heartbeats and votes are queued behind entries.
     plan.net.shares_one_connection = rng.chance(500);
     // At this bandwidth, a request with several entries would take too long to send.
     plan.options.retain(|(name, _)| name != "raft.max_entries_size");
@@ -83,8 +84,9 @@ fn enable_snapshots(plan: &mut Plan) {
     if rng.chance(300) {
         set("raft.max_snapshots", 2);
     }
-    // Without fsync, a power failure could leave a log that ends before the snapshot, so plans
-    // without fsync only kill processes. If a plan sets `raft.sync` at all, the value is `false`.
+    // Without fsync, a power failure could leave a log that ends before the snapshot. In a plan
+    // without fsync, every crash is therefore a process kill. If a plan sets `raft.sync` at all,
+    // the value is `false`.
     let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let is_kill_only = is_fsync_off || plan.crashes_keep_unsynced_data();
     for _ in 0..rng.choose(&[0, 2, 6]) {
@@ -300,6 +302,7 @@ fn add_node_overrides(plan: &mut Plan) {
         return;
     }
     let timeout = numeric_option(plan, "election_timeout_ms").unwrap_or(1000);
+    // Only `enable_leases` sets this option, so its presence means that leases are enabled.
     let has_leases = plan.options.iter().any(|(name, _)| name == "raft.read_only_options");
     for node in 0..plan.nodes {
         let mut set =

@@ -83,6 +83,7 @@ impl NodeState {
     /// Returns the reports that a new leader assumes for the members until they respond. The last
     /// announced cluster version applies only to the nodes that were members when it was announced.
     pub(in crate::raft::handler) fn initial_peer_reports(&self) -> PeerReports {
+        // `committed` is the commit index at the time of the announcement.
         let conf_at_announcement = self.log.conf_at(self.membership.announced_version.committed);
         let members =
             [conf_at_announcement.list_peers(), conf_at_announcement.list_learners()].concat();
@@ -139,6 +140,7 @@ impl NodeState {
             let max_age = self.setup.timing.election_timeout;
             info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
             info.clock = leadership.reports.group_clock(&voters, me, now, max_age);
+            // `sender` builds the leader's requests, and announces these versions in heartbeats.
             leadership.sender.versions = info.cluster_version.versions();
         }
         if *self.membership.group_info != info {

@@ -6,8 +6,8 @@ use crate::checks::linear::{
     Verdict, check, check_counter, check_registers,
 };
 
-/// Returns a completed operation. Here and below, `times` holds the times of the invocation and of
-/// the response.
+/// Returns a completed operation. In this and the following helpers, `times` is the pair
+/// `(invocation time, response time)`.
 fn completed<C, A>(client: u32, call: C, times: (u64, u64), response: A) -> Operation<C, A> {
     let (invoked, at) = times;
     Operation { client, call, invoked, completion: Completion::Returned { at, response } }
@@ -52,6 +52,8 @@ fn is_linearizable(history: &[RegisterOp]) -> bool {
     verdict.is_linearizable()
 }
 
+/// Returns whether the counter history is linearizable. Asserts that the plain search (`check`)
+/// agrees with `check_counter`, which compares the returned totals before it searches.
 fn counter_is_linearizable(history: &[CounterOp]) -> bool {
     let verdict = check(&Counter, history, Budget::default());
     let combined_verdict = check_counter(history, Budget::default());
@@ -160,12 +162,13 @@ fn write_with_unknown_outcome_can_explain_failed_swap() {
     assert!(!is_linearizable(
         &[two_failures.to_vec(), vec![unknown_write(3, 99, 3), unknown_write(4, 98, 11)]].concat()
     ));
-    // Two compare-and-sets that expect 10 fail. The write with unknown outcome is too late to
-    // explain the first failure, but the checker must still use it to explain the second.
+    // Two compare-and-sets that expect 10 fail. The first, `early`, fails because the register is
+    // still empty. The write with unknown outcome is invoked only after `early`, but the checker
+    // must still use that write to explain the second failure.
     let early = cas(5, 10, 14, (0, 0), false);
     assert!(is_linearizable(&[early, write(1, 10, (1, 2)), unknown_write(3, 99, 3), failed_cas]));
-    // `expects_unknown` expects 99, which is the value of the write with unknown outcome. It can
-    // fail only before that write takes effect, and `other` can fail only afterwards.
+    // `expects_unknown` expects 99, which is the value of the write with unknown outcome, so it can
+    // fail only before that write takes effect. `other` expects 10, so it can fail only afterwards.
     let expects_unknown = cas(2, 99, 11, (5, 6), false);
     let other = cas(2, 10, 14, (7, 8), false);
     assert!(is_linearizable(&[
