@@ -42,6 +42,7 @@ fn records_caller_of_leadership_transfer() {
             .await;
         let records: Vec<_> =
             cluster.services.iter().flat_map(|service| service.node().recorder()).collect();
+        // `explain` diagnoses each leader change in the records. Take the latest one.
         let diagnosis = explain(&records).pop().unwrap();
         assert_eq!(diagnosis.code, Cause::Transfer, "{}", diagnosis.text);
         assert!(

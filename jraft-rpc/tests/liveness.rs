@@ -41,6 +41,7 @@ fn closes_idle_connection_after_missed_heartbeats() {
                 server.ack_heartbeat(id).await;
             }
         }
+        // Three unacknowledged heartbeats, 15 s apart, close the connection 1 s after the last one.
         let started = Instant::test_now();
         for _ in 0..3 {
             assert!(matches!(server.frame().await, Some(Frame::Heartbeat { .. })));

@@ -17,7 +17,7 @@
 #   JRAFT_BENCH              path of a prebuilt jraft-bench; built from source if unset
 set -u
 cd "$(dirname "$0")/../.." || exit 2
-. tests/interop/lib.sh
+. tests/interop/lib.sh # defines `stop SIGNAL`, which kills $pids and removes $data
 [ $# = 0 ] || { print_help tests/bench/peers.sh; exit; }
 
 rounds=${ROUNDS:-3} seconds=${LOAD_SECONDS:-3} warmup=${WARMUP:-20}

@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn backs_off_after_slow_poll() {
-        // A poll that takes 4 ms suspends polling for 50 times as long.
+        // A poll that takes 4 ms suspends polling for 200 ms. Each call advances the clock by 4 ms,
+        // so calls 2 to 50 do not poll, and 100 calls poll twice in total.
         let slow_poll = Duration::from_millis(4);
         assert_eq!(count_polls(slow_poll, 7, 0, 1), (7, 2));
         assert_eq!(count_polls(slow_poll, 7, 0, 50), (7, 51));

@@ -1,4 +1,9 @@
-//! Frame encoding and decoding (bolt's `RpcCommandEncoder` and `RpcCommandDecoder`).
+//! Frame encoding and decoding for bolt, SOFAJRaft's wire protocol (bolt's `RpcCommandEncoder` and
+//! `RpcCommandDecoder`).
+//!
+//! A frame is a fixed-size header followed by three parts of variable length: `class` (the Java
+//! class name of the message), `header` and `content`. The frame's `codec` field identifies the
+//! serializer of the content, and is unrelated to [`BoltCodec`].
 
 use std::io;
 

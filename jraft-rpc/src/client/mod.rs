@@ -40,6 +40,8 @@ pub(crate) struct BoltClient {
 }
 
 impl BoltClient {
+    /// Creates a client. `observed_addrs` holds the source addresses of recent vote requests, which
+    /// the client tries before it tries a member's host name.
     pub(crate) fn new(
         env: Env,
         net: Arc<dyn Net>,

@@ -37,6 +37,8 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     put_varint_field(&mut fields, 0x20, request.term.0);
     put_varint_field(&mut fields, 0x28, request.prev.term.0);
     put_varint_field(&mut fields, 0x30, request.prev.index.0);
+    // The metas (field 7) are kept in a separate buffer, and are inserted here when the request is
+    // written.
     let metas_offset = fields.len();
     put_varint_field(&mut fields, 0x40, request.committed.0);
     if let Some(lease) = request.lease {
@@ -124,6 +126,7 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
     }
     put_peers(out, 0x3a, |conf| &conf.learners);
     put_peers(out, 0x42, |conf| &conf.old_learners);
+    // An *incarnation* is the ID of a voter's data directory.
     for incarnation in entry.conf.iter().flat_map(|conf| &conf.incarnations) {
         put_extension(out, INCARNATION_KEY, *incarnation);
     }

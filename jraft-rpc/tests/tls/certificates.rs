@@ -1,4 +1,8 @@
 //! Certificate verification, and the error message for each kind of invalid certificate.
+//!
+//! `issue_files(names)` issues a certificate for these subject names and returns its `TlsFiles`.
+//! `sign` returns a `[certificate, key]` pair in PEM format, which `write_tls_files` stores as
+//! `own.pem` and `own.key`, with the trusted CAs in `ca.pem`.
 
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 use tokio::io::AsyncReadExt;

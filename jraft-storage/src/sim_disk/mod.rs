@@ -47,6 +47,7 @@ pub struct SimDisk {
 }
 
 struct State {
+    /// The disk's files and directories.
     image: Image,
     faults: Faults,
     /// The epoch of the process that holds each lock. A crash releases all locks.

@@ -208,6 +208,7 @@ impl Scan<'_> {
 
     /// Decides whether replay stopped at corruption or at the end of the log. It is corruption if
     /// any batch has a durable watermark beyond that position. Otherwise, any torn tail is zeroed.
+    /// `reason` describes why the batch at that position failed verification.
     fn check_end_and_zero_torn_tail(&mut self, reason: &'static str) -> Result<(), StorageError> {
         let position = self.position();
         let mut watermark = self.durable;

@@ -213,6 +213,8 @@ pub(super) enum Location {
     InFile(u64),
 }
 
+/// Copies the file range `start..end` from `bytes`, which begins at file offset `offset`. The range
+/// is cut off at the end of `bytes`.
 fn copy_range(bytes: &[u8], offset: u64, start: u64, end: u64) -> Vec<u8> {
     let to_index = |position: u64| (position - offset).min(bytes.len() as u64) as usize;
     bytes[to_index(start)..to_index(end)].to_vec()

@@ -35,7 +35,7 @@ pub(super) struct Writer {
     /// End position and last checksum of the previous segment. The active segment's link record
     /// stores them.
     previous_segment_end: (Position, u32),
-    /// Bytes written since the last `run_maintenance`.
+    /// Bytes written since `run_maintenance` last reported progress to the pool.
     unreported_bytes: u64,
     sync_count: u64,
     log: Logger,
@@ -209,6 +209,8 @@ impl Writer {
         self.sync_count
     }
 
+    /// Checks that `entries` are consecutive, can be encoded, and continue the group's log. An
+    /// empty log may continue at any valid index, for example after a snapshot.
     fn check_entries(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
         let state = self.shared.lock();
         let group_index = state.groups.get(&group).expect("writer's group is registered");

@@ -144,6 +144,7 @@ impl NodeOptions {
     ) -> Result<Option<OptionWarning>, OptionError> {
         let (section, unprefixed_key) = split_section(section, key);
         let name = java::snake_case(unprefixed_key).unwrap_or_default();
+        // `assign` returns `None` if that section has no option with this name.
         let result = match section {
             Section::Anywhere => (self.assign(&name, text))
                 .or_else(|| self.raft.assign(&name, text))
@@ -154,6 +155,7 @@ impl NodeOptions {
         if let Some(result) = result {
             return result;
         }
+        // The name may be that of a SOFAJRaft option that is ignored or unsupported here.
         if let Some((name, reason)) = java::find_message(java::WITHOUT_EFFECT, &name) {
             return Ok(Some(OptionWarning::new(name, reason)));
         }

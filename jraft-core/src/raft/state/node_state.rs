@@ -66,6 +66,7 @@ impl NodeState {
     /// Creates a node that has not started yet.
     pub(crate) fn new(setup: Setup, recovered_state: RecoveredState, now: MonoTime) -> Self {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
+        // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
         let mut interrupted_install = None;
         if snapshot.is_install_interrupted {
@@ -152,6 +153,8 @@ impl NodeState {
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
+            // The lowest version that all members support, and the median of the voters' wall
+            // clocks, both depend on the membership.
             self.update_cluster_version_and_clock(step.now);
         }
     }
@@ -330,7 +333,9 @@ impl NodeState {
         None
     }
 
-    /// Advances the commit index, and passes the newly committed entries to the state machine.
+    /// Advances the commit index, and passes the newly committed entries to the state machine. If
+    /// they include the first entry of this leader's term, the state machine receives
+    /// `on_leader_start` right after that entry.
     pub(in crate::raft) fn commit(&mut self, upto: LogIndex, step: &mut Step) {
         let mut from = self.committed().next();
         self.log.commit(upto);

@@ -21,6 +21,8 @@ const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
 type PendingTasks = Peekable<std::vec::IntoIter<AcceptedTask>>;
 
 impl FsmWorker {
+    /// Applies a range of committed entries and completes their tasks. The range is skipped if the
+    /// worker has failed or halted, or if a snapshot from the leader has replaced these entries.
     pub(super) async fn apply(&mut self, range: ApplyRange) {
         let mut tasks = range.tasks.into_iter().peekable();
         if self.stop_reason().is_none()
@@ -43,6 +45,7 @@ impl FsmWorker {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
         // Orphans are the tasks that were still uncommitted when this node stepped down as leader.
+        // The callbacks are those that wait for an index to be applied.
         self.resolve_orphans_and_applied_callbacks();
     }
 
@@ -107,6 +110,8 @@ impl FsmWorker {
             self.term = batch.last().map_or(self.term, |last| last.id.term);
             rest = remainder;
         }
+        // The node periodically receives a running hash of the applied entries, which the leader
+        // compares between members to detect diverging logs.
         self.hasher.add(entries, |hash| self.inbox.send(Event::Applied(hash)));
         Ok(())
     }
@@ -144,7 +149,7 @@ impl FsmWorker {
         let host = Arc::clone(&self.host);
         let applied_before = self.applied;
         // The state machine can mark entries as applied in the middle of the batch, with
-        // `Entries::commit`. `published` is the highest such index, and limits a rollback.
+        // `Entries::commit`. `published` is the highest such index. A rollback cannot go below it.
         let mut published = applied_before;
         let mut publish = |index: LogIndex| {
             published = published.max(index);

@@ -10,7 +10,9 @@ use crate::report::{LogReport, in_millis};
 /// Write counters, fsync latencies and disk stall time.
 #[derive(Default)]
 pub(crate) struct LogMetrics {
+    /// Latency of the fsyncs of the log.
     pub(in crate::worker) sync: Histogram,
+    /// Time taken to persist the metadata, such as the term and vote.
     pub(in crate::worker) meta_fsync: Histogram,
     pub(in crate::worker) entries: Counter,
     pub(in crate::worker) bytes: Counter,

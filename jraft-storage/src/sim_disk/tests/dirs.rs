@@ -19,8 +19,8 @@ fn disk_with_dir(name: &str) -> SimDisk {
     disk
 }
 
-/// Simulates many random power losses, and returns each distinct list of files that remained. The
-/// paths are relative to `/d`.
+/// Simulates many power losses (`Crash::Tear`), each of which keeps a random subset of the unsynced
+/// changes. Returns each distinct list of files that remained, with paths relative to `/d`.
 fn power_loss_outcomes(disk: &SimDisk) -> BTreeSet<Vec<String>> {
     let relative_name =
         |(path, _): (PathBuf, u64)| path.to_str().unwrap()["/d/".len()..].to_owned();
@@ -45,8 +45,8 @@ fn directory_rename_is_atomic_under_power_loss() {
     assert_eq!(oldest_unsynced_op(&disk), disk.last_op_number());
     assert_eq!(disk.oldest_unsynced_op_under(&path("a")), disk.last_op_number());
     assert_eq!(power_loss_outcomes(&disk), file_lists(&[&["a/f", "a/g"], &["b/f", "b/g"]]));
-    // A file that is created and fsynced after the rename survives under whichever name the
-    // directory has after the power loss.
+    // A file that is created after the rename, and whose directory is then fsynced, survives under
+    // whichever name the directory has after the power loss.
     disk.create(&path("b/h")).unwrap();
     disk.sync_dir(&path("b")).unwrap();
     assert_eq!(

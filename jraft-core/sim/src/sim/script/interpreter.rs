@@ -68,13 +68,14 @@ impl Interpreter {
             return Err("a script must begin with `group`".to_owned());
         };
         let output = scenario.command(name, &mut words);
-        // Report an invariant violation in preference to the command's own error, which the
-        // violation has probably caused.
+        // `report_panic` turns a panic of the code under test into a violation. A violation takes
+        // precedence over the command's own error, which it has probably caused.
         HookGuard::report_panic(&scenario.world);
         if let Some(violation) = scenario.world.executor.violation() {
             return Err(violation);
         }
         let output = output?;
+        // `end` fails if the command left any argument unparsed.
         words.end().map(|()| output)
     }
 
@@ -124,8 +125,8 @@ impl Interpreter {
 }
 
 impl Scenario {
-    /// Completes the group's first election, which requires all members to be up. Then restarts all
-    /// nodes, so that the script begins without a leader.
+    /// Completes the group's first election, which requires all members to be up. Then simulates a
+    /// power loss on all nodes and restarts them, so that the script begins without a leader.
     fn bootstrap(&mut self, nodes: usize) -> CommandResult {
         let names: Vec<String> = ('a'..='z').take(nodes).map(String::from).collect();
         let names = names.join(" ");

@@ -31,6 +31,7 @@ impl Leadership {
     /// Updates the peer's progress. Returns its new match index, if that has increased.
     ///
     /// A follower grants a lease by echoing the number of the lease request in `response.lease`.
+    /// `new_version` is reserved in advance, and is used only if the replicator has to be reset.
     fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -73,10 +74,10 @@ impl Leadership {
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
-                            // The peer has lost acknowledged entries. It finds that out only from
-                            // a heartbeat that arrives before replication restores the entries. So
-                            // pause replication and send a new heartbeat, since one that is
-                            // already in flight may predate the peer's restart.
+                            // The peer has lost acknowledged entries. Only a heartbeat that arrives
+                            // before replication restores them reveals the loss to the peer. So
+                            // pause replication and send a new heartbeat, since one that is already
+                            // in flight may predate the peer's restart.
                             let interval = self.sender.setup.timing.heartbeat_interval;
                             replicator.pause(new_version, step.now + interval);
                             replicator.clear_heartbeat_in_flight();
@@ -249,6 +250,8 @@ impl NodeState {
             return;
         };
         if let Some(response) = result.as_ref().ok().filter(|response| response.term == self.term) {
+            // A heartbeat response includes the peer's supported versions, its wall clock time and
+            // a hash of its applied entries.
             self.record_heartbeat_report(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };

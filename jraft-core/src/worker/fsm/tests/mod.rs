@@ -80,7 +80,7 @@ fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     FsmWorker::new(
         machine,
         host,
-        Arc::default(),
+        /* inbox */ Arc::default(),
         Arc::new(FsmThread::new(/* max_completions */ 1)),
         reader,
         /* snapshots */ None,
@@ -162,8 +162,8 @@ fn halted_state_machine_only_receives_shutdown() {
     let reads = Arc::new(Mutex::new(Vec::new()));
     let read = |index| {
         let reads = Arc::clone(&reads);
-        let result = move |result: Result<(), Status>| reads.lock().push((index, result));
-        FsmCommand::WhenApplied(LogIndex(index), Box::new(result))
+        let callback = move |result: Result<(), Status>| reads.lock().push((index, result));
+        FsmCommand::WhenApplied(LogIndex(index), Box::new(callback))
     };
     let conf_entry = LogEntry::configuration(id(5, 7), EntryPeers::default());
     let slices = vec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];

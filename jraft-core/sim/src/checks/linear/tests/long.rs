@@ -22,6 +22,7 @@ fn timed(label: &str, check: impl FnOnce() -> Verdict) -> Verdict {
     verdict
 }
 
+/// Checks `history` as the operations on a single register, whose key is arbitrary.
 fn timed_check(label: &str, history: &[RegisterOp]) -> Verdict {
     let keyed = history.iter().cloned().map(|operation| (1, operation));
     timed(label, || check_registers(keyed, Budget::default()))
