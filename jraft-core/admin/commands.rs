@@ -205,6 +205,7 @@ impl Admin {
     async fn rebalance(&self, mut groups: Vec<GroupId>) -> Result<Output, Failure> {
         groups.insert(0, self.group.clone());
         let mut leaders = BTreeMap::new();
+        // `rebalance` fills `leaders` with each group's leader. The map is also shown on failure.
         let result = self.cli.rebalance(&groups, &self.peers, &mut leaders).await;
         let lines: Vec<String> =
             leaders.iter().map(|(group, leader)| format!("{group}  {leader}")).collect();

@@ -195,6 +195,7 @@ async fn applies_adds_exactly_once_under_random_faults() {
             4 => unknown_outcome(),
             _ => Behavior::Applied,
         });
+        // `acked` is the sum of the acknowledged deltas.
         let (mut acked, mut unresolved) = (0, Vec::new());
         let mut clients: Vec<_> = (0..3).map(|_| fake.client(Duration::from_millis(10))).collect();
         for iteration in 0..90 {

@@ -75,6 +75,8 @@ impl RaftClientService for PreVoteOnlyPeers {
                 if to.port() == 2 {
                     sent.push(sent_request);
                 }
+                // A pre-vote carries the candidate's next term, so the peer's current term is one
+                // less.
                 let response_term = if vote.pre_vote { vote.term.0 - 1 } else { vote.term.0 };
                 let (term, granted) = (Term(response_term), vote.pre_vote);
                 Ok(RaftResponse::RequestVote(RequestVoteResponse {

@@ -44,8 +44,8 @@ pub(crate) struct NodeDriver {
     pub(super) node: Arc<NodeImpl>,
     events: Vec<Event>,
     effects: Vec<Effect>,
-    /// The proposals of the current iteration. Empty between iterations, and kept only to reuse the
-    /// allocation.
+    /// The proposals of the current iteration (a `Task` is one proposal, as in SOFAJRaft). Empty
+    /// between iterations, and kept only to reuse the allocation.
     tasks: Vec<Task>,
     /// Writes to submit to the log worker at the end of the iteration.
     writes: Writes,
@@ -136,7 +136,8 @@ impl NodeDriver {
         }
     }
 
-    /// Runs `change` under the state lock and publishes the resulting view.
+    /// Runs `change` under the state lock and publishes the resulting view. The `Step` gives
+    /// `change` the current time and collects its effects.
     fn update_state(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
@@ -290,6 +291,8 @@ impl NodeDriver {
         self.node.env.spawn_on_loop("full disk retry", task);
     }
 
+    /// Takes tasks whose entries were just appended: records their metrics and queues them in
+    /// `pending`.
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
             let queued_and_appended_at = (self.batch_queued_at, self.last_step_at);

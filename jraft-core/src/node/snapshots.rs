@@ -64,6 +64,7 @@ impl NodeDriver {
         // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that
         // the snapshot covers, and the configuration at that entry.
         let last = files.table().last.clone();
+        // Record which snapshot is actually sent, for the handler of the response.
         if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
             *last_index = last.id.index;
         }
@@ -91,7 +92,9 @@ impl NodeDriver {
     }
 }
 
-/// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`.
+/// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`. The
+/// request is resent whenever the download has paused for `idle_timeout`. After a connection
+/// failure, it is resent only if the peer downloaded something within the last `idle_timeout`.
 ///
 /// Retries use the same snapshot even if a newer one exists. On a slow link, a download that
 /// started over with every new snapshot would never complete.

@@ -119,6 +119,7 @@ impl Cluster {
         let members = self.servers.iter().map(|server| server.peer().clone()).collect();
         let members = Configuration::new(members, Vec::new());
         let status_port = self.runtime.serve_status("127.0.0.1:0").await?;
+        // `watch` adds the group to the dashboard.
         Ok(status_port.watch(self.group.clone(), members))
     }
 

@@ -72,6 +72,7 @@ impl Image {
     }
 
     /// Records the unsynced creation (`old_path` is `None`) or renaming of the directory `path`.
+    /// `survives` is a placeholder until `roll_back_dir_changes` sets it.
     fn record_dir_change(&mut self, old_path: Option<&Path>, path: &Path) {
         let old_path = old_path.map(Path::to_path_buf);
         let path = path.to_path_buf();

@@ -21,8 +21,8 @@ fn run_kill_loop(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value)
 /// Arguments that raise the failover time limits to one minute, for tests that do not check them.
 const RELAXED_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
 
-/// A run with membership changes leaves five members. The next run on the same data directory, in
-/// the default mode, must reduce the group to three.
+/// With this seed, the run with membership changes ends with five members. The next run on the same
+/// data directory, in the default mode, must reduce the group to three.
 #[test]
 #[ignore = "takes half a minute"]
 fn next_run_shrinks_back_to_three_members() {

@@ -72,7 +72,8 @@ fn locate<'a>(code: &[(usize, u8)], mutant: &'a str, edit: &'a Edit) -> Result<C
     Ok(Change { range: start..end, mutant, mutated_code: mutated_code.trim() })
 }
 
-/// Splits an edit into leading context, original code, mutated code and trailing context.
+/// Splits an edit of the form `before [-original-]{+mutated+} after` into those four parts. Either
+/// of the two marked parts may be absent.
 fn split_edit(text: &str) -> Option<[&str; 4]> {
     let (before, original, rest) = match text.split_once("[-") {
         Some((before, rest)) => {

@@ -110,7 +110,8 @@ fn check_progress(
             progress.peer, previous.matched
         ));
     }
-    // A newer leader may have truncated the peer's log.
+    // The peer need not have the entry on disk if a newer leader may have truncated its log, or if
+    // the run combines power failures with disabled fsync.
     let has_newer_term = facts.durable_meta_term(peer) > view.term();
     if has_newer_term || !facts.guarantees_durability() {
         return Ok(());

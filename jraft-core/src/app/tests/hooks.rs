@@ -49,6 +49,7 @@ impl App for Locks {
         Some(self.token)
     }
 
+    /// Runs before each `apply`, and also when the time from `wake_at` is reached.
     fn on_time(&mut self, context: &ApplyContext) {
         (self.now, self.token) = (context.time, context.id.index.0);
         self.held.retain(|_, (expiry, _)| *expiry > context.time);

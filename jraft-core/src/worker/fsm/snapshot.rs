@@ -2,8 +2,9 @@
 //!
 //! Corresponds to SOFAJRaft's `FSMCallerImpl#doSnapshotSave` and `doSnapshotLoad`.
 //!
-//! *Orphans* are tasks that were still uncommitted when this node stepped down as leader. A loaded
-//! snapshot hides whether those that it covers were committed, so their outcome is unknown.
+//! *Orphans* are tasks that were still uncommitted when this node stepped down as leader. If a
+//! loaded snapshot covers an orphan's log index, the node cannot determine which entry was
+//! committed at that index, so the orphan's outcome is unknown.
 
 use std::sync::Arc;
 
@@ -53,6 +54,7 @@ impl FsmWorker {
     /// succeeds, so that the node keeps replicating and counts toward the quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
         let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
+        // `error` is set once the whole node has failed or shut down.
         if self.error.is_some() {
             return;
         }

@@ -4,6 +4,9 @@
 //! There are three crash modes. `Kill` stops only the process, so unsynced writes survive.
 //! `LoseUnsynced` is a power failure that drops all of them, and `Tear(seed)` is one that drops a
 //! random subset.
+//!
+//! Unless the tests run exhaustively, `sample_size` and `crash_point_stride` select only a fraction
+//! of the cases and of the operations at which to crash.
 
 use proptest::prelude::*;
 
@@ -58,9 +61,12 @@ fn assert_injected(error: &StorageError) {
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
 
-/// Runs `script` and crashes at disk operation `op_index`. If `second_crash` is set, the recovery
-/// is interrupted by another crash, at the given operation. Then checks that the log recovers and
+/// Runs `script` and crashes at disk operation `op_index`. Then checks that the log recovers and
 /// accepts more entries. Returns `false` if the script finished before reaching `op_index`.
+///
+/// If `second_crash` is set, the first recovery is interrupted by another crash, at the given
+/// operation. The mode in `second_crash` then applies to the crash before that recovery, and `mode`
+/// to the crash that interrupts it.
 fn run_and_crash_at(
     script: &[Call],
     op_index: usize,

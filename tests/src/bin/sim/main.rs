@@ -42,7 +42,7 @@ use summary::Summary;
 /// The exit status if a simulation violated an invariant.
 const EXIT_VIOLATION: u8 = 1;
 
-/// The exit status if the command line or a plan is invalid.
+/// The exit status if the command line or a plan is invalid, or a file cannot be written.
 const EXIT_USAGE: u8 = 2;
 
 /// The number of timeline lines that `sim replay` prints for a violation by default.

@@ -29,6 +29,8 @@ pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Sen
 
 /// A simulated client, which runs in the same process as a member.
 struct Client {
+    /// Intercepts the client's proposals and reads, so that the simulator can record and check
+    /// them.
     interceptor: Arc<Interceptor>,
     /// The minimum and maximum pause before each session, in microseconds.
     think_time: (u64, u64),
@@ -67,6 +69,7 @@ impl Client {
     async fn run(self) {
         let Interceptor { observer, history, pid, client: number, member, .. } = &*self.interceptor;
         let executor = &observer.executor;
+        // `pid.epoch` numbers the successive processes of one node.
         let name = format!("client {number} of process {}", pid.epoch);
         let member = member.with_interceptor(Arc::<Interceptor>::clone(&self.interceptor));
         let mut think_rng = SimRng::new(executor.seed, &name);

@@ -308,7 +308,9 @@ impl SimStateMachine {
         }
     }
 
-    /// Handles an update of the group time.
+    /// Passes a new group time to the alarm, and reports that time to the invariant checks. They
+    /// compare it with `max_correct_time`, the highest wall-clock time among the nodes whose clocks
+    /// are not skewed.
     fn advance_time(&mut self, id: LogId, time: GroupTime) {
         self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {

@@ -96,7 +96,9 @@ impl Sender {
         }
     }
 
-    /// Returns the limits of one request, for a peer whose target request size is `bytes`.
+    /// Returns the limits of one request, for a peer whose target request size is `bytes`. In the
+    /// result, `bytes` is a soft limit on the payload, and `frame_bytes` is a hard limit that keeps
+    /// the request within one RPC frame.
     pub(crate) fn batch_limit(&self, bytes: usize) -> BatchLimit {
         let raft = &self.setup.options.raft;
         BatchLimit {
@@ -202,6 +204,7 @@ impl Sender {
     }
 }
 
+/// Requests a disk read of the peer's next entries, which are no longer in memory.
 fn request_log_read(replicator: &mut Replicator, limit: BatchLimit, step: &mut Step) {
     replicator.start_log_read();
     let limit = ReadLimit { entries: limit.entries, bytes: limit.bytes };

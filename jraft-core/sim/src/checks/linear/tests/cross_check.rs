@@ -159,6 +159,8 @@ fn counter_matches_brute_force() {
         linearizable_count += u64::from(expected);
         let verdict = check(&Counter, &history, Budget::default());
         assert_eq!(verdict.is_linearizable(), expected, "{seed}: {verdict:?}\n{history:#?}");
+        // `check_counter` runs `check_totals`, a quick check of the returned totals, and then the
+        // search.
         let combined_verdict = check_counter(&history, Budget::default());
         assert_eq!(
             combined_verdict.is_linearizable(),
