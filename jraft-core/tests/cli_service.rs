@@ -63,7 +63,7 @@ impl Fixture {
         self.nodes[&("g".to_owned(), address.to_owned())].node()
     }
 
-    /// Waits for the leader.
+    /// Waits until group `g` has a leader, and returns it.
     async fn leader(&self, members: &str) -> PeerId {
         self.group_leader("g", members).await
     }
@@ -226,6 +226,7 @@ fn invalid_cli_requests_are_rejected_with_reason() {
             assert!(rejection.is(RaftError::EPERM), "{rejection}");
         }
         let (cli, group) = (&fixture.cli, group_id("g"));
+        // `x:1` is not running, so it cannot catch up with the log (`ECATCHUP`).
         let rejection = cli.add_peer(&group, &conf(ALL_PEERS), &peer("x:1")).await.unwrap_err();
         assert!(
             rejection.is_rejected() && rejection.status().is(RaftError::ECATCHUP),
@@ -247,6 +248,7 @@ fn adds_removes_and_promotes_learners() {
         fixture.wait_until_applied("l:1", last_index).await;
         assert_eq!(cli.get_learners(&group, &all_peers).await.unwrap(), learner_l);
         assert_eq!(cli.get_alive_learners(&group, &all_peers).await.unwrap(), learner_l);
+        // `reset_learners` replaces the whole list of learners.
         assert_eq!(cli.reset_learners(&group, &all_peers, &learner_m).await.unwrap(), learner_m);
         let last_index = fixture.propose_entries(ALL_PEERS, 10).await;
         fixture.wait_until_applied("m:1", last_index).await;
@@ -437,6 +439,7 @@ fn timed_out_change_reports_unknown_outcome_and_still_completes() {
         // `change_timeout` sets the timeout for membership changes.
         let short_timeout_cli = fixture.cli.clone().change_timeout(Duration::from_millis(1));
         let error = short_timeout_cli.add_peer(&group, &all_peers, &peer("d:1")).await.unwrap_err();
+        // `is_rejected` would mean that the change certainly did not take effect.
         assert!(!error.is_rejected() && error.status().is(RaftError::ETIMEDOUT), "{error}");
         fixture.start("g", "d:1", "").await;
         while fixture.cli.get_peers(&group, &all_peers).await.unwrap().len() < 4 {

@@ -28,6 +28,7 @@ const REPORT: MemberReport = MemberReport {
     versions: SupportedVersions { protocol_version: 2, app_version: 300 },
     wall_ms: 1_800_000_000_000,
     halted_at: Some(LogIndex(4711)),
+    // The hash of the applied entries with indexes in `(after, last]`.
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
 };
 

@@ -152,6 +152,7 @@ fn certificates_and_cas_rotate_under_load() {
         (Some(leader), term),
         "the leader and term must not change"
     );
+    // Wait until all members have stored, committed and applied the same entries.
     cluster.await_equal_indexes_at_least(1);
     cluster.shutdown();
 }
@@ -163,7 +164,8 @@ fn group_migrates_to_tls_without_downtime() {
     let mut cluster =
         TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
     cluster.commit_number(1);
-    // First accept TLS as well as plaintext, then also connect with TLS, then reject plaintext.
+    // Step 1: members accept both TLS and plaintext, but still connect in plaintext. Step 2: they
+    // connect with TLS. Step 3: they reject plaintext.
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
         |files| files.plain(PlainRule::Accept).connect_plain(true),
         |files| files.plain(PlainRule::Accept),
@@ -360,6 +362,7 @@ fn admin_tool_reports_access_errors() {
             "status unavailable: only members and admins may send this request",
         ),
         ("client", &["reset-peers", &voters], "only members and admins may send this request"),
+        // With `--member other`, the tool connects only to nodes whose certificate names "other".
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {
         let mut command = Command::new(admin_program());

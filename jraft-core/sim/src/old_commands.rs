@@ -133,6 +133,8 @@ fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -
     let (mut steps, mut time) = (Vec::new(), START_TIME);
     for number in 1..=COMMAND_COUNT {
         time = time + Duration::from_millis(rng.within(1, 1000));
+        // If the application asked to be woken before `time`, record that wakeup as a separate
+        // step.
         if let Some(wakeup) = app.wake_at().filter(|wakeup| *wakeup < time) {
             app.on_time(&apply_context(steps.len(), wakeup, A::VERSION));
             steps.push(Step { time: wakeup, command: None, state: None });
@@ -187,6 +189,8 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         let actual =
             mask_new_fields(&recorded, &expected, Value::decode(&encode(&app.apply(cmd)))?);
         if let Some(difference) = expected.difference(&actual) {
+            // `difference` has the form "path: 1, not 2". The path is empty if the reply is a
+            // scalar.
             return Err(format!(
                 "the reply to the recorded command {command_text} changed{}{difference}; make new \
                  behavior conditional on `ApplyContext::version`",

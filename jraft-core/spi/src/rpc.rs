@@ -238,7 +238,8 @@ pub trait UserProcessors: Send + Sync + 'static {
 
 /// Handles one kind of application request on the node's port.
 pub trait UserProcessor: Send + Sync + 'static {
-    /// Returns the request name. The bolt transport sends it as the Java class name.
+    /// Returns the request name. The built-in transport (Bolt, SOFAJRaft's RPC protocol) sends it
+    /// as the Java class name.
     fn request_name(&self) -> &str;
     /// Returns the access level that this request requires when TLS is enabled. If the sender lacks
     /// it, the transport responds with `EACCES` and does not call [`handle`](Self::handle).
@@ -251,7 +252,7 @@ pub trait UserProcessor: Send + Sync + 'static {
 /// An application request or response. The library does not interpret the body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserMessage {
-    /// The message name. The bolt transport sends it as the Java class name.
+    /// The message name. The built-in transport sends it as the Java class name.
     pub name: String,
     /// The payload.
     pub body: Bytes,

@@ -1,8 +1,12 @@
 //! The format of log entries and forwarded requests in a forwarding group, that is, a group whose
-//! followers forward proposals to the leader. An *envelope* is the header in front of each body.
-//! The *group time* is the wall clock time that the leader writes to the log, so that all members
-//! see the same value. A *control entry* is written by this library and holds no application
-//! command.
+//! followers forward proposals to the leader.
+//!
+//! - An *envelope* is the header in front of each body.
+//! - The *group time* is the wall clock time that the leader writes to the log, so that all members
+//!   see the same value.
+//! - A *fence* is an entry that invalidates its sender's forwarded commands that are still in
+//!   flight.
+//! - A *control entry* is written by this library and holds no application command.
 //!
 //! ```text
 //! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes] body

@@ -153,6 +153,7 @@ impl NodeImpl {
         let inbox = Arc::clone(&self.inbox);
         let handle = Arc::clone(&self.fsm);
         let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
+        // `run` only creates the worker's future, which is spawned below.
         let worker_task = self.fsm.thread.run(worker);
         let target = match self.options.apply_mode {
             ApplyMode::Inline => SpawnTarget::Loop,
@@ -253,7 +254,7 @@ impl NodeImpl {
         self.watch_leader().until(has_ended).await.error.unwrap_or_else(Status::ok)
     }
 
-    /// Returns a watch that wakes when this node's role or its leader changes.
+    /// Returns a watch that wakes when this node's role changes, or when the leader changes.
     pub(super) fn watch_leader(&self) -> StatusWatch {
         StatusWatch::for_leadership(Arc::clone(&self.view))
     }
@@ -266,6 +267,7 @@ impl FsmHost for NodeImpl {
     }
 
     fn is_shutting_down(&self) -> bool {
+        // Roles are ordered, and `Shutting` (shutting down) is followed only by `Shutdown`.
         self.view.role() >= Role::Shutting
     }
 

@@ -98,8 +98,11 @@ impl NodeImpl {
         extract_command: Option<ExtractCommand>,
     ) -> Arc<Self> {
         let id = state.id().clone();
+        // This option, which keeps its SOFAJRaft name, is the capacity of each of the node's
+        // queues.
         let capacity = options.raft.disruptor_buffer_size as usize;
         let fsm = Arc::new(FsmThread::new(capacity));
+        // The FSM worker also runs the completion callbacks of tasks.
         let done_queue = Arc::clone(&fsm) as Arc<dyn DoneQueue>;
         let status = NodeStatus::new(id.group.clone(), id.peer.clone());
         let snapshot_bytes =

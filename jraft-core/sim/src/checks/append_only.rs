@@ -12,7 +12,8 @@ pub struct AppendOnly;
 impl Check for AppendOnly {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
-        // `facts` is updated after the checks run, so it still holds the previous inspection.
+        // `facts` is updated after the checks run, so it still holds the previous inspection. A
+        // node is "leader-like" if it is the leader, including while it transfers its leadership.
         let previous = &facts.nodes[*node];
         if view.last_log() == previous.last
             || !previous.role.is_leader_like()

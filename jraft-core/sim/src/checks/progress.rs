@@ -28,7 +28,7 @@ const MAX_TIMEOUTS: u64 = 10;
 /// The number of additional election rounds for which a member with priority 0 waits before it
 /// campaigns, after all other members have had their chance. This check allows two election
 /// timeouts per round.
-const PRIORITY_0_TIMEOUTS: usize = 5;
+const PRIORITY_0_EXTRA_ROUNDS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
 /// installing node is needed for a quorum.
@@ -126,6 +126,8 @@ impl Check for Progress {
         let has_quorum = is_quorum(conf, is_up) && !is_bootstrap_blocked;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
+        // A leader with nothing left to commit is excused only in the second phase, in which
+        // `window.quorum` is empty.
         let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();
         if is_commit_optional || facts.committed.len() > window.initial_commit_count {
             (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
@@ -154,8 +156,8 @@ impl Check for Progress {
 fn commit_timeout(facts: &Facts) -> u64 {
     let options = &facts.options;
     let timeout = options.election_timeout_ms + options.raft.max_election_delay_ms;
-    // If a leader's last request was lost, it sends nothing more to that node until the request
-    // times out.
+    // If a leader's last request to a follower was lost, the leader sends that follower nothing
+    // more until the request times out.
     let request_timeout = options.rpc.rpc_default_timeout;
     (election_timeouts_until_commit(&facts.peers) * timeout + request_timeout) * 1_000_000
 }
@@ -167,7 +169,7 @@ pub fn election_timeouts_until_commit(peers: &[PeerId]) -> u64 {
     priorities.sort_unstable();
     priorities.dedup();
     let has_priority_0 = priorities.contains(&PeerId::PRIORITY_NEVER);
-    let rounds = priorities.len() + if has_priority_0 { PRIORITY_0_TIMEOUTS } else { 0 };
+    let rounds = priorities.len() + if has_priority_0 { PRIORITY_0_EXTRA_ROUNDS } else { 0 };
     MAX_TIMEOUTS + 2 * (rounds as u64 - 1)
 }
 
@@ -213,6 +215,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
+    /// Returns a leader in term 3 whose log has nine entries, of which `committed` are committed.
     fn leader(committed: u64) -> FakeNode {
         FakeNode::new(Role::Leader, 3, &[3; 9]).committed(committed)
     }
@@ -321,7 +324,7 @@ mod tests {
         world.inspect(0, &leader(2)).unwrap();
         world.inspect(2, &FakeNode::new(Role::Candidate, 8, &[])).unwrap();
         assert_violates(&world.inspect(1, &FakeNode::new(Role::Follower, 4, &[3; 9])), "I-28");
-        // A node that rejoins may have a newer term.
+        // When node 2 joins the healthy quorum, its higher term may legitimately depose the leader.
         world.observe(&Observation::HealthyQuorum { members: &[0, 1, 2] }).unwrap();
         world.inspect(1, &FakeNode::new(Role::Follower, 8, &[3; 9])).unwrap();
     }

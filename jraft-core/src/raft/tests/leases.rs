@@ -49,12 +49,14 @@ impl Group {
     fn regain_lease(&mut self) {
         self.advance_ms(1000);
         self.heartbeat_round();
+        // The `StepDown` timer runs the leader's periodic quorum check.
         self.fire(0, TimerKind::StepDown);
         self.heartbeat_round();
         assert_eq!((self.state(0).role(), self.lease_index()), (Role::Leader, Some(2)));
     }
 
-    /// Delivers one round of messages in which `members` act like SOFAJRaft, which grants no lease.
+    /// Delivers one round of requests and responses. `members` act like SOFAJRaft nodes: their
+    /// responses grant no lease.
     fn round_with_sofajraft(&mut self, members: &[usize]) {
         self.deliver_if(Packet::is_request);
         for packet in self.net.iter_mut().filter(|packet| members.contains(&packet.from)) {
@@ -160,6 +162,7 @@ fn voter_bound_by_lease_rejects_late_vote_request() {
     // Node 2 grants its vote once it, too, has lost contact with the leader.
     group.isolate(0);
     group.advance_ms(1000);
+    // The `Vote` timer ends node 1's current campaign, and the `Election` timer starts a new one.
     group.fire(1, TimerKind::Vote);
     group.fire(1, TimerKind::Election);
     group.settle();
@@ -248,6 +251,7 @@ fn wall_clock_jumps_do_not_affect_lease() {
 #[test]
 fn transfer_suspends_lease_until_quorum_renews_it() {
     let mut group = group_with_lease(3);
+    // Node 0 transfers its leadership to node 1.
     let _response = group.transfer(0, Some(1));
     assert_eq!(group.state(0).role(), Role::Transferring);
     assert_eq!(group.lease_index(), None);
@@ -347,6 +351,7 @@ fn transfer_avoids_recently_restarted_member() {
         group.restart(restarted);
         group.advance_ms(500);
         group.heartbeat_round();
+        // With `None` as the target, the leader chooses its successor.
         let _response = group.transfer(0, None);
         group.settle();
         // The successor is the other follower.

@@ -49,6 +49,7 @@ impl SingleNode {
     }
 
     fn without_snapshot(recovered: Recovered, configure: impl FnOnce(&mut NodeOptions)) -> Self {
+        // `supported` means that the node has snapshot storage.
         let snapshot = OpenedSnapshot { supported: true, ..Default::default() };
         Self::recover(recovered, snapshot, configure)
     }

@@ -81,6 +81,7 @@ fn leader_with_stalled_log_reads_transfers_leadership() {
         "the leader must tolerate a short stall"
     );
     run_heartbeats(&mut group, 0, 1000);
+    // Node 0 has stepped down, so it reports the outcome of its pending task as unknown.
     assert_eq!((group.outcome(task), group.state(1).role()), ("unknown", Role::Leader));
     run_heartbeats(&mut group, 1, 1000);
     assert_eq!(group.state(1).committed(), group.state(1).last_log().index);
@@ -165,6 +166,7 @@ fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
 #[test]
 fn busy_peer_is_retried_with_backoff_and_without_pipelining() {
     let mut options = NodeOptions::default();
+    // Send one entry per request.
     options.raft.max_entries_size = 1;
     let mut group = Group::with_options(2, options);
     group.elect(0);

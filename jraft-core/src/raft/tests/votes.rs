@@ -3,6 +3,10 @@
 //!
 //! The request helpers, such as `group.vote(from, to, term, ..)`, take node numbers and then a
 //! term. `at(index, term)` is a log ID, and `data(index, term)` is a log entry.
+//!
+//! `vote_result()` and `timeout_now_result()` return the response as `(term, accepted)`, and
+//! `append_result()` as `(term, success, last log index)`. They return `None` while there is no
+//! response.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{LogId, NodeOptions, RaftError, Status};
@@ -249,6 +253,7 @@ fn pre_vote_changes_no_state() {
     group.members[0].state.as_mut().unwrap().election.pre_vote_grant.grant(&peer(1), granted_at);
     assert_eq!(format!("{:?}", group.state(0)), original_state);
     assert_eq!(group.members[0].timers, timers);
+    // No save of the term or vote is queued.
     assert!(!group.disk(0).is_next_write_meta());
 }
 

@@ -1,6 +1,8 @@
 //! Tests for simulated crashes, and for disk and file handles that a crashed process still holds.
 //!
-//! `path("f")` is `/d/f`: the tests keep their files in the directory `/d`.
+//! `path("f")` is `/d/f`: the tests keep their files in the directory `/d`. The argument of
+//! `SimDisk::new` is a random seed, and `disk.fork()` returns an independent copy of the disk,
+//! including its unsynced changes.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,9 @@
 //!
 //! The *active* segment receives the appends. A *prepared* segment has been created in advance, and
 //! becomes active next.
+//!
+//! The helpers are `entries(indexes, term)`, `sized_entry(index, term, bytes)`,
+//! `read(reader, first_index, count)` and `open_at(disk, directory, segment_bytes)`.
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::Durable;
@@ -192,6 +195,7 @@ fn first_index_survives_crash_after_compaction() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
+    // Fail the next rename, which would retire a segment, and all operations after it.
     disk.fail_after(0, |op| matches!(op, Op::Rename(..)));
     log.sync().unwrap();
     let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();

@@ -115,7 +115,8 @@ struct Outcome {
 pub struct AppChecker {
     spec: Arc<AppSpec>,
     reference: Mutex<ReferenceInstance>,
-    /// The number of completed client sessions.
+    /// The number of completed client sessions. A session is one execution of the client code that
+    /// the test supplies.
     sessions: AtomicU64,
 }
 
@@ -167,7 +168,7 @@ impl AppChecker {
         self.reference.lock().app.as_ref().and_then(|app| app.wake_at())
     }
 
-    /// Counts a completed client session.
+    /// Counts a completed execution of the test's client code.
     pub fn count_session(&self) {
         self.sessions.fetch_add(1, Ordering::Relaxed);
     }

@@ -15,6 +15,7 @@ impl Scenario {
     /// Starts nodes, and waits until each is running or has crashed.
     pub(super) fn start(&self, nodes: &[usize]) {
         nodes.iter().for_each(|&node| self.world.ensure_running(node));
+        // A running node has a handle, and a crashed node has no process ID.
         let is_done = |scenario: &Self, node| {
             scenario.node(node).is_some() || scenario.world.executor.pid(node).is_none()
         };

@@ -19,11 +19,11 @@
 //!
 //! # State machines
 //!
-//! A state machine that panics or fails on an entry halts there until the node is restarted. The
-//! node still stores entries, stores the leader's snapshots without loading them, and votes,
-//! because the quorum may depend on this node. It rejects reads, saves no snapshots of its own, and
-//! campaigns only after 10 election timeouts without a leader. A leader whose state machine has
-//! halted transfers its leadership.
+//! A state machine that panics or fails on an entry halts at that entry until the node is
+//! restarted. The node still stores entries, stores the leader's snapshots without loading them,
+//! and votes, because the quorum may depend on this node. It rejects reads, saves no snapshots of
+//! its own, and campaigns only after 10 election timeouts without a leader. A leader whose state
+//! machine has halted transfers its leadership.
 //!
 //! # Log hash check
 //!
