@@ -30,11 +30,11 @@ impl Admin {
         let start_time =
             args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
         if args.timeline {
-            let records = timeline(records);
-            let lines =
-                records.iter().filter(|record| record.at >= start_time).map(Record::to_string);
-            let text = lines.collect::<Vec<_>>().join("\n");
-            return Ok(Output::new(text + &missing, json!({ "records": records })));
+            let mut records = timeline(records);
+            records.retain(|record| record.at >= start_time);
+            let text = records.iter().map(Record::to_string).collect::<Vec<_>>().join("\n");
+            let json = json!({ "records": records, "missing": evidence.missing });
+            return Ok(Output::new(text + &missing, json));
         }
         let mut changes = explain(records);
         changes.retain(|change| change.at >= start_time);

@@ -391,6 +391,8 @@ fn admin_tool_explains_leader_changes() {
     let (_, timeline) = admin.json(&["why", "--timeline"]);
     let lines: Vec<String> =
         timeline["records"].as_array().unwrap().iter().map(Value::to_string).collect();
+    let (_, latest) = admin.json(&["why", "--timeline", "--since", "1ms"]);
+    assert!(latest["records"].as_array().unwrap().len() < lines.len(), "{latest}");
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("x.jsonl");
     let run_why = |text: &str| {

@@ -65,8 +65,7 @@ fn assert_injected(error: &StorageError) {
 /// accepts more entries. Returns `false` if the script finished before reaching `op_index`.
 ///
 /// If `second_crash` is set, the first recovery is interrupted by another crash, at the given
-/// operation. The mode in `second_crash` then applies to the crash before that recovery, and `mode`
-/// to the crash that interrupts it.
+/// operation.
 fn run_and_crash_at(
     script: &[Call],
     op_index: usize,
@@ -88,14 +87,16 @@ fn crash_runner_at(
         Ok(()) => return false,
         Err(error) => assert_injected(&error),
     }
-    if let Some((op_index, mode)) = second_crash {
+    let mut last_mode = mode;
+    if let Some((recovery_op_index, second_mode)) = second_crash {
         runner.stop();
         runner.disk = runner.disk.crash(mode);
-        runner.disk.fail_after(op_index, /* filter */ |_| true);
+        runner.disk.fail_after(recovery_op_index, /* filter */ |_| true);
         let _ = runner.open();
+        last_mode = second_mode;
     }
     runner
-        .crash(mode)
+        .crash(last_mode)
         .unwrap_or_else(|error| panic!("after a crash at {op_index}, {mode:?}: {error}"));
     runner.assert_matches_model();
     let later_calls = [Call::Append(2, 0), Call::Sync, Call::Append(1, 9000), Call::Sync];
