@@ -50,6 +50,7 @@ fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
         term: Term(term),
         last_log: LogId::NONE,
         pre_vote,
+        // A candidate with an empty log can only win a unanimous election.
         needs_all_votes: true,
     })
 }
@@ -196,6 +197,7 @@ fn leader_watch_is_not_woken_by_appends() {
         assert!(poll_once(pin!(full_watch.changed())).is_ready());
         assert!(poll_once(leader_change.as_mut()).is_pending());
         service.shutdown().await;
+        // Roles are ordered, so this means that the node is shutting down or has shut down.
         assert!(leader_change.await.role >= Role::Shutting);
     });
 }

@@ -48,8 +48,8 @@ pub enum Rejection {
 }
 
 /// The error message for calls after shutdown. It names a common mistake: a handle does not keep
-/// its node alive, so `start(..).await?.handle().clone()` drops the service and thereby shuts the
-/// node down.
+/// its node alive, so an application that keeps only `start(..).await?.handle().clone()` drops the
+/// service and thereby shuts the node down.
 pub(crate) const NODE_SHUT_DOWN: &str =
     "the node has shut down; was its `RaftGroupService` dropped?";
 

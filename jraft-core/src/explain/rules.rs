@@ -164,6 +164,7 @@ fn describe_removal(term_end: &TermEnd<'_>) -> String {
 
 /// Matches if the leader has no step-down record, and a follower found the leader's port closed.
 fn process_exit(term_end: &TermEnd<'_>) -> Option<Finding> {
+    // A follower records `Killed` when it finds the leader's port closed.
     let saw_closed_port = |follower: &FollowerView<'_>| follower.cause == Cause::Killed;
     (term_end.step_down_record().is_none()
         && term_end.follower_views().any(|follower| saw_closed_port(&follower)))

@@ -351,6 +351,7 @@ fn no_leader_diagnosis_uses_current_reports() {
     let early_reports = no_leader(killed(), "c:1", 0, Cause::NoQuorum);
     let early_reports = no_leader(early_reports, "b:1", 3000, Cause::SplitVote);
     assert_eq!(code(&early_reports), Some(Cause::NoQuorum));
+    // `facts` holds the records that support a diagnosis.
     let term_end = explain(&early_reports.0).pop().unwrap();
     assert!(
         term_end.facts.iter().all(|record| !matches!(record.kind, RecordKind::NoLeader { .. })),

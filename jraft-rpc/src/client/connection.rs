@@ -53,7 +53,8 @@ pub(super) struct Connection {
     /// Notified when a new call has an earlier deadline than all pending calls.
     pub(super) timer_wakeup: Notify,
     pub(super) close_signal: Notify,
-    /// Notified when the server responds with `ENOENT`: it has no such node or processor.
+    /// Notified when the server responds with `ENOENT`, which means that it has no node or handler
+    /// for the request.
     pub(super) node_not_found: Notify,
     /// The time of the last read, in [`MonoTime`] nanoseconds.
     pub(super) last_read_at: AtomicU64,
@@ -280,6 +281,7 @@ impl Connection {
                 session = self.run_session(not_before) => session,
             };
             not_before = session.started_at + backoff.min_delay();
+            // A session was healthy if it received a frame or stayed open for a minimum duration.
             let idle_timeout = if session.was_healthy {
                 backoff.reset();
                 // Reconnect without backoff, and queue calls in the meantime.
@@ -426,8 +428,8 @@ const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 const MAX_CALLS: usize = 65_536;
 /// A connection that is lost with no call in flight reconnects only if it was used within this
 /// period. A server at its connection limit evicts connections that have been idle for this long.
-/// An evicted connection therefore does not reconnect immediately and occupy another of the
-/// server's slots.
+/// An evicted connection therefore stays closed until its next call, instead of immediately
+/// counting toward the server's limit again.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
 /// How long after the last call to keep retrying a failed connection.
 const RETRY_WINDOW: Duration = Duration::from_secs(60);

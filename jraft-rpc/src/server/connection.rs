@@ -191,6 +191,7 @@ impl Connection {
             {
                 return None;
             }
+            // For an ordered request, reserve the position of its response in the send order.
             let is_ordered = handler == Handler::NodeInOrder;
             let position = is_ordered.then(|| state.order.reserve(&request.header));
             Some(state.in_flight.add(Request {

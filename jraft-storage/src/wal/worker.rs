@@ -17,7 +17,7 @@ use jraft_spi::storage::StorageError;
 
 use super::pool::{FILL_CHUNK_BYTES, FILL_RATIO, Pool, Urgency};
 
-/// Runs [`Pool::run_step`] on a worker thread.
+/// Runs the background work of a log's segment pool ([`Pool::run_step`]) on a worker thread.
 pub(super) struct FileWorker {
     env: Env,
     is_busy: Arc<AtomicBool>,
@@ -96,6 +96,7 @@ impl Throttle {
                 self.idle_time = Duration::ZERO;
                 self.written_bytes = progress.written_bytes;
             }
+            // `urgency` indicates whether the next segment will be ready in time.
             let is_due = match progress.urgency {
                 Urgency::SegmentReady => false,
                 Urgency::OnSchedule => {

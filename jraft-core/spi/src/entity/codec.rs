@@ -79,6 +79,7 @@ impl LogEntry {
             checksum: self.checksum.map(u64::cast_signed),
             learners: encode_peers(|conf| &conf.learners),
             old_learners: encode_peers(|conf| &conf.old_learners),
+            // An incarnation is the ID of a member's data directory.
             incarnations: self
                 .conf
                 .as_ref()

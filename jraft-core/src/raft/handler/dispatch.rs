@@ -15,6 +15,7 @@ impl NodeState {
             Event::Start => self.on_start(step),
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
+            // `Halted` and `Applied` are reports from the state machine.
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::Timer(kind) => self.on_timer(kind, step),

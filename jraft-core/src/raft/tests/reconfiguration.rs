@@ -58,6 +58,7 @@ fn membership_change_without_leader_fails_with_eperm() {
 
 #[test]
 fn peers_join_one_at_a_time_and_only_when_up() {
+    // Four nodes, of which only node 0 is in the initial configuration.
     let mut group = Group::with_initial_members(4, &[0]);
     commit(&mut group, 0, 10);
     let add = |i| Change::add_peers([peer(i)]);

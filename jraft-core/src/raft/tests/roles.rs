@@ -26,6 +26,8 @@ use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
 
+/// Returns a group without a leader, in which each log holds one entry. A majority can therefore
+/// elect a leader. With empty logs, the first election would have to be unanimous.
 fn bootstrapped(size: usize) -> Group {
     Group::bootstrapped(size, NodeOptions::default())
 }
@@ -141,6 +143,7 @@ impl Voter {
 fn role_term_and_vote_follow_sequential_model() {
     for seed in 0..100 {
         let mut next_random = SeededRng::new(seed).stream("events");
+        // The node starts in term 1, has not voted, and has two entries of term 1.
         let image = DiskImage { meta: meta_with_vote(1, None), log: log(&[1, 1]) };
         let mut group = Group::from_images(NodeOptions::default(), vec![image], "a:1,b:1,c:1");
         let mut model = Voter { role: Role::Follower, term: 1, vote: None };
@@ -211,7 +214,7 @@ fn node_steps_down_on_higher_term_in_vote_response() {
         group.fire(0, TimerKind::Election);
         group.settle_except(|packet| packet.kind() == kind);
         let request = group.take(|packet| packet.kind() == kind).remove(0);
-        group.respond(request, Ok(vote_response(4, true)));
+        group.respond(request, Ok(vote_response(/* term */ 4, /* granted */ true)));
         group.settle();
         assert_role(&group, 0, Role::Follower, 4);
         assert_eq!(group.disk(0).durable.meta, meta_with_vote(4, None));
@@ -345,6 +348,7 @@ fn callbacks_get_sofajraft_status_codes() {
     let higher_term_response = stop_reason(0, |group| {
         group.fire(0, TimerKind::Heartbeat);
         let request = group.take(|_| true).remove(0);
+        // The follower rejects the heartbeat with term 2.
         group.respond(request, Ok(append_response(2, false, None)));
         group.settle();
     });

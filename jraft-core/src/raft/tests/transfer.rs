@@ -176,6 +176,7 @@ fn timeout_now_waits_for_commit_and_catch_up() {
     group.settle();
     let _response = group.transfer(0, Some(2));
     let task = group.propose(0, 1);
+    // The target persists only the first of the two new entries.
     group.write_next_log_change(2);
     group.sync_log(2);
     group.settle();

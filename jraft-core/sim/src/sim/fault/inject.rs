@@ -38,6 +38,7 @@ impl World {
             Action::Backup(node) => self.back_up(*node),
             Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
+            // Sends the node requests from another group that has the same name.
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),
             Action::Snapshot(node) => self.request_snapshot(*node),
             Action::Transfer(node) => self.request_transfer(*node),
@@ -143,6 +144,7 @@ impl World {
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
             Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
+            // Splits the group into two halves. Only `node` stays connected to both.
             Action::Bridge(node) => {
                 let is_in_first_half = move |index: usize| index < nodes / 2;
                 Box::new(move |from, to| {
@@ -204,6 +206,7 @@ impl World {
         self.set_net_profile(NetProfile::default());
         // A rate of 0 removes the bandwidth limit.
         self.net.bandwidth.iter().for_each(|bandwidth| bandwidth.downlink.set_rate(0));
+        // Messages that were delayed before the network healed can arrive until this time.
         let last_arrival = self.net.links.lock().last_arrival;
         self.observer.checker.lock().facts.last_delayed_arrival = last_arrival;
     }
@@ -219,16 +222,17 @@ impl World {
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];
         sim_node.armed_faults.lock().disarm();
+        // The minimum and maximum latency of a healthy disk, in microseconds.
         *sim_node.latency.lock() = DiskLatency { log: (100, 400), meta: (100, 400) };
         sim_node.disk.set_capacity(None);
         let wall_time = self.executor.max_correct_wall_time().filter(|_| self.plan().forwarding);
         self.executor.with_clock(Some(node), |clock, now| {
             clock.set_drift(now, 0);
-            // Set this wall clock to the most advanced correct one. The group time (a clock
-            // replicated through the log) follows the median of the voters' wall clocks but never
-            // decreases, so it could otherwise stall until the lagging clocks have caught up. Only
-            // groups that forward proposals have a group time, so `wall_time` is `None` for other
-            // plans.
+            // Set this wall clock to the latest time on any clock that is not skewed. The group
+            // time (a clock replicated through the log) follows the median of the voters' wall
+            // clocks but never decreases, so it could otherwise stall until the lagging clocks have
+            // caught up. Only groups that forward proposals have a group time, so `wall_time` is
+            // `None` in runs without forwarding.
             wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
         });
         self.executor.resume_disk(node);

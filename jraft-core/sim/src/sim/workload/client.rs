@@ -17,9 +17,9 @@ use crate::sim::observer::Observer;
 use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 
-/// The smallest allowed values of the minimum and the maximum think time (a client's pause between
-/// operations) after the fault phase, in microseconds. Most of the simulated time comes after that
-/// phase, and frequent operations would then only slow down the run.
+/// Lower bounds on the two ends of the think time range after the fault phase, in microseconds. The
+/// think time is a client's pause between operations. Most of the simulated time comes after the
+/// fault phase, and frequent operations would then only slow down the run.
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.

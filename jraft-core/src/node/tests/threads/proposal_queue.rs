@@ -96,6 +96,7 @@ impl Fixture {
         loop {
             let is_closed = !block_on(self.inbox.take(&mut events));
             events.clear();
+            // Wait until the queue stops growing, so that tasks are taken in batches.
             batching.wait(&clock, || self.proposals.len());
             loop {
                 assert!(self.proposals.len() <= CAPACITY);

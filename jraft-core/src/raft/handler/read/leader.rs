@@ -110,8 +110,8 @@ impl Leadership {
         times.get(times.len().checked_sub(voters.quorum())?).copied().flatten()
     }
 
-    /// Sends a heartbeat to each voter, unless a request was already sent to it since the latest
-    /// read arrived.
+    /// Sends a heartbeat to each voter that has not been sent a request since the latest read
+    /// arrived.
     fn confirm_leadership(&mut self, conf: &ConfigurationEntry, log: &Log, step: &mut Step) {
         let Some(last_read_at) = self.reads.back().map(|batch| batch.at) else { return };
         let voters =

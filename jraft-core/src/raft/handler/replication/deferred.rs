@@ -62,6 +62,7 @@ impl NodeState {
             Deferred::Vote { term, candidate, reply } => {
                 self.respond_to_persisted_vote(term, &candidate, reply, step);
             }
+            // A leader's log conflicts with an entry that this node has committed.
             Deferred::FailOnDivergence(divergence) => {
                 self.on_error(&Reason::CommittedConflict(divergence).status(), step)
             }
@@ -88,6 +89,7 @@ impl NodeState {
             term: self.term,
             success,
             last_log_index: ack.last_log_index.filter(|_| success),
+            // The ID of this node's data directory.
             incarnation: self.membership.incarnation,
             lease: ack.lease,
             report: MemberReport::default(),
