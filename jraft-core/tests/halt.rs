@@ -294,8 +294,8 @@ fn halted_member_receives_no_snapshot_until_restart() {
     });
 }
 
-/// The leader sends the wiped member a new snapshot that includes the entry, so the member never
-/// applies the entry itself.
+/// The leader sends the wiped member a new snapshot that includes the [`POISON`] entry, so the
+/// member never applies that entry itself.
 #[test]
 fn wiped_member_skips_entry_that_halted_it() {
     in_virtual_time(async {
@@ -460,6 +460,7 @@ fn halt_logs_index_and_cause_and_remedy() {
             builder.runtime(&runtime()).in_memory(&Network::new()).options(short_timeout_options());
         let service = builder.start(Sum::default()).await.unwrap();
         wait_for_status(service.node(), |status| status.role == Role::Leader).await;
+        // The state machine `Sum` returns an error when it applies the number `FAIL`.
         service.node().propose::<i64>(encode_number(FAIL)).await.unwrap_err();
         let line = "the state machine has halted at entry 2: injected failure. Restart this member \
                     with a fixed binary or, if the leader runs the same binary, has applied the \

@@ -121,9 +121,10 @@ async fn three_pods_bootstrap_and_fourth_waits_to_be_added() {
     fourth.wait_for_status(ready, 200).await;
 }
 
-/// TLS is enabled in three rolling restarts (rounds), which differ in the variable `PLAIN`, the
-/// flags that permit plaintext connections. The patch `kubernetes-tls.yaml` sets `PLAIN` for the
-/// first round. The values for the other two rounds are copied from `docs/deploy/README.md`.
+/// TLS is enabled in three rolling restarts (rounds). They differ only in the variable `PLAIN`,
+/// which holds the flags that permit plaintext connections. The patch `kubernetes-tls.yaml` sets
+/// `PLAIN` for the first round. The values for the other two rounds are copied from
+/// `docs/deploy/README.md`.
 #[tokio::test]
 #[ignore = "takes several seconds"]
 async fn pods_enable_tls_in_three_rounds() {

@@ -1,4 +1,7 @@
 //! An in-process three-node group with file storage and the Bolt transport.
+//!
+//! A [`World`] supplies the clock and the network: either virtual time and in-memory pipes, or real
+//! time and TCP.
 
 use std::fs;
 use std::net::TcpStream;

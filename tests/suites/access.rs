@@ -258,6 +258,7 @@ impl World {
         let files = self.certificate(&[NAMES[index]]).members(NAMES.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);
         let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
+        // `in_memory` supplies only the storage here, because `rpc` replaces its network.
         let mut builder = RaftGroupService::builder("g", peers[index].as_str())
             .initial_conf(peers.join(","))
             .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())

@@ -22,6 +22,7 @@ struct Bank {
     accounts: BTreeMap<u64, i64>,
     /// The latest recipient of each sender.
     recipients: HashMap<u64, u64>,
+    /// Never read. Its order differs between replicas, which must not count as a divergence.
     senders: HashSet<u64>,
     /// Where the injected bugs store their nondeterministic result.
     last_value: u64,

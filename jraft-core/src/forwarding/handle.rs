@@ -122,8 +122,7 @@ impl RawHandle {
     }
 
     /// Submits a command that already starts with its `envelope` header. `id` is the request ID in
-    /// that header, and `version` is the application version that the command requires. The
-    /// returned `Delivery` is the future of the command's result.
+    /// that header, and `version` is the application version that the command requires.
     pub(crate) fn submit_encoded(
         &self,
         id: Option<RequestId>,

@@ -112,6 +112,8 @@ struct RunLoop<T: Worker> {
 
 impl<T: Worker> RunLoop<T> {
     async fn run(mut self) {
+        // `take` waits for work and moves it into `batch`. It returns `false` once the queue is
+        // closed and empty.
         while self.queue.take(&mut self.batch).await {
             self.batch.reverse();
             while let Some(work) = self.batch.pop() {

@@ -12,12 +12,12 @@ const RELOAD_WAIT_MS: u64 = 11_000;
 fn reloads_only_consistent_files() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut server = fixture.start_server(fixture.issue_files(&["server"])).await;
         let client = fixture.client(fixture.issue_files(&["b"]));
-        ping(&client, &port.endpoint).await.unwrap();
+        ping(&client, &server.endpoint).await.unwrap();
         let path = fixture.create_dir("server");
-        let reloads = |port: &TestServer| {
-            let tls = port.listener.stats().tls.unwrap();
+        let reloads = |server: &TestServer| {
+            let tls = server.listener.stats().tls.unwrap();
             (tls.reloads, tls.failed_reloads)
         };
 
@@ -26,17 +26,17 @@ fn reloads_only_consistent_files() {
         let [certificate, key] = fixture.authority.sign(&certificate_params(&["server"]));
         std::fs::write(path.join("own.pem"), &certificate).unwrap();
         wait_ms(3 * RELOAD_WAIT_MS).await;
-        port.expect_log("own.key: key does not match").await;
-        assert_eq!(reloads(&port), (0, 1), "the failure must be counted once");
-        ping(&fixture.client(fixture.issue_files(&["c"])), &port.endpoint).await.unwrap();
+        server.expect_log("own.key: key does not match").await;
+        assert_eq!(reloads(&server), (0, 1), "the failure must be counted once");
+        ping(&fixture.client(fixture.issue_files(&["c"])), &server.endpoint).await.unwrap();
 
         std::fs::write(path.join("own.key"), &key).unwrap();
         wait_ms(RELOAD_WAIT_MS).await;
-        port.expect_log("reloaded TLS certificates").await;
-        assert_eq!(reloads(&port), (1, 1));
-        ping(&fixture.client(fixture.issue_files(&["d"])), &port.endpoint).await.unwrap();
+        server.expect_log("reloaded TLS certificates").await;
+        assert_eq!(reloads(&server), (1, 1));
+        ping(&fixture.client(fixture.issue_files(&["d"])), &server.endpoint).await.unwrap();
         // The existing connection is unaffected.
-        ping(&client, &port.endpoint).await.unwrap();
+        ping(&client, &server.endpoint).await.unwrap();
         assert_eq!(client.stats()[0].lost, 0, "no call may lose its connection");
     });
 }
@@ -50,8 +50,8 @@ fn revokes_connections_of_removed_ca_or_name() {
         let cert_and_key = fixture.authority.sign(&certificate_params(&["server"]));
         let files = write_tls_files(&fixture.create_dir("server"), &cert_and_key, &both_cas);
         let net = fixture.net(&env(), files.clone());
-        let port_net = Arc::clone(&net);
-        let mut port = TestServer::open(|_| port_net).await;
+        let server_net = Arc::clone(&net);
+        let mut server = TestServer::open(|_| server_net).await;
         let old_client = fixture.client(write_tls_files(
             &fixture.create_dir("old"),
             &fixture.authority.sign(&certificate_params(&["b"])),
@@ -63,7 +63,7 @@ fn revokes_connections_of_removed_ca_or_name() {
             &both_cas,
         ));
         for client in [&old_client, &new_client] {
-            ping(client, &port.endpoint).await.unwrap();
+            ping(client, &server.endpoint).await.unwrap();
         }
         // The server switches to the new CA, and stops trusting the old one.
         let _files = write_tls_files(
@@ -72,22 +72,22 @@ fn revokes_connections_of_removed_ca_or_name() {
             &new_ca.pem(),
         );
         wait_ms(RELOAD_WAIT_MS).await;
-        ping(&new_client, &port.endpoint).await.unwrap();
-        let error = ping(&old_client, &port.endpoint).await.unwrap_err();
+        ping(&new_client, &server.endpoint).await.unwrap();
+        let error = ping(&old_client, &server.endpoint).await.unwrap_err();
         assert!(error.contains("does not trust the CA of our certificate"), "{error}");
-        assert_eq!(port.listener.stats().connections.clients, 1);
+        assert_eq!(server.listener.stats().connections.clients, 1);
 
         // Change the server's TLS settings. The new client's certificate is for `c`, so the client
         // keeps its access while `c` is listed as a member, and loses it when only `d` is.
         net.change(files.clone().members(["c"])).unwrap();
         wait_ms(1).await;
-        ping(&new_client, &port.endpoint).await.unwrap();
+        ping(&new_client, &server.endpoint).await.unwrap();
         net.change(files.members(["d"])).unwrap();
         wait_ms(1).await;
         let error =
-            new_client.call(&port.endpoint, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
+            new_client.call(&server.endpoint, vote("g", 5), TIMEOUT).await.unwrap_err().to_string();
         assert!(error.contains("only members may send this request"), "{error}");
-        port.expect_log("rejected a connection").await;
+        server.expect_log("rejected a connection").await;
     });
 }
 
@@ -97,11 +97,11 @@ fn closes_connection_when_certificate_expires() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_files(&["server"]);
         let mut wall_clock = None;
-        let port = TestServer::open(|env| {
+        let server = TestServer::open(|env| {
             wall_clock = Some(FakeWallClock::install(env, /* year */ 2030));
             fixture.net(env, files)
         });
-        let mut port = port.await;
+        let mut server = server.await;
         let mut params = certificate_params(&["b"]);
         params.not_after = date_time_ymd(2050, 1, 1);
         let cert_and_key = fixture.authority.sign(&params);
@@ -110,13 +110,13 @@ fn closes_connection_when_certificate_expires() {
             &cert_and_key,
             &fixture.authority.pem(),
         ));
-        ping(&client, &port.endpoint).await.unwrap();
+        ping(&client, &server.endpoint).await.unwrap();
         wait_ms(RELOAD_WAIT_MS).await;
-        ping(&client, &port.endpoint).await.unwrap();
-        assert_eq!(port.listener.stats().tls.unwrap().handshakes, 1);
+        ping(&client, &server.endpoint).await.unwrap();
+        assert_eq!(server.listener.stats().tls.unwrap().handshakes, 1);
         wall_clock.unwrap().set_year(2050);
         wait_ms(RELOAD_WAIT_MS).await;
-        assert!(ping(&client, &port.endpoint).await.is_err());
-        port.expect_log("has expired").await;
+        assert!(ping(&client, &server.endpoint).await.is_err());
+        server.expect_log("has expired").await;
     });
 }

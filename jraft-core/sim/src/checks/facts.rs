@@ -53,7 +53,7 @@ pub struct CommittedEntry {
     pub commit_term: Term,
     /// Its fingerprint (its ID and a hash of its contents), once a state machine has applied it.
     pub fingerprint: Option<Fingerprint>,
-    /// The state hash reported by the first state machine that applied it.
+    /// The state hash reported by the first state machine that applied it, or 0 until then.
     pub state_hash: u64,
 }
 
@@ -291,6 +291,7 @@ impl Facts {
             }
         }
         let facts = &mut self.nodes[node];
+        // `is_leader_like` also covers a leader that is transferring its leadership.
         let is_still_leader = facts.role.is_leader_like() && facts.term == view.term();
         let since = facts.leader_since.filter(|_| is_still_leader).unwrap_or(self.now);
         facts.leader_since = view.role().is_leader_like().then_some(since);

@@ -70,6 +70,7 @@ pub(crate) enum Reason {
     /// `full` holds the storage error if the disk stalled because it is full.
     #[error("disk completed no write for {} ms while followers made progress{}", stalled_for.as_millis(), error_suffix(full))]
     DiskStalled { stalled_for: Duration, full: Option<Status> },
+    /// Holds the target of the transfer, and why the transfer was started.
     #[error("Raft leader is transferring leadership to {0}")]
     TransferringTo(PeerId, Cause),
 
@@ -147,8 +148,8 @@ pub(crate) enum Reason {
      was forced"
     )]
     ClusterIdMismatch(NodeId),
-    /// The incarnation is the ID of the data directory. The node changes it so that the leader
-    /// treats the node as a member that has lost data.
+    /// The incarnation is the ID of the data directory. The node generates a new one, so that the
+    /// leader treats the node as a member that has lost data.
     #[error("the data directory is a stale copy; the node is renewing its incarnation")]
     RenewingIncarnation,
 
@@ -167,11 +168,13 @@ pub(crate) enum Reason {
     NotConfirmed,
     #[error("read-index request timeout: no quorum responded to the leader")]
     ReadTimedOut,
+    /// Holds the read index, then the applied index.
     #[error(
         "read-index request timeout: applied index {1} has not reached read index {0}; the \
          state machine is slow or the node is catching up"
     )]
     ApplyTimedOut(LogIndex, LogIndex),
+    /// The leader responded to this node's ReadIndex request with an error.
     #[error("{0}")]
     LeaderRejected(Status),
     #[error("{0}")]

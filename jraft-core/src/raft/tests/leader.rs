@@ -5,6 +5,9 @@
 //! - `group.act(node, handler)` runs `handler` on the node's state, as one event loop iteration.
 //! - `group.take(filter)` removes the matching packets from the network, and returns them.
 //! - `group.settle()` delivers packets until none is in flight.
+//! - `group.fire(node, timer)` fires a timer regardless of its deadline.
+//! - `group.lose(packet)` drops a packet, so that the requesting node gets an RPC error.
+//! - `state.elect_self(..)` starts an election without a pre-vote.
 //! - `at(index, term)` is an entry ID, and `data(index, term)` is a data entry.
 //! - `append((from, to), term, prev, entries, committed)` is an AppendEntries request.
 
@@ -79,7 +82,8 @@ fn older_term_entries_are_not_committed_by_counting() {
     group.deliver_if(|packet| packet.kind() == "Vote");
     group.deliver_if(|packet| packet.kind() == "Vote");
     assert_eq!(group.state(0).role(), Role::Leader);
-    // The first probes have entry 2 as their previous entry. They fail, so entry 2 is sent.
+    // The first probes name entry 2 as their previous entry. The followers lack that entry and
+    // reject the probes, so the leader sends it.
     group.deliver_if(Packet::is_request);
     group.settle_except(carries_entry_3);
     let log_len = |i: usize| group.disk(i).durable.log.len();
@@ -187,6 +191,7 @@ fn log_read_from_earlier_term_is_discarded() {
     group.finish_meta_save(0);
     group.settle();
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Leader, 2));
+    // `version` is the version of the peer's replicator, by which a stale read is recognized.
     let LogRead { peer, version, from, limit } = group.members[0].log_reads.pop_front().unwrap();
     let old_entries = group.disk(0).written.read(from, limit);
     assert_eq!(old_entries[..2], [data(1, 1), data(2, 1)]);
@@ -498,8 +503,8 @@ fn window_bounds_requests_in_flight() {
     assert!((task..task + 15).all(|task| group.outcome(task) == "committed"));
 }
 
-/// Replicates eleven entries to the empty node 2. Returns the maximum number of entries in one
-/// request.
+/// Lets node 2, whose log is empty, catch up with a log of eleven entries. Returns the maximum
+/// number of entries in one request.
 fn max_entries_per_request(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
     options.rpc.max_frame_bytes = max_frame_bytes;

@@ -1,4 +1,5 @@
-//! Builds the node options of a plan, which may differ between members.
+//! Builds the node options of a plan (the complete description of a simulated run). The options may
+//! differ between members.
 
 use jraft_core::NodeOptions;
 

@@ -22,7 +22,7 @@ impl Write for SharedBuffer {
 }
 
 /// A plan that crashes nodes in every crash mode. It also isolates each node in turn, so that a
-/// leader appends entries that are later truncated.
+/// leader appends entries that are later truncated. The times after `at` are in microseconds.
 const PLAN: &str = "\
 seed 5
 nodes 3

@@ -59,8 +59,9 @@ impl Service {
     }
 }
 
-/// A request processor that ignores its requests. The simulator registers it only because the
-/// closure that creates a processor receives the `Node` before the service starts.
+/// A request processor that ignores its requests. The simulator needs the `Node` before the service
+/// starts, and gets it by registering a processor factory, which is called with the `Node` and
+/// returns this type.
 pub(crate) struct NoopProcessor;
 
 impl UserProcessor for NoopProcessor {

@@ -11,6 +11,7 @@ use crate::raft::state::replication::replicator::Replicator;
 use crate::report::{Check, LogReport, NodeReport, PeerReport, in_millis};
 
 impl NodeState {
+    /// Fills in `report`. `applied` is the state machine's applied index.
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
         if self.leader.is_some() && self.leadership.is_none() {
@@ -57,6 +58,8 @@ impl NodeState {
             let replicator = leadership.replicators.get(*peer);
             *peer == self.me()
                 || replicator.is_some_and(|peer| {
+                    // Only a voter that has lost its data has a pending incarnation, which is the
+                    // new ID of its data directory.
                     let awaits_readmission = peer.pending_incarnation() != 0;
                     !awaits_readmission && peer.contact.has_responded_within(contact_timeout, now)
                 })
@@ -119,6 +122,7 @@ impl NodeState {
     }
 }
 
+/// Reports on replication to one peer. `last` is the leader's last log index.
 fn peer_report(
     replicator: &Replicator,
     last: u64,

@@ -48,6 +48,7 @@ impl DataLossHistory {
             .is_none_or(|past| now.since(past.readmitted_at) >= backoff * (1 << past.doublings))
     }
 
+    /// Discards the history of peers that are no longer members.
     pub(crate) fn retain(&mut self, is_member: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| is_member(peer));
     }
