@@ -40,7 +40,8 @@ fn unanswered_request() -> Vec<u8> {
         .to_vec()
 }
 
-/// Sends a request. Returns the class of the response, or `None` if the connection is closed.
+/// Sends a request. Returns the Java class name that identifies the response's type, or `None` if
+/// the connection is closed.
 async fn call(raw_client: &mut RawClient, request: &[u8]) -> Option<String> {
     tokio::io::AsyncWriteExt::write_all(raw_client.frames.get_mut(), request).await.ok()?;
     match raw_client.frame().await? {

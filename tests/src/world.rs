@@ -46,8 +46,8 @@ struct Inner {
 enum Executor {
     /// Runs only inside [`World::block_on`].
     Virtual { runtime: tokio::runtime::Runtime, next_port: AtomicU16 },
-    /// Runs on a background thread, with a clock that follows real time, until the sender is
-    /// dropped.
+    /// Runs on a background thread, with a clock that follows real time. Dropping the
+    /// `oneshot::Sender` stops the thread.
     Paced(Option<(oneshot::Sender<()>, JoinHandle<()>)>),
 }
 

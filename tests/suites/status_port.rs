@@ -107,6 +107,7 @@ fn readiness_requires_leader_but_liveness_does_not() {
     }
     until("the process is no longer ready", TIMEOUT, || {
         let (status, checks) = get(&port, "/readyz");
+        // `[-]` marks a failed check, here the `leader` check of node c:1 in group `unit`.
         status == 503 && checks.contains("[-]unit c:1 leader")
     });
     assert_eq!(get(&port, "/livez").0, 200, "a process without a leader must stay live");
@@ -196,6 +197,7 @@ fn page_shows_new_leader_without_reloading() {
     let runtime = cluster.world().runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     let members = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
+    // Make the page show this group, whose members the port queries over RPC.
     let port = port.watch("unit".parse().unwrap(), members.parse().unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());

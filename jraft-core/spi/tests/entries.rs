@@ -1,5 +1,5 @@
 //! Tests that log entry encodings and checksums match SOFAJRaft's, and that the decoder never
-//! panics.
+//! panics. `rows` reads a table of test vectors from `tests/vectors`.
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;

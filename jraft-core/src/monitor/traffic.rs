@@ -18,6 +18,7 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
         vec![
             ("member", connections.members),
             ("client", connections.clients),
+            // Not authenticated yet, or waiting because of the connection limit.
             ("unidentified", connections.unidentified),
         ]
     }),
@@ -38,8 +39,11 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
                 // No processor is registered for the request's name.
                 ("unknown", requests.unknown),
                 ("too_large", requests.too_large),
+                // The client stopped sending in the middle of a frame.
                 ("stalled", requests.stalled),
+                // The client's certificate does not grant the required access.
                 ("forbidden", requests.forbidden),
+                // Too many other connections had an application request in flight.
                 ("busy", requests.busy),
             ]
         },
@@ -110,6 +114,7 @@ pub(super) fn write_rpc_failures(text: &mut String, nodes: &[Node]) {
             for (reason, count) in [
                 ("not_connected", stats.not_connected),
                 ("timeout", stats.timed_out),
+                // The connection closed before the response arrived.
                 ("lost", stats.lost),
             ] {
                 let labels = format!(

@@ -1,6 +1,7 @@
 //! A node's timers. A follower runs the election timer, and a candidate runs the vote timer, which
-//! limits how long it waits for votes. A leader runs the heartbeat and commit broadcast timers, and
-//! the step-down timer, which makes it check that it still has a quorum.
+//! limits how long the candidate waits for votes. A leader runs the heartbeat timer, the commit
+//! broadcast timer, which sends the commit index to idle followers, and the step-down timer, which
+//! triggers a check that the leader is still in contact with a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

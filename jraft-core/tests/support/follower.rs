@@ -91,6 +91,7 @@ impl Follower {
         options.election_timeout_ms = 600_000;
         options.raft.max_byte_count_per_rpc = 1024;
         options.raft.wal_segment_bytes = 1 << 20;
+        // Do not download snapshot files that the node already has.
         options.filter_before_copy_remote = true;
         let builder = RaftGroupService::builder("scripted", PEERS[1]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir);

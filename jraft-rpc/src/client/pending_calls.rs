@@ -16,7 +16,9 @@ use crate::convert::{Expected, ResponseError, decode_response, decode_user_respo
 /// The channel to the caller that awaits a response.
 #[derive(Debug)]
 pub(super) enum Waiter {
+    /// A Raft call, with the type of response that it expects.
     Raft(Expected, Sender<Result<RaftResponse, RpcError>>),
+    /// An application call.
     User(Sender<Result<UserMessage, RpcError>>),
 }
 

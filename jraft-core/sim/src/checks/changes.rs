@@ -39,6 +39,7 @@ pub(super) fn is_first_in_term(conf: &ConfigurationEntry, view: &dyn NodeView) -
 impl Check for Changes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        // The rule is not checked once a configuration has been forced, as by `reset_peers`.
         let Some((new, old)) = appended_conf(*view, facts).filter(|_| !facts.was_conf_forced)
         else {
             return Ok(());
@@ -62,6 +63,7 @@ impl Check for Changes {
         if view.committed() < old.id.index {
             return violation("the previous configuration is not committed");
         }
+        // A stable configuration is one that is not joint.
         match (old.is_stable(), new.is_stable()) {
             (false, _) if !new.is_stable() || !has_same_members(&new.conf, &old.conf) => {
                 violation("a joint configuration must be followed by its new configuration")

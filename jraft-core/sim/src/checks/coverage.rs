@@ -193,6 +193,8 @@ impl CoverageTracker {
             }
             Observation::Exited { node } => self.count_interrupted_install(*node),
             Observation::Resets { .. } => self.coverage.log_resets += 1,
+            // A node publishes a snapshot when it makes that snapshot its current one. `installed`
+            // means that the snapshot came from a leader.
             Observation::Publishes { node, installed: true, .. } => {
                 let node_state = &mut self.nodes[*node];
                 (node_state.is_installing, node_state.committed_before_install) =

@@ -168,6 +168,7 @@ impl Routes {
         let html = match (&group_ids[..], &overviews[..]) {
             ([], _) => page::no_nodes(group, auto_refresh),
             ([name], [overview]) => {
+                // The diagnoses explain recent leader changes. The history holds load samples.
                 let diagnoses = self.groups.diagnoses(name);
                 page::group_details(overview, &diagnoses, &self.groups.history(name), auto_refresh)
             }

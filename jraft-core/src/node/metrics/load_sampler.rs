@@ -1,6 +1,6 @@
-//! Records a sample of a node's load in the flight recorder every 10 s. When a leader change is
-//! diagnosed, the samples show whether the load had risen or the disk had slowed down, even if no
-//! monitoring system collects the node's metrics.
+//! Samples a node's load every 10 s, and adds the sample to the flight recorder, which keeps the
+//! node's recent events. When a leader change is diagnosed, the samples show whether the load had
+//! risen or the disk had slowed down, even if no monitoring system collects the node's metrics.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
@@ -35,6 +35,8 @@ impl LoadSampler {
         };
         let sample = LoadSample {
             written_entries: log_report.written_entries - self.written_entries,
+            // The histogram omits an unfinished fsync, so also use the age of the oldest write in
+            // flight (`disk_stall_ms`).
             max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations)
                 .max(log_report.disk_stall_ms),
             max_apply_ms: max_since(&apply_durations, &self.apply_durations),

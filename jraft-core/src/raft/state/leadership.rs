@@ -36,6 +36,7 @@ pub(crate) struct Leadership {
     /// The number of the last [`Version`] given to a replicator in this term. A replicator gets a
     /// new version whenever it is reset, so that responses to its earlier requests can be ignored.
     last_replicator_version: u64,
+    /// Counts acknowledgements to determine which entries are committed.
     pub(crate) ballot_box: BallotBox,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
@@ -61,7 +62,7 @@ pub(crate) struct Leadership {
     pub(crate) earliest_readmission_at: MonoTime,
     /// The leader does not ask the voters for a leader lease before this time. After a failed
     /// leadership transfer, the target may still campaign, and a lease would stop the voters from
-    /// voting for it.
+    /// voting for the target.
     pub(crate) earliest_lease_request_at: MonoTime,
     /// The number of periodic lease checks that found no valid lease. Used to log a warning.
     pub(crate) checks_without_lease: u32,

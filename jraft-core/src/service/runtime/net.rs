@@ -1,4 +1,5 @@
-//! The network shared by a runtime's listeners and clients: TCP, with TLS if it is configured.
+//! The network shared by a runtime's listeners and clients: TCP, with TLS if it is configured. The
+//! `bolt` feature enables the built-in transport, which uses SOFAJRaft's RPC protocol.
 
 use std::sync::Arc;
 
@@ -46,6 +47,8 @@ pub(in crate::service) struct SharedNet {
     base: Arc<dyn Net>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
+    /// The source addresses of recent vote requests, used to reach members whose DNS records are
+    /// stale.
     #[cfg(feature = "bolt")]
     observed_addrs: jraft_rpc::ObservedAddrs,
 }

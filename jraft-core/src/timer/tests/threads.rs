@@ -20,6 +20,7 @@ const TICK_MARGIN: Duration = Duration::from_millis(2);
 /// A repeated timer, and a count of the calls to its callback.
 struct Fixture {
     clock: Arc<ManualClock>,
+    /// The scheduler that runs jobs when they are due, including those of `timer`.
     driver: Timer,
     timer: RepeatedTimer,
     calls: SharedCounter,

@@ -48,6 +48,7 @@ fn truncates_extends_removes_and_replaces_files() {
     assert_eq!(disk.files(), [(path("f"), 3), (path("g"), 0), (path("strange"), 1)]);
     disk.create(&path("h")).unwrap();
     disk.remove_file(&path("h"));
+    // `Crash::Tear` is a power loss that keeps a random subset of the unsynced changes.
     let reappears = |seed| disk.fork().crash(Crash::Tear(seed)).exists(&path("h")).unwrap();
     assert!(!(0..20).any(reappears));
     disk.remove_file(&path("f"));

@@ -69,6 +69,7 @@ fn hook_can_crash_during_fsync() {
         assert_eq!(disk.rejected_ops_after_crash(), 1);
         disk.set_hook(None);
         let expected = if phase == HookPhase::Before { b"one" } else { b"two" };
+        // `current_handle` returns the disk as a process started after the crash would see it.
         assert_eq!(disk.current_handle().bytes(&path("f")), expected);
         disk.current_handle().open(&path("f")).unwrap().sync_data().unwrap();
     }

@@ -27,6 +27,7 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
     let is_saved = save(&mut storage, 20, installed).is_ok();
     disk.set_hook(None);
     contract::assert_snapshot(&*old_snapshot, 10);
+    // `open_and_verify` returns the newest snapshot's index and its `installed` flag.
     let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced)));
     assert!(
         newest == 20 || (newest == 10 && !is_saved),

@@ -69,6 +69,7 @@ fn print_result(seed: u64, result: &CauseResult) {
     }
     let Some(diagnosis) = &result.reported else { return };
     outln!("seed {seed}, {:?}: {}: {}", result.fault, diagnosis.code, diagnosis.text);
+    // The evidence for the diagnosis: each event's time, the member that recorded it, and its text.
     for fact in &diagnosis.facts {
         outln!("  {} {} {}", fact.at, fact.by, fact.text);
     }

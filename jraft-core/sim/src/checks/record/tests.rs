@@ -5,8 +5,10 @@
 //! Disk operations are numbered. The number passed to `on_log_flushed`, `on_log_synced`,
 //! `on_log_opened` and the corresponding snapshot and metadata methods is that of the last disk
 //! operation so far. `make_durable_below(n)` makes exactly the operations below `n` durable;
-//! initially, all are. `entries(n, terms)` returns entries with these terms, starting at index `n +
-//! 1`.
+//! initially, all are. The `on_*_opened` methods receive what a restarted node recovered.
+//!
+//! `entries(n, terms)` returns entries with these terms that follow index `n`.
+//! `fingerprint(index, term, data)` identifies one entry. The data of all entries is "x".
 
 use crate::checks::support::{FakeDisk, entries, fingerprint, peer};
 
@@ -110,6 +112,7 @@ fn tracks_durable_snapshot() {
     let (mut tracker, disk) = tracker_and_disk();
     let last_id = |index| LogId::new(LogIndex(index), Term(1));
     disk.make_durable_below(3);
+    // A sealed snapshot is completely written. Publishing makes it the current snapshot.
     tracker.on_snapshot_sealed(last_id(4));
     tracker.on_snapshot_published(3);
     assert_eq!(

@@ -46,7 +46,8 @@ impl World {
     /// whether a backup was restored.
     pub(crate) fn restore_backup(self: &Arc<Self>) -> bool {
         let stale_node = (0..self.voter_count()).find(|&node| self.has_stale_backup(node));
-        // The other voters must form a quorum to readmit the node.
+        // Readmitting the node (committing its new incarnation) needs a quorum without it, so the
+        // group must have at least three voters.
         let Some(node) = stale_node.filter(|_| self.voter_count() > 2) else { return false };
         let restorable =
             self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());

@@ -215,6 +215,7 @@ impl ConnectionEnd {
         let delay_nanos = (key.with(4).within(min_micros, max_micros) + extra_delay) * 1000;
         state.in_flight += count;
         drop(state);
+        // The digest is a hash of the whole run, used to check that the run is deterministic.
         executor.add_to_digest(key.number() ^ count as u64);
         let (end, chunk) = (self.clone(), bytes[..count].to_vec());
         let limiter = &self.net.bandwidth[self.from.node].uplink;

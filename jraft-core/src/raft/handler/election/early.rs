@@ -22,7 +22,8 @@ impl NodeState {
     ///
     /// Returns the number of election rounds in which only members of higher priority than this
     /// node may campaign. The more rounds, the longer the node waits before it campaigns. Returns
-    /// `None` if the leader may be alive, for example because a request arrived after `refused_at`.
+    /// `None` if the leader may be alive, for example because one of its requests arrived after
+    /// `refused_at`.
     pub(in crate::raft) fn on_leader_exited(
         &mut self,
         endpoint: &Endpoint,
@@ -34,6 +35,7 @@ impl NodeState {
             return None;
         }
         self.forget_leader(&Reason::LeaderExited(leader), step);
+        // Forget the last pre-vote that this node granted, so that it does not delay a campaign.
         self.election.pre_vote_grant.withdraw();
         Some(self.election.priority.campaign_rank())
     }

@@ -102,11 +102,13 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
+        // `reject_if_inactive` gives `reply` back if the node is active.
         let Some(reply) = self.reject_if_inactive(reply, step) else { return };
         let sender = &request.server;
         if self.leadership.is_none() {
             return step.reject(reply, Reason::NotLeader);
         }
+        // `contains` checks only the voters.
         if !self.conf.contains(sender) && !self.conf.is_learner(sender) {
             let reason = Reason::ReadFromNonMember(sender.clone(), Arc::clone(&self.conf));
             return step.reject(reply, reason);

@@ -37,7 +37,8 @@ pub(crate) struct HashMismatch {
 }
 
 impl LogHashCheck {
-    /// Compares a member's hash with the leader's. Returns a mismatch only when it is first found.
+    /// Compares a member's hash with the leader's. Each hash covers the entries in `(after, last]`.
+    /// Returns a mismatch only when it is first found.
     pub(crate) fn record(
         &mut self,
         peer: &PeerId,

@@ -22,7 +22,8 @@ const fn version(number: u64) -> Version {
 /// Returns the replicator of a peer that has accepted a probe at index `last`.
 ///
 /// The arguments of `record_sent` are a request's entry count and size in bytes, so
-/// `record_sent(0, 0)` records a probe. `on_accepted` returns the match index if it has advanced.
+/// `record_sent(0, 0)` records a probe. `on_accepted` returns the match index if that index has
+/// advanced. The second argument of `on_mismatch` is the last index that the peer reported.
 fn replicating(last: u64) -> Replicator {
     let peer = "b:1".parse().unwrap();
     let mut replicator = Replicator::new(peer, version(1), LogIndex(last), NOW);
