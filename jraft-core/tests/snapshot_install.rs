@@ -204,6 +204,7 @@ fn new_leader_cancels_download_from_old_leader() {
 fn handles_install_request_during_snapshot_load() {
     in_virtual_time(async {
         let (_dir, follower) = start_follower().await;
+        // The state machine's next snapshot load blocks until `pause` is dropped.
         let pause = follower.machine.load_gate.block_next();
         let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
         let slow_leader = SlowLeader::new(&follower, &old);

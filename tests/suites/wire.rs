@@ -25,7 +25,7 @@ use jraft_tests::world::World;
 const MAX_PROPOSAL_LATENCY: Duration = Duration::from_millis(100);
 /// Maximum memory growth that malformed input may cause, in KiB.
 const MAX_MEMORY_GROWTH_KIB: u64 = 64 << 10;
-/// The ID of every invalid request. `frame` uses the same ID.
+/// The ID of every invalid request. The helper `frame` hard-codes the same ID.
 const REQUEST_ID: i32 = 7;
 
 /// The expected reaction to invalid input.
@@ -299,6 +299,7 @@ fn invalid_requests_are_rejected_without_side_effects() {
         let content = &complete[22 + class(Class::AppendEntriesRequest).len() + header..];
         frame(class(Class::AppendEntriesRequest), b"", content)
     };
+    // Like SOFAJRaft, a node drops an AppendEntries request whose bolt header is empty.
     fixture.assert_reaction("entries without a header", &without_header, &Expect::Ignored);
     // 200,000 protobuf entries without data (field 7), followed by an empty data field (9).
     let oversized = [b"\x3a\x04\x08\x01\x10\x02".repeat(200_000), b"\x4a\x00".to_vec()].concat();
@@ -365,7 +366,8 @@ fn rejects_requests_for_other_group_or_peer() {
 fn tolerates_partial_frames_and_connection_floods() {
     let mut fixture = Fixture::new("unit");
     let valid_frame = frame(b"x", b"", b"");
-    // Only the header of this 64 MiB frame arrives. The node must not allocate the full size.
+    // This frame announces 64 MiB of content, but none of the content arrives. The node must not
+    // allocate the announced size.
     let partial = [&valid_frame[..18], &(64_i32 << 20).to_be_bytes(), &valid_frame[22..]].concat();
     let mut held = Vec::new();
     for _ in 0..50 {
@@ -417,6 +419,7 @@ fn check_recorded(connection: &mut RawConnection, name: &str) {
         extension.is_empty() || extension.starts_with(&INCARNATION_KEY),
         "{name}: {extension:?}"
     );
+    // The incarnation increases the content length, so exclude that field from the comparison.
     connection.received[CONTENT_LEN].copy_from_slice(&expected[CONTENT_LEN]);
     assert_eq!(connection.received, expected, "{name}");
 }

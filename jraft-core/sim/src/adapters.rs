@@ -94,6 +94,8 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         self.app.machine()
     }
 
+    /// Returns the time at which the application next asks to be woken, on the clock that the group
+    /// replicates through its log.
     fn wake_at(&self) -> Option<GroupTime> {
         self.app.wake_at()
     }

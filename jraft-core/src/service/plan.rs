@@ -59,6 +59,7 @@ pub(super) struct StartPlan {
     pub(super) meta: Box<dyn RaftMetaStorage>,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
+    /// Identifies the transport of `rpc`. Nodes that share a listener must use the same transport.
     pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
     /// The path of the data directory, and the path of a copied snapshot from which the directory
@@ -68,6 +69,7 @@ pub(super) struct StartPlan {
 }
 
 impl StartPlan {
+    /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
     pub(super) async fn execute(
         self,
         machine: Box<dyn StateMachine>,

@@ -108,7 +108,7 @@ fn failed_save_makes_all_later_operations_fail() {
         let disk = new_disk();
         let mut storage = storage(&disk);
         save(&mut storage, &meta(1, "a:1")).unwrap();
-        disk.fail_after(0, filter);
+        disk.fail_after(/* successful operations */ 0, filter);
         save(&mut storage, &meta(2, "a:1")).unwrap_err();
         let op_count = disk.ops().len();
         save(&mut storage, &meta(3, "a:1")).unwrap_err();
@@ -287,6 +287,7 @@ fn fields_unknown_to_sofajraft_round_trip() {
 
 #[test]
 fn bit_flip_never_changes_checksummed_metadata() {
+    // The file has a checksum only if a field other than the term and vote is set.
     let cluster_id = ClusterId { current: 300, parent: 0 };
     let mut expected = meta(300, "a:1");
     expected.cluster_id = cluster_id;
@@ -305,7 +306,7 @@ fn bit_flip_never_changes_checksummed_metadata() {
 /// file. This version must refuse to load such a file.
 #[test]
 fn rejects_list_of_skipped_entries_and_explains_remedy() {
-    // Both lists are flat sequences of the form `[index, term, index, term, ..]`.
+    // `skipped` and `skip_pending` are flat lists of the form `[index, term, index, term, ..]`.
     for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
         let votedfor = Some("a:1".to_owned());
         let old_message = pb::StablePbMeta {

@@ -1,7 +1,8 @@
 //! Implements [`Disk`], [`DiskFile`] and [`DiskLock`] for the simulated disk.
 //!
-//! `image` is the simulated file system. `lock_if_alive` locks the disk's state, and fails if the
-//! simulated process that owns the handle has crashed.
+//! `image` is the simulated file system, and a file's `written` is its content in the page cache.
+//! `epoch` identifies a simulated process. `lock_if_alive` locks the disk's state, and fails if the
+//! process that owns the handle has crashed.
 
 use std::ffi::OsString;
 use std::io;
@@ -107,8 +108,7 @@ impl Disk for SimDisk {
 
     fn unique_id(&self) -> u64 {
         let mut state = self.state.lock();
-        // The epoch identifies a process. A handle of a crashed process has an older epoch, and
-        // must not advance the generator.
+        // A handle of a crashed process has an older epoch, and must not advance the ID generator.
         if state.epoch == self.epoch {
             // One step of a linear congruential generator, so that the IDs are deterministic.
             state.last_unique_id =

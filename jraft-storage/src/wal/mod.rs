@@ -61,8 +61,9 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Returns the total size of all files up to which spare segments are kept. It adds three
-    /// segments to the target size, because some segments are only partly filled with live entries.
+    /// Returns the size limit for keeping spare segments, which applies to all files together. The
+    /// limit is three segments above the target size, because some segments are only partly filled
+    /// with live entries.
     const fn max_total_bytes(&self) -> u64 {
         self.target_bytes.saturating_add(3 * self.segment_bytes)
     }

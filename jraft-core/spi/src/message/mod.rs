@@ -132,8 +132,8 @@ pub struct RequestVoteResponse {
     pub term: Term,
     /// Whether the vote is granted.
     pub granted: bool,
-    /// The responder's [incarnation](ConfigurationEntry::incarnation), or 0 if not reported
-    /// (extension).
+    /// The responder's [incarnation](ConfigurationEntry::incarnation), which identifies its data
+    /// directory, or 0 if not reported (extension).
     pub incarnation: u64,
     /// The reason for a rejection, for diagnostics (extension).
     pub rejection: Option<VoteRejection>,
@@ -241,8 +241,8 @@ pub struct AppendEntriesResponse {
     /// The responder's last log index. Set if its log does not contain the request's `prev` entry,
     /// and when it accepts a heartbeat or probe.
     pub last_log_index: Option<LogIndex>,
-    /// The responder's [incarnation](ConfigurationEntry::incarnation), or 0 if not reported
-    /// (extension).
+    /// The responder's [incarnation](ConfigurationEntry::incarnation), which identifies its data
+    /// directory, or 0 if not reported (extension).
     pub incarnation: u64,
     /// The [`LeaseRequest::number`] that the responder has accepted, or 0 if none (extension).
     pub lease: u64,

@@ -96,7 +96,8 @@ pub(crate) enum Effect {
     Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: Vec<EntrySlice>, upto: LogIndex },
     /// Invokes a state machine callback.
     Fsm(FsmNotice),
-    /// Registers appended tasks, to be completed when their entries are applied.
+    /// Registers tasks (proposals) that were appended to the log, so that each is completed when
+    /// its entry is applied.
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },

@@ -48,7 +48,8 @@ pub(crate) enum Event {
 
     /// The write with this ID and all earlier writes are durable.
     Durable(WriteId),
-    /// This write failed because the disk is full. It will be retried.
+    /// This write failed because the disk is full, and will be retried. The string is the error
+    /// message.
     DiskFull(WriteId, String),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the
     /// replicator that requested them, and identifies a stale result.

@@ -1,5 +1,8 @@
 //! Tests of early campaigns: if the leader's port refuses connections, followers replace the leader
 //! without waiting for the election timeout.
+//!
+//! `group.act(i, ..)` runs a handler on node `i`. `group.net` holds the packets in flight, and
+//! `group.settle()` delivers packets until none is left.
 
 use jraft_spi::message::RaftRequest;
 use jraft_spi::{NodeOptions, ReadOnlyOption};

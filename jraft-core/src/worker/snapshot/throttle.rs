@@ -7,10 +7,11 @@ use jraft_spi::env::{Clock, MonoTime};
 
 use crate::worker::log::LogThread;
 
-/// Pauses a worker after each MiB of I/O, but only if the log was fsynced during that I/O. An idle
-/// log needs no disk bandwidth.
+/// Pauses a worker after each MiB of I/O, but only if the Raft log was fsynced during that I/O. An
+/// idle log needs no disk bandwidth.
 pub(in crate::worker) struct Throttle {
     clock: Arc<dyn Clock>,
+    /// The worker that writes the Raft log.
     log: Arc<LogThread>,
     /// The length of a pause, as a multiple of the time spent on the I/O before it.
     pause_factor: u32,

@@ -49,10 +49,11 @@ impl ActiveConfig {
     }
 
     /// Returns the reason for revoking a connection, if this configuration would reject `peer` or
-    /// give it different roles.
+    /// give it different roles (member, admin).
     fn revocation_reason(&self, peer: &PeerCredentials, env: &Env) -> Option<String> {
-        // A peer without a certificate uses a plaintext connection. `plain` is the rule for
-        // incoming plaintext connections, and `connect_plain` makes outgoing ones plaintext.
+        // A peer without a certificate uses a plaintext connection. If the peer is the client, the
+        // connection is incoming, and the rule `plain` decides whether it is allowed. Otherwise it
+        // is outgoing, and is allowed only if `connect_plain` is set.
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
                 Side::Client => self.files.plain == PlainRule::Accept,

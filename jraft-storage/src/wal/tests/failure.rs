@@ -1,4 +1,7 @@
 //! Tests that the log stays failed after an I/O error, and that it rejects invalid calls.
+//!
+//! The second argument of `entry`, `entries` and `sized_entry` is the term. The first argument of
+//! `fail_after` is the number of matching operations that still succeed.
 
 use jraft_spi::entity::LogIndex;
 
@@ -106,7 +109,7 @@ fn rejected_call_leaves_log_unchanged() {
     assert_rejected(log.storage.reset(LogIndex(0)), "cannot reset");
     log.storage.append(&[entry(4, 1)]).unwrap();
     log.sync().unwrap();
-    assert_eq!(read(&*log.reader, 1, 9), entries(1..=4, 1));
+    assert_eq!(read(&*log.reader, /* from */ 1, /* count */ 9), entries(1..=4, 1));
     log.storage.reset(LogIndex(50)).unwrap();
     assert_rejected(log.storage.append(&[entry(0, 1)]), "expected index 50, got 0");
 }

@@ -87,8 +87,8 @@ fn preallocation_grows_with_write_volume() {
     assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
 }
 
-/// Appends the entry with index `next` from another thread, like the thread that writes a node's
-/// log. This is called in the middle of a file worker operation, and panics if that operation
+/// Appends the entry with index `next` on a second thread, which stands in for a node's log worker.
+/// This function is called in the middle of a file worker operation, and panics if that operation
 /// blocks the append.
 fn write_concurrently(mut log: Log, next: u64) -> Log {
     let (sender, receiver) = mpsc::channel();

@@ -1,4 +1,5 @@
-//! The text format of plans: one setting or event per line.
+//! The text format of plans: one setting or event per line. [`Plan`] and [`Action`] document the
+//! meaning of each.
 
 use std::fmt;
 use std::str::FromStr;

@@ -27,8 +27,8 @@ use crate::raft::state::replication::replicator::Replicator;
 /// The number of election timeouts for which a new voter may be unresponsive before the change is
 /// aborted.
 const CATCH_UP_TIMEOUTS: u32 = 5;
-/// Maximum number of callers that may wait for voters that lost their data to be *readmitted*, that
-/// is, to count toward the quorum again.
+/// A voter that lost its data does not count toward the quorum until it is *readmitted*. This is
+/// the maximum number of callers that may wait for a readmission.
 const MAX_READMISSION_WAITERS: usize = 64;
 
 impl Leadership {
@@ -332,9 +332,9 @@ impl NodeState {
             // their data, and would not count toward the quorum of the configuration in the log.
             None => {}
         }
-        // A forced configuration also resolves any conflict between this node's committed log and a
-        // leader's log. The node then takes a new cluster ID, so that it rejects the former
-        // members.
+        // Forcing a configuration clears `divergence`, the record of a conflict between this node's
+        // committed log and a leader's log. With or without such a conflict, the node takes a new
+        // cluster ID, so that it rejects the former members.
         self.membership.divergence = None;
         self.force_conf(conf, step);
         self.fork_cluster_id(step);

@@ -218,7 +218,7 @@ fn apply_panic_is_not_retried_and_allows_shutdown() {
 fn rollback_fails_tasks_of_rolled_back_entries() {
     let mut fixture = Fixture::new(|entries, _| {
         entries.for_each(drop);
-        Err(ApplyError::new("test").roll_back(5))
+        Err(ApplyError::new("test").roll_back(/* count */ 5))
     });
     fixture.commit(1..=10);
     fixture.assert_halted_after(5);
@@ -236,7 +236,7 @@ fn rollback_stops_at_last_entry_marked_applied() {
         entries.commit();
         assert_eq!(calls.with_prefix("applied "), ["5"]);
         entries.for_each(drop);
-        Err(ApplyError::new("test").roll_back(10))
+        Err(ApplyError::new("test").roll_back(/* count */ 10))
     });
     fixture.commit(1..=10);
     fixture.assert_halted_after(5);
@@ -248,7 +248,7 @@ fn rollback_has_no_effect_if_each_entry_is_marked_applied() {
         while entries.next().is_some() {
             entries.commit();
         }
-        Err(ApplyError::new("test").roll_back(10))
+        Err(ApplyError::new("test").roll_back(/* count */ 10))
     });
     fixture.commit(1..=10);
     fixture.assert_halted_after(10);
