@@ -184,6 +184,7 @@ fn rolling_upgrade_under_load_enables_new_command() {
                 let is_named_in_reason =
                     |old: &&str| reason.contains(&format!("upgrade {old} first"));
                 assert!(PEERS[i + 1..].iter().any(is_named_in_reason), "{reason}");
+                // `common_version` is the highest application version that all members support.
                 assert_eq!(new_members[i].handle().common_version(), 1);
             }
         }
@@ -241,8 +242,8 @@ fn stopped_old_member_blocks_version_until_removed() {
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // After `b` restarts again, neither `a` nor `b` has run at the same time as `c` since its
-        // last start, so neither knows the version of `c`.
+        // `c` has been down since before the last start of `a`. Once `b` has also restarted, no
+        // running member knows the version of `c`.
         b.shutdown().await;
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
@@ -285,6 +286,7 @@ fn rejects_commands_until_learner_reports_version() {
         let host = TestHost::new();
         let start = async |i| {
             let builder = host.builder(i).initial_conf("a:1,b:1/learner");
+            // The gate stays open, so the state machine never blocks.
             let gate = tokio::sync::watch::channel(true).1;
             builder.runtime(&blocking_runtime()).start_forwarding(TimeEcho { gate }).await.unwrap()
         };

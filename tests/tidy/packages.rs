@@ -7,7 +7,8 @@ use std::process::Command;
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
-/// The manifest keys that crates.io needs to display and index a package.
+/// The manifest keys that crates.io needs to display and index a package, as prefixes of the lines
+/// that set them.
 const REQUIRED_METADATA: [&str; 6] =
     ["description = ", "license.", "readme = ", "keywords", "categories = ", "include.workspace"];
 

@@ -150,10 +150,10 @@ fn detects_system_clock_access() {
 /// Timeouts and spawned tasks both follow the member's simulated clock.
 #[test]
 fn clients_can_use_tokio_time_and_tasks() {
-    let client = Sim::client(Bank::default, |bank, _| async move {
+    let sim = Sim::client(Bank::default, |bank, _| async move {
         let started_at = Instant::now();
-        let account_0 = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
-        timeout(Duration::from_millis(30), account_0)
+        let account_0_opened = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
+        timeout(Duration::from_millis(30), account_0_opened)
             .await
             .expect_err("the wait for account 0 must time out");
         let elapsed = started_at.elapsed();
@@ -164,7 +164,7 @@ fn clients_can_use_tokio_time_and_tasks() {
         });
         assert!(task.await.unwrap() > 0);
     });
-    client.seeds(1..4).run();
+    sim.seeds(1..4).run();
 }
 
 /// A client that loops without yielding blocks the simulation's only thread. The simulator must

@@ -7,6 +7,7 @@ use super::envelope::{ENCODING_VERSION, EnvelopeError};
 use crate::closure::{Outcome, Reply};
 use crate::node::ProposeError;
 
+// The second byte of an encoded result, which identifies its kind.
 const COMMITTED: u8 = 0;
 const REJECTED: u8 = 1;
 const UNKNOWN: u8 = 2;
@@ -26,7 +27,9 @@ pub(super) enum CommandResult {
     IdReused(LogIndex),
     /// Applied at this index, but the reply of the state machine is not `Bytes`.
     InvalidReply(LogIndex),
+    /// Not applied.
     Rejected(Status),
+    /// May or may not have been applied.
     Unknown(Status),
 }
 

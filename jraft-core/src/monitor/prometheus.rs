@@ -54,6 +54,8 @@ fn render(reports: &[NodeReport]) -> String {
     let mut text = String::new();
     let labels: Vec<String> = reports.iter().map(labels).collect();
     for Metric { name, help, read } in METRICS {
+        // `read` extracts the metric's values from a report. `Gauges` and `Counters` yield one
+        // sample for each value of a label, and `Peers` yields one for each peer.
         let kind = match read {
             Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => "gauge",
             Reader::Counter(_) | Reader::Counters(..) => "counter",

@@ -1,4 +1,9 @@
-//! Thread-safe access to the cluster version and the group time.
+//! Thread-safe access to the versions that all members support (the cluster version), and to the
+//! group time.
+//!
+//! The *protocol version* identifies this library's formats for payloads, snapshots and RPCs. The
+//! *application version* is set by the application. The values are read from `view`, a copy of the
+//! node's status that does not need the state lock.
 
 use super::node_impl::NodeImpl;
 use crate::raft::state::membership::cluster_version::ClusterVersion;

@@ -191,6 +191,7 @@ pub(super) fn encode_response(response: &CliResponse) -> (Class, Vec<u8>) {
     // A Java client never completes a call whose response has no bytes. If both lists are empty,
     // add error code 0 (success) so that the message has some content.
     let error_response = (first_list.is_empty() && second_list.is_empty()).then(success_response);
+    // Despite their names, the two fields also carry lists of voters. See `PeerLists`.
     let lists = PeerLists {
         old_learners: to_strings(first_list),
         new_learners: to_strings(second_list),

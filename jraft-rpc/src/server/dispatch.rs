@@ -78,10 +78,11 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
         let Context { env, observed_addrs, .. } = &*connection.context;
         observed_addrs.record(vote.server.endpoint(), &connection.client_addr, env.clock.now());
     }
+    // Whether the response must follow the responses to earlier requests between the same peers.
     let is_ordered = match &message {
         RaftRequest::AppendEntries(append) => {
-            // If this connection closes later, the node is notified that this leader may have
-            // exited.
+            // Remember which leader sends heartbeats or probes on this connection. If the
+            // connection closes later, the node is notified that this leader may have exited.
             if append.kind != AppendKind::Entries {
                 connection.record_heartbeat_sender(append.server.endpoint());
             }
@@ -99,7 +100,7 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
 fn describe_client(connection: &Connection) -> String {
     let host = address_host(&connection.client_addr);
     match connection.client_identity.get() {
-        Some(peer) => format!("{host} ({})", peer.identity),
+        Some(client) => format!("{host} ({})", client.identity),
         None => host.to_owned(),
     }
 }
@@ -136,11 +137,11 @@ fn handle_user_request(
     processor: &dyn UserProcessor,
     request: RequestFrame,
 ) {
-    let peer = connection.client_identity.get();
-    if let Some(reason) = denial_reason(peer, processor.access()) {
+    let client = connection.client_identity.get();
+    if let Some(reason) = denial_reason(client, processor.access()) {
         return deny(connection, &request, &reason);
     }
-    let identity = peer.map(|peer| Arc::clone(&peer.identity));
+    let identity = client.map(|client| Arc::clone(&client.identity));
     let Some(reply) = track_request(connection, &request, Handler::Application, Content::User)
     else {
         let reason = "too many connections have requests in flight; retry later";

@@ -93,6 +93,7 @@ impl Connection {
         }
     }
 
+    /// Reads and handles frames until an error occurs. Returns the reason to close the connection.
     async fn read_requests(
         self: &Arc<Self>,
         mut reader: impl AsyncRead + Unpin,

@@ -1,4 +1,6 @@
 //! Encodes and decodes segment headers and batch headers. All integers are little-endian.
+//!
+//! A *segment* is one file of the log. A *batch* is the records that one write adds to a segment.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! I-35: a node that campaigns or leads has incremented its term since it started.
+//! Checks invariant I-35 of `tests/sim/INVARIANTS.md`: a node that campaigns or leads has
+//! incremented its term since it started.
 //!
 //! A node that restarts with a vote for itself may have been the leader of that term, and may have
 //! sent entries that it lost in the crash. If it were elected in the same term again, it could
@@ -25,6 +26,7 @@ fn check_term_is_new(node: usize, term: Term, action: &str, facts: &Facts) -> Ve
 impl Check for NewTerm {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
+            // `is_leader_like` also covers a leader that is transferring leadership.
             Observation::Inspected { node, view }
                 if view.role() == Role::Candidate || view.role().is_leader_like() =>
             {
@@ -61,6 +63,8 @@ mod tests {
     #[test]
     fn allows_campaign_in_new_term() {
         let mut world = restarted_world();
+        // `FakeNode::new` takes the role, the term and the log. `vote` builds a RequestVote from
+        // the candidate, the term, and the index and term of the candidate's last entry.
         world.inspect(0, &FakeNode::new(Role::Follower, 3, &[])).unwrap();
         world.sends(0, &vote(0, 4, (0, 0), /* pre_vote */ true)).unwrap();
         world.inspect(0, &FakeNode::new(Role::Candidate, 4, &[])).unwrap();

@@ -115,6 +115,8 @@ fn as_incomplete<T: Clone>(pending: &VecDeque<Pending<T>>) -> VecDeque<Pending<T
 }
 
 /// Tracks the writes to one node's disk. It outlives the node's processes.
+///
+/// In its methods, `op` is the number of the last disk operation at the time of the call.
 pub struct DurabilityTracker {
     disk: Box<dyn Durability>,
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
@@ -464,7 +466,7 @@ impl DurabilityTracker {
         self.notify_listener();
     }
 
-    /// Records that the disk was corrupted.
+    /// Records that the simulator corrupted the disk, so recovery may find an older snapshot.
     pub const fn mark_corrupt(&mut self) {
         self.snapshot_may_be_corrupt = true;
     }

@@ -114,6 +114,7 @@ fn rejects_undecodable_forwarded_command() {
             assert!(status.is(RaftError::EINVAL), "{status}");
             assert!(status.message().starts_with("a:1 cannot decode the command"), "{status}");
         }
+        // A valid payload, with the command 5.
         let body = vec![1, 0, 5];
         assert_eq!(host.forward_payload(&service, body).await.unwrap(), [5][..]);
         assert_eq!(service.handle().propose(2).await.unwrap(), 7);
@@ -203,6 +204,7 @@ fn rejects_invalid_command_without_retry() {
         let host = TestHost::new();
         let leader = host.builder("a:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
         let follower = host.follower_builder("b:1", "a:1,b:1").configure(|options| {
+            // If the follower retried, it would keep doing so for ten minutes.
             options.rpc.rpc_default_timeout = 600_000;
             options.raft.max_body_size = 1024;
             options.raft.max_byte_count_per_rpc = 1024;
@@ -383,6 +385,7 @@ fn reads_never_block_or_see_partial_apply() {
         assert_eq!(errors.matches("not allowed from within `apply`").count(), 3, "{errors}");
         *HANDLE.lock() = None;
 
+        // `apply` panics between its two updates. No read may see that state.
         assert!(handle.propose(-1).await.is_err());
         for read in [handle.read_local(|pair| pair.0).await, handle.read(|pair| pair.0).await] {
             let error = read.unwrap_err();

@@ -77,6 +77,8 @@ impl Node {
     ///
     /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
+        // A raw proposal lacks the envelope in which `start_app` and `start_forwarding` groups wrap
+        // every command.
         match self.inner.check_raw_proposal_allowed() {
             Ok(()) => self.enqueue(task),
             Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
@@ -172,6 +174,7 @@ impl Node {
     /// A partitioned leader may already have been replaced. For linearizable reads, use
     /// [`read_index`](Self::read_index).
     pub fn is_leader(&self) -> bool {
+        // `view` is a copy of the node's status that can be read without the state lock.
         self.inner.view.role() == Role::Leader
     }
 
@@ -320,7 +323,7 @@ impl Node {
     /// Transfers leadership to `to`, and returns the new leader. If `to` is `None`, the target is
     /// the most up-to-date follower.
     ///
-    /// This node keeps serving while the target catches up. It then rejects proposals with
+    /// This node keeps serving while the target catches up. This node then rejects proposals with
     /// [`Rejection::Busy`], for at most one election timeout, until the target has the last entries
     /// and is elected. If this node is still the leader after `timeout`, it resumes serving. If it
     /// steps down, it waits up to another `timeout` to learn the new leader.

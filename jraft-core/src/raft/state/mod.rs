@@ -4,8 +4,9 @@
 //! part for each group of handlers: `election`, `replication`, `membership`, `read`, `snapshot` and
 //! `health`. No part depends on `NodeState`, so each can be read and tested alone.
 //!
-//! `event` lists the inputs, and `effect` the outputs. `reason` represents errors as data, and
-//! `log_event` does the same for diagnostic log messages.
+//! `event` lists the inputs, and `effect` the outputs. `reason` represents the reasons for role
+//! changes, rejections and failures as data, and `log_event` does the same for diagnostic log
+//! messages.
 
 pub(crate) mod effect;
 pub(super) mod election;

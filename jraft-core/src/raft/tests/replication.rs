@@ -1,4 +1,8 @@
 //! The scenarios of SOFAJRaft's `ReplicatorTest`, `ReplicatorGroupTest` and `BallotBoxTest`.
+//!
+//! `at(index, term)` is a log ID, and `log(terms)` is a log whose entries have those terms.
+//! `group.act(i, handler)` runs a handler on node `i`. `group.net` holds the packets in flight:
+//! `take` removes the matching ones, and `settle` delivers packets until none is left.
 
 use std::time::Duration;
 
@@ -186,6 +190,7 @@ fn only_current_leader_commits_after_quorum_responds() {
 
     // Node 1 claims to lead the same term, with commit index 2. Node 0 must step down without
     // adopting that commit index.
+    // The arguments are (from, to), the term, the previous entry, the entries and the commit index.
     group.append(append((1, 0), 1, at(2, 1), &[], 2));
     assert_eq!((group.state(0).role(), group.outcome(task)), (Role::Follower, "unknown"));
     // Late acknowledgements for the former leader must not commit the entry either.

@@ -13,10 +13,11 @@ use crate::sync::{WorkQueue, thread};
 fn worker_drains_accepted_work_and_stops() {
     explore(3_000, || {
         let queue = Arc::new(WorkQueue::default());
-        let worker = Arc::clone(&queue);
+        let worker_queue = Arc::clone(&queue);
         let worker = thread::spawn(move || {
             let (mut taken_items, mut batch) = (Vec::new(), Vec::new());
-            while block_on(worker.take(&mut batch)) {
+            // `take` waits for items, and returns `false` once the queue is closed and empty.
+            while block_on(worker_queue.take(&mut batch)) {
                 taken_items.append(&mut batch);
             }
             taken_items
@@ -48,8 +49,8 @@ fn worker_drains_accepted_work_and_stops() {
 fn idle_worker_stops_on_close() {
     explore(1_000, || {
         let queue = Arc::new(WorkQueue::<()>::default());
-        let worker = Arc::clone(&queue);
-        let worker = thread::spawn(move || block_on(worker.take(&mut Vec::new())));
+        let worker_queue = Arc::clone(&queue);
+        let worker = thread::spawn(move || block_on(worker_queue.take(&mut Vec::new())));
         queue.close();
         assert!(!worker.join().unwrap());
         assert_eq!(queue.push(()), Err(()));

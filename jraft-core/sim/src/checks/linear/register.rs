@@ -89,12 +89,12 @@ pub fn check_registers<K: Ord + Debug>(
     history: impl IntoIterator<Item = (K, Operation<RegisterCall, RegisterResponse>)>,
     budget: Budget,
 ) -> Verdict {
-    let mut keys: BTreeMap<K, Vec<_>> = BTreeMap::new();
+    let mut histories: BTreeMap<K, Vec<_>> = BTreeMap::new();
     for (key, operation) in history {
-        keys.entry(key).or_default().push(operation);
+        histories.entry(key).or_default().push(operation);
     }
     let mut inconclusive = None;
-    for (key, operations) in &keys {
+    for (key, operations) in &histories {
         // Simplify the history before the search: use the results of other operations to resolve
         // unknown outcomes and to shrink time intervals. Either pass may already find a violation.
         let explanation = match unique::resolve_unknown(operations).and_then(zones::narrow) {

@@ -50,7 +50,8 @@ impl Timeline {
         Self(Some(Arc::new(Mutex::new(state))))
     }
 
-    /// Records an event of `node`, or a global event for `None`.
+    /// Records an event of `node`, or a global event for `None`. `at` is the simulated time in
+    /// nanoseconds.
     pub fn record_event(
         &self,
         at: u64,
@@ -228,8 +229,9 @@ fn format_id(id: LogId) -> String {
     format!("{}@{}", id.index, id.term)
 }
 
+/// Formats a response. It names its recipient, which is the request's sender (`server`).
 fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
-    let verdict = |verdict: bool| if verdict { "ack" } else { "nack" };
+    let verdict = |is_ok: bool| if is_ok { "ack" } else { "nack" };
     match (request, response) {
         (RaftRequest::RequestVote(vote), RaftResponse::RequestVote(response)) => {
             let kind = if vote.pre_vote { "prevote" } else { "vote" };

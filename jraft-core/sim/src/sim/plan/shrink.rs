@@ -248,12 +248,14 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     plan.priorities.truncate(nodes);
     plan.sofajraft.retain(|&node| node < nodes);
     plan.node_overrides.retain(|(node, ..)| *node < nodes);
+    // The voters that survive a permanent quorum loss must remain a minority.
     plan.survivors = plan.survivors.min((nodes - plan.learners - 1) / 2);
     if matches!(plan.policy, Policy::StarveNode(node, _) if node >= nodes) {
         plan.policy = Policy::Fair;
     }
     plan.events.retain(|event| event.action.nodes().into_iter().all(|node| node < nodes));
     for event in &mut plan.events {
+        // `mask` has one bit for each node, which selects that node's side of the partition.
         if let Action::Split(mask) = &mut event.action {
             *mask &= (1 << nodes) - 1;
         }
@@ -276,6 +278,7 @@ fn simpler_actions(action: &Action) -> Vec<Action> {
         };
     match action {
         Action::Crash(node, mode) => with_simpler_modes(mode, &|mode| Action::Crash(*node, mode)),
+        // A blackout crashes all nodes at once.
         Action::Blackout(mode) => with_simpler_modes(mode, &Action::Blackout),
         Action::CrashAt(node, mode, nth, point) => {
             let mut actions = vec![Action::Crash(*node, *mode)];

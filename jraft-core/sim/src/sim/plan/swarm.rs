@@ -65,12 +65,14 @@ fn generate_policy(rng: &mut SimRng, nodes: usize) -> Policy {
         0 | 1 => Policy::Fair,
         2..=4 => Policy::Uniform,
         5 => Policy::Lifo,
+        // Probabilistic concurrency testing: tasks have random priorities.
         6 | 7 => Policy::Pct,
         8 => Policy::StarveTask(rng.choose(&TASKS).to_owned(), rng.choose(&[200, 2_000, 20_000])),
         _ => Policy::StarveNode(rng.index(nodes), rng.choose(&[100, 1_000, 5_000])),
     }
 }
 
+/// Generates the network's behaviour. Times are in microseconds, and probabilities in per mille.
 fn generate_net(rng: &mut SimRng) -> NetProfile {
     let delay = rng.choose(&[(50, 200), (100, 1_000), (1_000, 10_000), (500, 50_000)]);
     let choose_or_zero = |rng: &mut SimRng, values: &[u64]| {
@@ -83,11 +85,13 @@ fn generate_net(rng: &mut SimRng) -> NetProfile {
         loss: choose_or_zero(rng, &[1, 10, 50, 200]),
         duplicate: choose_or_zero(rng, &[5, 50, 300]),
         in_order: rng.chance(600),
+        // Whether a lost request fails with a connection error instead of a timeout.
         reports_loss: rng.chance(600),
         ..NetProfile::default()
     }
 }
 
+/// Chooses the minimum and maximum fsync latency, in microseconds, for the log and the metadata.
 fn generate_disk(rng: &mut SimRng) -> DiskLatency {
     const LATENCIES: [(u64, u64); 6] =
         [(0, 0), (50, 200), (100, 2_000), (1_000, 10_000), (5_000, 60_000), (0, 300_000)];
@@ -162,6 +166,7 @@ struct FaultWeights {
     nodes: usize,
     voters: usize,
     crash: u64,
+    /// A crash when the node reaches one of the named points in `CRASH_POINTS`.
     crash_at_point: u64,
     crash_at_disk_op: u64,
     crash_all_nodes: u64,

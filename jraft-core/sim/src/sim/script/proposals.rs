@@ -60,9 +60,9 @@ impl Scenario {
         Ok(summary)
     }
 
-    /// `load clients=3 keys=2 think=5ms..20ms payload=8
-    /// timeout=3s`: starts clients, which run until the `finish` command. `think` is the pause
-    /// between a client's operations, and `payload` is the padding of each command in bytes.
+    /// `load clients=3 keys=2 think=5ms..20ms payload=8 timeout=3s`: starts clients, which run
+    /// until the `finish` command. `think` is the pause between a client's operations, and
+    /// `payload` is the padding of each command in bytes.
     pub(super) fn load(&mut self, words: &mut Words<'_>) -> CommandResult {
         let mut load = Plan::default().load;
         for word in words.rest() {

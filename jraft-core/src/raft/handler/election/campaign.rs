@@ -38,6 +38,8 @@ impl NodeState {
         if self.election.no_leader.is_prolonged() {
             self.diagnose_no_leader(step);
         }
+        // Each election timeout is one round, and some rounds are reserved for members with a
+        // higher election priority.
         if self.election.priority.may_campaign_and_advance_round() {
             self.start_pre_vote(step);
         }
@@ -45,10 +47,12 @@ impl NodeState {
 
     /// Determines why the group has no leader, and logs the reason, subject to a rate limit.
     fn diagnose_no_leader(&mut self, step: &mut Step) {
+        // Report low priority as the cause only if no vote request has completed or failed yet.
         let defers_to_higher_priority = self.election.priority.defers_to_higher_priority()
             && !self.election.no_leader.has_vote_results();
         // This is `Some` if this node runs on a data directory that belongs to another member.
         let directory_owner = self.directory_owner(self.me(), self.membership.incarnation);
+        // `contains` covers only voters.
         let is_member = self.conf.contains(self.me()) || self.conf.is_learner(self.me());
         let context = ElectionContext {
             me: self.me().clone(),
@@ -94,10 +98,12 @@ impl NodeState {
             ),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
+            // A node with no entries and no snapshot campaigns only to bootstrap a new group.
             (
                 !self.has_log() && self.has_seen_candidate_with_log(now),
                 CampaignBlocker::GroupExists,
             ),
+            // A halted node does campaign once the group has had no leader for a long time.
             (
                 self.health.halt.is_some() && !self.election.no_leader.allows_halted_candidate(),
                 CampaignBlocker::Halted,
@@ -126,6 +132,7 @@ impl NodeState {
         let mut ballot = self.new_election_ballot();
         let has_won = ballot.grant(self.me());
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
+        // Until this grant to itself expires, the node rejects other candidates' pre-vote requests.
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         if has_won {
             return self.elect_self(Reason::SingleVoter, step);
@@ -210,6 +217,8 @@ impl NodeState {
         }
         self.forget_leader(&Reason::Campaigning, step);
         self.election.pre_vote = None;
+        // Normally the current term plus 1. If the group's history has forked, the term jumps by a
+        // random amount, which is derived from the time.
         let term = self.next_term(step.now);
         self.change_role(Role::Candidate, term, reason, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
