@@ -51,6 +51,7 @@ fn node_returns_its_options() {
 fn indexes_advance_by_one_per_task() {
     in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
+        // `Cluster::start` makes node 0 the leader. Its first entry holds the configuration.
         let leader = cluster.node(0);
         assert_eq!(indexes(leader), [1; 3]);
         cluster.commit(0..10).await;

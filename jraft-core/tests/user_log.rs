@@ -1,5 +1,6 @@
-//! Tests of `Node::read_committed_user_log`: reads from memory, from disk, and in forwarding
-//! groups, whose entries wrap each command in an envelope.
+//! Tests of `Node::read_committed_user_log`: reads from memory, from disk, and in groups whose
+//! members forward commands to the leader. In such a *forwarding group*, a log entry wraps its
+//! command in an envelope.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;

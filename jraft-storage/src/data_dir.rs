@@ -27,7 +27,7 @@ use crate::wal::{WalEngine, WalOptions};
 /// log/        write-ahead log
 /// raft_meta/  term, vote and other Raft metadata
 /// snapshot/   state machine snapshots
-/// recorder/   flight recorder dumps
+/// recorder/   dumps of recent protocol events, for diagnosis
 /// ```
 ///
 /// [`DataDirEngine`] locks the directory and opens its log. [`DataDir::meta`] and

@@ -30,12 +30,14 @@ const RARE: [(&str, &str); 2] = [
 
 /// The faults that a ten-hour simulation must inject at least once.
 const FAULTS: [&str; 37] = [
+    // A node receives requests from another group with the same name.
     "foreign group",
     "bit flip",
     "clock jump",
     "disk stall",
     "clock drift",
     "kill",
+    // A node outside the quorum is connected to only one member of the quorum.
     "minority bridged",
     "minority isolated",
     "minority send-only",
@@ -53,6 +55,7 @@ const FAULTS: [&str; 37] = [
     "quorum lost",
     "stale backup",
     "per-node options",
+    // One part of a data directory, such as `raft_meta`, is deleted.
     "part deleted",
     "partition",
     "pause",

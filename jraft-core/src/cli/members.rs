@@ -105,6 +105,8 @@ impl MemberStatus {
         if self.leader == leader.leader {
             return false;
         }
+        // A group generates a random cluster ID at bootstrap. `current` is 0 if the node does not
+        // know the ID.
         let cluster_id =
             |member: &Self| Some(member.status()?.cluster_id).filter(|id| id.current != 0);
         if let (Some(own_id), Some(leader_id)) = (cluster_id(self), cluster_id(leader)) {

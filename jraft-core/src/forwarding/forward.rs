@@ -89,6 +89,8 @@ impl ForwardProcessor {
                         "{error}; if a newer version sent it, upgrade {node_id} first"
                     ))
                 })?;
+                // Reject the command if it needs a protocol or application version that not all
+                // members support yet.
                 Requirements::new(required_version, envelope.request_id).check(&self.member)?;
                 (envelope.forward_id, false)
             }
@@ -137,6 +139,8 @@ impl ForwardProcessor {
         let done =
             Done::new(move |outcome| respond(&name, reply, &CommandResult::from_outcome(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
+        // The permit holds a lock while the task is queued, so that no fence is admitted in
+        // between.
         if let Err(rejected) = permit.run(|| self.member.node.enqueue(task)) {
             rejected.run_callback();
         }

@@ -38,6 +38,7 @@ hung_disk() { # leader | follower | all
     follower) check "every pause in commits is shorter than 1 s" "$stall < 1" ;;&
     follower | all) check "no leader steps down" "$step_downs == 0" ;;
   esac
+  # `bench` is the name of the Raft group.
   case $1 in leader) check_cause bench disk_hung ;; *) check_cause bench none ;; esac
   check_same_entries
 }

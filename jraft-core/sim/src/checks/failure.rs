@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     fn follower() -> FakeNode {
-        FakeNode::new(Role::Follower, 3, &[])
+        FakeNode::new(Role::Follower, /* term */ 3, /* log */ &[])
     }
 
     fn failed_node() -> FakeNode {
@@ -134,6 +134,8 @@ mod tests {
 
     #[test]
     fn allows_responses_decided_before_failure() {
+        // `append` takes the leader, its term, the index and term of the preceding entry, and the
+        // terms of the new entries. `append_response` takes the term.
         let (mut world, request) =
             (World::new(StopOnDiskFailure::new(3)), append(1, 3, (0, 0), &[]));
         world.start(0).unwrap();
@@ -149,6 +151,7 @@ mod tests {
     fn detects_acknowledgements_after_failure() {
         let mut world = World::new(StopOnDiskFailure::new(3));
         let pre_vote = false;
+        // `vote` takes the candidate, its term, and the index and term of its last entry.
         let (heartbeat, vote_request) = (append(1, 3, (0, 0), &[]), vote(1, 4, (0, 0), pre_vote));
         world.inspect(0, &failed_node()).unwrap();
         world.advance_ms(1);
@@ -159,7 +162,7 @@ mod tests {
         assert_violates(&world.responds(0, &vote_request, &granted_vote), "I-14");
         assert_violates(&world.sends(0, &vote(0, 4, (0, 0), pre_vote)), "I-14");
         // A failed node may still reject a vote request.
-        world.responds(0, &vote_request, &vote_response(4, false)).unwrap();
+        world.responds(0, &vote_request, &vote_response(4, /* granted */ false)).unwrap();
         world.start(0).unwrap();
         world.receives(0, &heartbeat).unwrap();
         world.responds(0, &heartbeat, &append_response(3)).unwrap();

@@ -144,12 +144,12 @@ mod tests {
         world
             .observe(&Observation::Applies {
                 node: 0,
-                fingerprint: fingerprint(1, 1, "x"),
+                fingerprint: fingerprint(/* index */ 1, /* term */ 1, /* data */ "x"),
                 state_hash: 1,
             })
             .unwrap();
         world.inspect(0, &follower(5, &[1, 2, 3], 3)).unwrap();
-        world.persist_meta(0, 4, None);
+        world.persist_meta(/* node */ 0, /* term */ 4, /* vote */ None);
         world.start(0).unwrap();
         world.inspect(0, &follower(4, &[1, 2, 3], 0)).unwrap();
     }
@@ -169,6 +169,7 @@ mod tests {
     fn acknowledged_term_must_survive_restart() {
         let mut world = World::new(Order::new(3));
         world.inspect(0, &follower(3, &[1], 0)).unwrap();
+        // Node 0 accepts a heartbeat from node 1 in term 3, and then restarts.
         world.responds(0, &append(1, 3, (1, 1), &[]), &append_response(3)).unwrap();
         world.start(0).unwrap();
         assert_violates(&world.inspect(0, &follower(2, &[1], 0)), "I-6");

@@ -218,7 +218,7 @@ const MAX_MEMBERS: usize = 4096;
 
 /// Incrementally computes the length and CRC-32 (IEEE) of a file.
 #[derive(Clone, Debug)]
-pub struct FileChecksum(crc_fast::Digest, u64);
+pub struct FileChecksum(crc_fast::Digest, /* length in bytes */ u64);
 
 impl Default for FileChecksum {
     fn default() -> Self {

@@ -23,7 +23,8 @@ pub(crate) struct NodeMetrics {
     pub(in crate::node) fsm: FsmMetrics,
     pub(in crate::node) callers: CallerMetrics,
     /// A description of how the members' states differed in the last comparison of their hashes, or
-    /// `None` if they did not. Only forwarding groups compare state hashes.
+    /// `None` if they did not. State hashes are compared only in groups whose members forward
+    /// commands to the leader.
     state_divergence: Mutex<Option<String>>,
 }
 

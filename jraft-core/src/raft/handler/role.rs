@@ -53,6 +53,8 @@ impl NodeState {
         self.change_role(Role::Follower, self.term, Reason::Started, step);
         self.election.last_leader_contact = step.now;
         self.finish_interrupted_install(step);
+        // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
+        // this node had committed.
         if self.report_if_log_diverged(step) {
             return;
         }
@@ -79,11 +81,11 @@ impl NodeState {
         if is_single_voter {
             self.elect_self(Reason::SingleVoter, step);
         } else if !self.has_log() && !self.election.priority.has_mixed_priorities() {
-            // Campaign at once, so that a new group elects a leader as soon as its last member is
+            // Campaign early, so that a new group elects a leader as soon as its last member is
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
-            // Rank 0 has the shortest delay.
+            // The campaign starts after a short delay that grows with `rank`.
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }
@@ -173,6 +175,7 @@ impl NodeState {
         if self.role.is_active() {
             self.step_down(self.term, Reason::Failed(error.clone()), step);
             step.update_timer(TimerKind::Election, TimerAction::Stop);
+            // Deferred messages are those that wait for a write to become durable, such as votes.
             self.cancel_deferred_messages(step);
             self.abandon_snapshot_job(step);
         }
@@ -220,6 +223,7 @@ impl NodeState {
         step.update_timer(TimerKind::Election, TimerAction::Stop);
         self.cancel_deferred_messages(step);
         self.abandon_snapshot_job(step);
+        // Roles are ordered, and the last two are `Shutting` (shutting down) and `Shutdown`.
         if self.role < Role::Shutting {
             self.change_role(Role::Shutting, self.term, Reason::Shutdown, step);
         }

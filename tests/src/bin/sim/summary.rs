@@ -146,6 +146,7 @@ impl Summary {
     /// Returns the named counters for operations, faults and coverage.
     fn rows(&self) -> Vec<(String, u64)> {
         let mut rows = vec![("operations".to_owned(), self.operations.started)];
+        // Skip "started", which the "operations" row already shows.
         rows.extend(self.outcomes().into_iter().skip(1).map(|(name, n)| (format!("  {name}"), n)));
         let faults = self.faults.0.iter();
         rows.extend(faults.map(|(kind, &count)| (format!("fault: {kind}"), count)));

@@ -99,6 +99,7 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     }
     fault_phase(&world, plan);
     if plan.changes_members() && world.executor.violation().is_none() {
+        // Make all nodes members again. This also tests restoring a node from a stale backup.
         membership::restore_membership(&world);
     }
     if plan.healthy_quorum && world.executor.violation().is_none() {
@@ -242,6 +243,7 @@ fn recovery_phase(world: &Arc<World>) {
             .fail(format!("I-27: the nodes did not converge after all faults ended: {state}"));
     }
     if !has_app {
+        // The converged group must also be able to transfer leadership.
         transfer::check_transfer(world);
     }
     run_final_checks(world);
@@ -366,8 +368,8 @@ pub(crate) fn is_converged(world: &World) -> bool {
         leaders += u32::from(status.role == Role::Leader);
         let is_caught_up =
             status.committed == status.last_log.index && status.applied == status.committed;
-        // If the state machine has scheduled a wakeup, the leader will append one more entry to
-        // trigger it, so the log is not final yet.
+        // If the state machine has scheduled a wakeup (`alarm`), the leader will append one more
+        // entry to trigger it, so the log is not final yet.
         let is_caught_up = is_caught_up && !world.nodes[node].machine_state.lock().alarm.is_set();
         if !is_caught_up || *last_log_id.get_or_insert(status.last_log) != status.last_log {
             return false;

@@ -38,6 +38,9 @@ impl NodeState {
         }
         self.transfer_if_halted(step);
         self.maybe_transfer_to_higher_priority(step);
+        // A member's *incarnation* is the random ID of its data directory. A voter whose
+        // incarnation has changed has lost its data, and counts toward the quorum again only after
+        // it has caught up and the leader has *readmitted* it.
         self.append_conf_if_incarnations_changed(step);
         self.readmit_voter(step);
         self.resume_lease_requests_and_warn_if_no_lease(step);
@@ -77,8 +80,9 @@ impl NodeState {
     /// threshold, and again whenever its duration doubles.
     ///
     /// A leader starts a leadership transfer at the second warning about the same call. If the
-    /// target is stuck on the same entry, it has detected that by then, and rejects the transfer.
-    /// In that case this node remains the leader, and retries at the next warning.
+    /// target's state machine is stuck on the same entry, the target has detected its own stall by
+    /// then, and rejects the transfer. In that case this node remains the leader, and retries at
+    /// the next warning.
     pub(in crate::raft) fn on_long_state_machine_call(
         &mut self,
         elapsed: Duration,
