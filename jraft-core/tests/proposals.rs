@@ -1,4 +1,8 @@
 //! Guarantees of the public API on in-memory nodes: outcomes, ordering, rejections and failures.
+//!
+//! Most tests use the state machine `Sum`, which adds each proposed number to a total, replies with
+//! that total, and records its other callbacks in `events`. The option `disruptor_buffer_size`
+//! (SOFAJRaft's name) is the capacity of a node's proposal queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -60,7 +64,8 @@ fn partially_committed_batch_completes_incrementally() {
         options.raft.max_entries_size = 1;
         let cluster = TestCluster::start(options).await;
         let node = cluster.leader_node().await;
-        // Accepted as one batch, but replicated one entry at a time.
+        // `max_entries_size` is the number of entries per AppendEntries request, so these proposals
+        // are accepted as one batch, but replicated one entry at a time.
         let proposals: Vec<_> = (0..200).map(|_| node.propose::<i64>(encode_number(1))).collect();
         for (total, proposal) in (1..).zip(proposals) {
             assert_eq!(proposal.await.unwrap(), total);

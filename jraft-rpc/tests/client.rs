@@ -52,8 +52,7 @@ fn calls_fail_fast_while_reconnecting_in_background() {
         assert_eq!(started.elapsed(), Duration::ZERO, "calls must not wait for the next attempt");
         wait_ms(4000).await;
         fixture.assert_retry_delays(&[50, 100, 200, 400, 800, 1000]);
-        // Once the server listens, the background retries connect to it without a call to trigger
-        // them.
+        // Once the server listens, a background retry connects to it, even though no call is made.
         let mut listener = fixture.listen().await;
         let mut server = MockServer::accept(&mut *listener).await;
         let response = fixture.ping();
@@ -551,8 +550,8 @@ fn reconnects_after_enoent_and_dns_change() {
 }
 
 /// A restarted container has a new address, while its name still resolves to the old, unreachable
-/// one. Once the container has sent a vote request, the receiver can reach it at the source address
-/// of that request.
+/// one. Once the container has sent a vote request, the receiver can reach the container at the
+/// source address of that request.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {

@@ -58,6 +58,7 @@ fn encode_modified<M: Message + Default>(
     message.encode_to_vec().into()
 }
 
+/// Returns the error from decoding `content` as a request of the given SOFAJRaft message class.
 fn decode_error(class: Class, content: &Bytes) -> String {
     match decode_request(class, &[], content) {
         Err(DecodeError::Unparsable(reason)) => format!("unparsable: {reason}"),

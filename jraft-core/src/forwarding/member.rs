@@ -31,8 +31,9 @@ pub(crate) struct AppInfo {
     pub(crate) required_version: RequiredVersionFn,
     /// The application version of this binary.
     pub(crate) version: u32,
-    /// Whether the leader periodically checks that all members have the same state hash. Set only
-    /// for an `App`, whose state has a canonical encoding and is hashed without disk I/O.
+    /// Whether the leader periodically checks that all members have the same state hash. True only
+    /// if the application implements the `App` trait, because its state then has a canonical
+    /// encoding and can be hashed without disk I/O.
     pub(crate) periodic_hash_check: bool,
 }
 
@@ -140,8 +141,8 @@ impl ForwardingState {
         })
     }
 
-    /// On a follower, forgets any state divergence that the previous hash check found. Called when
-    /// a new check starts, because the leader will report the result of that check.
+    /// On a follower, clears the record that the previous hash check found this member's state to
+    /// differ. Called when a new check starts, because the leader will report the new result.
     pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {

@@ -21,6 +21,8 @@ fn stalled_handshake_flood_does_not_affect_clients() {
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
         let fixture = TlsFixture::new();
+        // `issue_files` issues a certificate for the given names, and returns its TLS
+        // configuration.
         let port = fixture.start_server(fixture.issue_files(&["server"])).await;
         let idle_client = fixture.client(fixture.issue_files(&["idle"]));
         ping(&idle_client, &port.endpoint).await.unwrap();
@@ -64,7 +66,7 @@ async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
 }
 
 /// A peer whose certificate name is in the server's list of members is admitted even if active
-/// clients have reached `max_connections`.
+/// clients occupy all `max_connections` slots.
 #[test]
 fn listed_member_connects_despite_busy_clients() {
     run_paused(async {

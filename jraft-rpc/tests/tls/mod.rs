@@ -111,7 +111,7 @@ async fn ping(client: &Arc<dyn RaftClientService>, to: &Endpoint) -> Result<Raft
     client.call(to, RaftRequest::Ping, TIMEOUT).await.map_err(|error| error.to_string())
 }
 
-/// A clock whose wall time is a configurable year.
+/// A clock whose wall time is fixed in a configurable year.
 #[derive(Clone)]
 struct FakeWallClock {
     clock: Arc<dyn Clock>,

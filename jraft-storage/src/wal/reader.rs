@@ -23,7 +23,7 @@ pub(super) struct GroupReader {
 struct ReadSpan {
     segment: Arc<Segment>,
     /// The file offset at which the span starts. It is four bytes before the first entry, because
-    /// those bytes are the initial value of that entry's checksum.
+    /// those bytes hold the previous record's checksum, which seeds the checksum of that entry.
     start: u64,
     end: u64,
     /// The file offset of each entry.
@@ -99,7 +99,8 @@ impl GroupReader {
             .max(1);
         let start = first_offset - RECORD_TRAILER_BYTES as u64;
         let end = run.entry_end(position_in_run + count - 1);
-        // `tail` is the write buffer at the end of the WAL.
+        // `tail` is the write buffer at the end of the WAL. `locate` may return only a prefix of
+        // the range, if the range is partly in the file and partly in memory.
         let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
             Location::InMemory(bytes) => (Some(bytes), end),
             Location::InFile(end) => (None, end),

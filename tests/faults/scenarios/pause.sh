@@ -4,6 +4,7 @@
 # leader catches up within 15 s, no acknowledged write is lost, no write is applied twice, and
 # `jraft-admin why` reports `paused`.
 
+# `run_failover` calls these two functions with the leader's member number.
 inject_fault() { kill -STOP "${pid[$1]}"; }
 remove_fault() { kill -CONT "${pid[$1]}"; }
 begin_case "paused leader"

@@ -18,7 +18,8 @@ commit_rate() { # SECONDS: prints the commits per second over that interval
   sleep "$1"; calc "($(applied) - $initial_count) / ($EPOCHREALTIME - $start)"
 }
 rate_before=$(commit_rate 15)
-# Limit both directions: the bridge port that leads to the follower, and the follower's own device.
+# Limit both directions: the bridge's interface to the follower (to1, to2 or to3), and the
+# follower's own interface. $client_ns is the bridge's network namespace, ${ns[N]} is member N's.
 limit_rate "$client_ns" "to$follower_id" "$link_rate"
 limit_rate "${ns[$follower_id]}" eth0 "$link_rate"
 start_time=$(date +%T.%3N) rate_after=$(commit_rate 20) stall=$(longest_stall "$start_time") step_downs=$(count_step_downs)

@@ -1,6 +1,6 @@
-//! I-10: a leader commits an entry only if it is from the leader's own term and is durable on a
-//! quorum of the configuration in effect at that entry. Other nodes commit only what a leader has
-//! committed.
+//! Invariant I-10: a leader commits an entry only if it is from the leader's own term and is
+//! durable on a quorum of the configuration in effect at that entry. Other nodes commit only what a
+//! leader has committed.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, Term};
@@ -10,7 +10,9 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks the commit rule (I-10).
+/// Checks the commit rule (I-10) by comparing each inspection of a node with the previous one.
+/// `Facts` holds what the simulator has observed so far: each node's last state and disk, and the
+/// committed entries.
 pub struct CommitRule;
 
 impl Check for CommitRule {

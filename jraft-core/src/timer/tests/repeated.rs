@@ -30,12 +30,15 @@ impl Fixture {
         Self::with_adjust(Box::new(|period| period), Box::new(hook))
     }
 
+    /// Creates a fixture in which `adjust` computes each delay from the timer's period.
     fn with_adjust(adjust: Adjust, hook: Hook) -> Self {
         let test_env = TestEnv::new();
         let timer = test_env.timer();
         Self::with_driver(test_env, timer, adjust, hook)
     }
 
+    /// Creates a fixture on the given *driver*: the `Timer` on which the `RepeatedTimer` schedules
+    /// its firings.
     fn with_driver(test_env: TestEnv, timer: Timer, adjust: Adjust, hook: Hook) -> Self {
         let calls = Arc::new(AtomicUsize::new(0));
         let timer_slot: Arc<Mutex<Option<RepeatedTimer>>> = Arc::default();

@@ -82,6 +82,7 @@ pub(crate) struct FsmWorker {
     applied_callbacks: BTreeMap<LogIndex, Vec<WhenApplied>>,
     /// The tasks that were still uncommitted when this node stepped down as leader.
     pub(super) orphans: Orphans,
+    /// Sums the checksums of the applied entries.
     pub(super) hasher: AppliedHasher,
 }
 
@@ -95,7 +96,8 @@ impl Worker for FsmWorker {
             FsmCommand::Complete { done, context, outcome } => {
                 self.run_task_closures(|worker| worker.complete(done, context, outcome));
                 if self.handle.on_completion() {
-                    // Backpressure has ended, so wake the event loop to take new tasks.
+                    // The backlog of task completions has dropped below its limit, so wake the
+                    // event loop to take new tasks.
                     self.inbox.send(Event::Tasks);
                 }
             }
@@ -122,7 +124,7 @@ impl Worker for FsmWorker {
         }
     }
 
-    /// Fails the node after the worker stopped early, for example on a panic in one of the
+    /// Fails the node if this worker stops unexpectedly, for example on a panic in one of the
     /// application's destructors.
     fn fail(&mut self) {
         let text = "the FSM worker has stopped or failed to start";
@@ -220,8 +222,8 @@ impl FsmWorker {
             self.deliver_notice(&FsmNotice::LeaderStop(Reason::Failed(status.clone())));
         }
         match notice {
-            // Skip `on_leader_start` after an error: the callback guarantees that all earlier
-            // entries are applied, which is no longer true.
+            // Skip `on_leader_start` after an error: the callback promises that all earlier entries
+            // are applied, but the error may have prevented that.
             FsmNotice::LeaderStart(_) if self.error.is_some() => return,
             FsmNotice::LeaderStart(_) => self.is_leader = true,
             // Skip `on_leader_stop` if `on_leader_start` was not called, for example because the

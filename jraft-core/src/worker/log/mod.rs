@@ -2,8 +2,8 @@
 //!
 //! Corresponds to the disk thread of SOFAJRaft's `LogManagerImpl`. The worker drains its queue,
 //! writes in order, fsyncs once for all groups of the engine, and reports the durable write IDs to
-//! the nodes. An engine may serve several groups, but the engine of a data directory serves only
-//! one.
+//! the nodes. A log engine is the storage backend for logs. Several groups may share one, but the
+//! built-in engine that a node opens in its data directory serves only that node's group.
 //!
 //! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
 //! node issued them. A metadata save starts after all earlier writes are durable, and finishes

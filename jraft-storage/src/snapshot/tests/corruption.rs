@@ -1,5 +1,9 @@
 //! Tests for corrupt snapshots. Recovery quarantines a corrupt snapshot by renaming its directory
 //! to `damaged_INDEX`.
+//!
+//! `open_and_verify` returns the index of the newest usable snapshot, and whether that snapshot
+//! came from the leader and is not yet fully installed. A snapshot's *table* is its metadata and
+//! file list, stored in `__raft_snapshot_meta`.
 
 use std::io::ErrorKind;
 

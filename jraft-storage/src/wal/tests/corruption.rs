@@ -24,8 +24,9 @@ fn open(disk: &SimDisk) -> Result<Log, StorageError> {
     open_at(crate::testing::shared(disk.clone()), &dir(), TINY_SEGMENT)
 }
 
-/// Returns every offset in the segment header, a sample ([`sample_size`]) of the offsets that hold
-/// batches, and every 97th offset of the whole file.
+/// Returns every offset in the segment header, evenly spaced offsets within the batches, and every
+/// 97th offset of the whole file. `sample_size(n)` is `n` in an exhaustive test run, and about a
+/// sixth of `n` otherwise.
 fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
     let bytes = disk.bytes(path);
     let end = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |last| last + 1);
@@ -130,6 +131,7 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
     let (disk, written) = closed_log();
     for path in segments(&disk) {
         for offset in offsets_to_corrupt(&disk, &path) {
+            // The number is `min_entries`: all 9 entries must be recovered if the log opens.
             opens_after_change(&disk, &path, &written, 9, &|bytes| bytes[offset] ^= 0x80);
         }
     }
@@ -180,6 +182,7 @@ fn ignores_duplicated_tail() {
             let end = disk.bytes(&path).iter().rposition(|&byte| byte != 0).unwrap() + 1;
             let end = end.next_multiple_of(8);
             if end + length <= size && length <= end {
+                // The last entry may be lost here, so `min_entries` is 7 instead of 8.
                 opens_after_change(&disk, &path, &written, 7, &|bytes| {
                     bytes.copy_within(end - length..end, end)
                 });
@@ -278,8 +281,8 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // Zeroing erases all watermarks. The first batch must still have been durable, because
-    // otherwise compaction would not have removed the earlier segments.
+    // Zeroing erases all watermarks. The segment's first batch is nevertheless known to have been
+    // durable, because otherwise compaction would not have removed the earlier segments.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
     let error = open(&disk).err().unwrap();
     assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");

@@ -42,7 +42,7 @@ struct Rpc {
 pub struct HeldMessage {
     /// Identifies the message.
     pub header: MessageHeader,
-    /// Describes a response as an acceptance, a rejection or an error. Empty for a request.
+    /// For a response, whether it is an acceptance, a rejection or an error. Empty for a request.
     pub summary: &'static str,
     deliver: Box<dyn Fn() + Send>,
 }
@@ -162,6 +162,9 @@ impl MessageNet {
     }
 
     /// Queues a request on the sender's uplink. A request on a cut link uses no bandwidth.
+    ///
+    /// A request passes through `enqueue` (the sender's uplink), `send` (the link), `receive` (the
+    /// receiver's downlink) and `dispatch` (the receiver's inbox).
     fn enqueue(self: &Arc<Self>, rpc: Rpc) {
         let MessageHeader { from, to, .. } = rpc.header;
         if self.links.lock().is_cut(from, to) {

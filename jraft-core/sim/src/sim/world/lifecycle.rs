@@ -183,7 +183,7 @@ impl World {
     }
 
     /// Crashes the process of a node. If one of its tasks is being polled, that poll runs to its
-    /// end, but has no effect on the simulation.
+    /// end, but the rest of the poll has no effect on the simulation.
     pub fn crash(&self, node: usize, mode: CrashMode) {
         let Some(pid) = self.executor.pid(node) else { return };
         self.record_event(Some(node), LineKind::Crashed(mode), || format!("crashes: {mode}"));
@@ -191,8 +191,8 @@ impl World {
         if mode != CrashMode::Kill {
             self.net.links.lock().powered_off.insert(pid);
         } else if !self.plan.real_transport {
-            // With the real transport, the simulated sockets close when the process dies. Otherwise
-            // the connections must be closed explicitly.
+            // With `real_transport`, the production RPC code runs on simulated sockets, which close
+            // when the process dies. Otherwise the connections must be closed explicitly.
             self.disconnect(node);
         }
         self.end_process(node, mode);

@@ -6,9 +6,9 @@
 //! with `ESTALE` before terms are compared.
 //!
 //! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
-//! ID from the entries that they replicate. A leader whose log has entries but no ID therefore does
-//! not generate one, because other members may still have the original ID. A group bootstrapped by
-//! SOFAJRaft has no ID.
+//! ID from the entries that they replicate. A leader of this library whose log has entries but no
+//! ID therefore does not generate an ID, because other members may still have the original one. A
+//! group bootstrapped by SOFAJRaft has no ID.
 //!
 //! Forcing a configuration after a loss of quorum forks the group's history, because the surviving
 //! members may lack entries that only the lost members had. The next leader generates a new ID and
@@ -26,8 +26,9 @@ use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// Returns `reply` if the request may be processed. Rejects the request and returns `None` if
-    /// the cluster IDs differ, or if this node is inactive, has a diverged log, or has not yet
-    /// persisted the new incarnation (the ID of its data) that it generated after a data loss.
+    /// the cluster IDs differ, or if this node is inactive, has a log that diverges from a leader's
+    /// at a committed entry, or has not yet persisted the new incarnation (the ID of its data) that
+    /// it generated after a data loss.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
     pub(in crate::raft::handler) fn check_cluster_id(
@@ -46,7 +47,7 @@ impl NodeState {
             return Some(reply);
         }
         self.membership.cluster_id_mismatches += 1;
-        // Limit the log volume: log only mismatches number 1, 2, 4, 8 and so on.
+        // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
         if self.membership.cluster_id_mismatches.is_power_of_two() {
             step.record(LogEvent::ClusterIdMismatch(sender.clone()));
         }
@@ -110,8 +111,7 @@ impl NodeState {
         // `a` accepts requests from a node with ID `b`.)
         let predates_fork =
             self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
-        // `accepts` is false for the parent ID, so a node never reverts to the ID from before a
-        // fork.
+        // A node does not accept its parent ID, so it never reverts to the ID from before a fork.
         let is_new = committed_id.current != 0
             && committed_id != self.membership.cluster_id
             && self.membership.cluster_id.accepts(committed_id);

@@ -33,7 +33,7 @@ struct TimedWrite {
     is_reported: bool,
 }
 
-/// A period during which a follower has persisted entries that this node has not, and no local
+/// A period during which a follower has persisted entries that this leader has not, and no local
 /// write has completed.
 #[derive(Clone, Copy, Debug)]
 struct DiskLag {
@@ -47,7 +47,8 @@ struct DiskLag {
 pub(crate) struct FullDisk {
     /// The condition ends when this write is durable.
     pub(crate) blocked_write: WriteId,
-    /// The error with which proposals and the leader's entries are rejected while the disk is full.
+    /// The error with which this node rejects proposals, or as a follower the leader's entries,
+    /// while the disk is full.
     pub(crate) reason: Status,
 }
 
@@ -110,7 +111,8 @@ impl DiskWatchdog {
         self.lag.map_or(Duration::ZERO, |lag| lag.last_commit_at.since(lag.started_at))
     }
 
-    /// Blocks campaigns until the disk completes a write.
+    /// Records that this node stepped down because of its disk. It does not campaign until the disk
+    /// completes a write.
     pub(crate) const fn mark_stalled(&mut self) {
         self.is_stalled = true;
     }

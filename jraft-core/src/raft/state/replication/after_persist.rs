@@ -36,7 +36,7 @@ pub(crate) enum Deferred {
     /// Acknowledges InstallSnapshot.
     AcknowledgeInstall { term: Term, reply: ReplyTo },
     /// Stops the node because a leader's log conflicts with an entry that this node has committed.
-    /// The conflict is persisted first.
+    /// The node first persists a record of the conflict.
     FailOnDivergence(LogDivergence),
 }
 
