@@ -120,6 +120,7 @@ fn commands_change_members_and_leadership() {
     let admin = Admin { peers: new_voters.join(",") };
     assert_eq!(admin.run_ok(&["transfer", &new]), [&new[..]]);
     assert!(service.node().is_leader());
+    // The target `best` selects the most up-to-date follower.
     assert_ne!(admin.run_ok(&["transfer", "best"]), [&new[..]]);
     assert_eq!(
         admin.json(&["rebalance"]).1["leaders"]["unit"],

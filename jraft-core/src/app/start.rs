@@ -32,6 +32,7 @@ impl RaftGroupBuilder {
         let app_info = AppInfo {
             required_version: required_version::<A>,
             version: A::VERSION,
+            // The leader periodically checks that all members have the same state hash.
             periodic_hash_check: true,
         };
         let service = self.start_forwarding_node(Box::new(machine), app_info).await?;

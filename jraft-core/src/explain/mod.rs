@@ -79,8 +79,8 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
     if !term_end.has_ended() {
         return None;
     }
-    // Report when the followers lost the leader. A paused leader notices only later, when it
-    // resumes.
+    // Report the time at which the followers lost the leader. If the leader was paused, that is
+    // earlier than `ended_at()`, because such a leader steps down only when it resumes.
     let end_time = term_end.ended_at_for_followers();
     let (code, reason) = rules::find_cause(term_end);
     let old = term_end.old_term;

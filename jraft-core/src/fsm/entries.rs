@@ -36,7 +36,8 @@ pub struct Entries<'a> {
     commands: Option<Commands<'a>>,
 }
 
-/// Describes consecutive commands in a forwarding group that have the same group time and version.
+/// Describes consecutive commands in a forwarding group that have the same
+/// [group time](Entry::time) and application version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
     /// For each entry, the offset of the command in the payload, and whether the reply is needed by
@@ -122,7 +123,7 @@ impl<'a> Iterator for Entries<'a> {
         self.slots = slots;
         self.last_yielded = Some(entry.id);
         let Some(commands) = &mut self.commands else {
-            // Without envelopes, the group time stays at 0 and the application version at 1.
+            // Outside a forwarding group, the group time is always 0 and the application version 1.
             let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);
             return Some(Entry { entry, slot, command: None, apply_context, reply_needed: false });
         };

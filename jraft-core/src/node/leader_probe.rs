@@ -72,7 +72,8 @@ impl LeaderProbes {
 }
 
 impl NodeImpl {
-    /// Campaigns after a delay that grows with `rank`, and retries until a leader is known.
+    /// Campaigns after a delay that grows with `rank` (see [`RANK_DELAY`]), and retries until a
+    /// leader is known, at most [`MAX_ATTEMPTS`] times in total.
     pub(super) fn campaign_early(&self, rank: u32) {
         let env = self.env.clone();
         let view = Arc::clone(&self.view);
@@ -88,6 +89,7 @@ impl NodeImpl {
                 if view.leader().is_some() || !view.role().is_active() {
                     return;
                 }
+                // The node ignores this if a leader's request has arrived since `started_at`.
                 inbox.send(Event::EarlyCampaign(started_at));
                 delay = random_in(JITTER, JITTER * (1 << attempt), &mut rng);
             }

@@ -182,6 +182,7 @@ impl Shared {
                     "closed an unauthenticated connection",
                     "too many connections have not authenticated",
                 ),
+                // `serve` authenticates the client first, and only then awaits `admit`.
                 () = connection.serve(stream, shared.admit(&connection, &pending_slot)) => {}
             }
         });
@@ -211,6 +212,7 @@ impl Shared {
     fn try_admit(&self, connection: &Connection, kind: ConnectionKind) -> bool {
         let Context { env, limits, .. } = &*self.context;
         let state = self.state.lock();
+        // With at most `max_clients` connections, including pending ones, a slot is certainly free.
         if state.connections.len() > limits.max_clients {
             let usage = slot_usage(env.clock.now(), state.slots());
             let fits = usage.clients + usage.members < limits.max_admitted

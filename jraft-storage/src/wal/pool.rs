@@ -47,7 +47,7 @@ struct ReadySegments {
     active_offset: u64,
     /// Bytes written since the log was opened.
     written_bytes: u64,
-    /// Total size of all `.wal` files.
+    /// Total size of all segment (`.wal`) files. Spares are not included.
     segment_file_bytes: u64,
     /// Set when the disk was full. Suspends the zero-filling of new files until the writer takes
     /// another segment.

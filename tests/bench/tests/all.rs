@@ -7,7 +7,7 @@ mod kill_loop;
 
 use std::process::{Command, Output};
 
-/// Runs a binary to completion. Returns the exit status, stdout and stderr.
+/// Runs a binary to completion. Returns the exit code, stdout and stderr.
 fn run(program: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } = Command::new(program).args(arguments).output().unwrap();
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())

@@ -70,6 +70,7 @@ impl Acceptance {
             ));
         }
         let last = request.entries.entries().last().map(|entry| entry.id.index);
+        // `guarantees_durability` is false if fsync is disabled and power can fail.
         let lacks_entries =
             facts.guarantees_durability() && last.is_some_and(|last| last > change.durable_last);
         if change.durable_term >= request.term && !lacks_entries {
@@ -86,6 +87,7 @@ impl Check for Acceptance {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
             Observation::Started { node, .. } => self.0[*node].clear(),
+            // `view` is the node's current state; `facts` still holds its previously observed term.
             Observation::Inspected { node, view } if view.term() > facts.nodes[*node].term => {
                 self.record_term_change(*node, view.term(), facts);
             }

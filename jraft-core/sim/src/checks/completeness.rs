@@ -22,6 +22,7 @@ impl Completeness {
 impl Check for Completeness {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        // The leader-like roles are `Leader` and `Transferring`.
         if !view.role().is_leader_like() {
             return Ok(());
         }

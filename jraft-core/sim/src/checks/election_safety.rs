@@ -18,6 +18,7 @@ pub struct ElectionSafety(BTreeMap<Term, usize>);
 impl Check for ElectionSafety {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Inspected { node, view } = observation else { return Ok(()) };
+        // The leader-like roles are `Leader` and `Transferring`.
         if !view.role().is_leader_like() {
             return Ok(());
         }

@@ -20,6 +20,7 @@ pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 /// Checks that a vote is not changed or cleared within a term, and that a restarted node recovers
 /// the vote that it persisted.
 fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+    // `view` is the node's current state; `previous` is the state that was last observed.
     let (previous, current_vote) = (&facts.nodes[node], view.voted_for());
     if previous.role != Role::Uninitialized && previous.voted_for.as_ref() == current_vote {
         return Ok(());

@@ -4,8 +4,9 @@
 //! changed. The member counts toward the quorum again once the leader has *readmitted* it.
 //!
 //! Nodes 0, 1 and 2 have the peer IDs `a:1`, `b:1` and `c:1`, and the incarnations 1, 2 and 3.
-//! `Group::wipe` multiplies an incarnation by 10. `group.propose(i, count)` proposes `count` tasks
-//! on node `i`.
+//! `Group::wipe` restarts a node with an empty disk and multiplies its incarnation by 10. Setting
+//! `has_lost_data` only exempts a node from the test harness's durability checks.
+//! `group.propose(i, count)` proposes `count` tasks on node `i`.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
@@ -18,13 +19,13 @@ use crate::raft::state::effect::TimerKind;
 use crate::raft::state::reason::Reason;
 
 impl Group {
-    /// Creates `size` nodes with data directories. Node 0 is the leader and has recorded all
-    /// incarnations.
+    /// Creates `size` nodes, each with a directory ID, which serves as its incarnation. Node 0 is
+    /// the leader and has recorded all incarnations.
     pub(super) fn with_directory_ids_and_leader(size: usize) -> Self {
         Self::new(size).with_assigned_directory_ids_and_leader()
     }
 
-    /// Gives each node a data directory, elects node 0, and lets it record all incarnations.
+    /// Gives each node a directory ID, elects node 0, and lets it record all incarnations.
     pub(super) fn with_assigned_directory_ids_and_leader(mut self) -> Self {
         for i in 0..self.members.len() {
             self.members[i].directory_id = i as u64 + 1;
@@ -407,6 +408,7 @@ fn leader_readmits_member_after_data_loss() {
         group.run_heartbeat_round(0);
     }
     assert_eq!(group.incarnations(0), [1, 20, 30]);
+    // Readmission uses a joint configuration. A stable configuration is one that is not joint.
     assert!(group.state(0).conf().is_stable());
 }
 
@@ -529,6 +531,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
     group.start(2);
     group.propose(0, 9);
     group.settle();
+    // The incarnation in the metadata is 0 until the node detects a stale copy.
     assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
 }
 

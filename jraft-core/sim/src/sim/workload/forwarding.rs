@@ -111,6 +111,7 @@ impl Client {
     }
 
     /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
+    /// After the fault phase, when clients are throttled, the wait is always short.
     async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
         let millis = if self.history.are_clients_throttled() { 10 } else { millis };
@@ -206,6 +207,7 @@ impl AttemptChecker {
             Err(ProposeError::Rejected(_)) => {
                 let all_rejected = requests.record_rejection(self.attempt);
                 if all_rejected == Ok(true) {
+                    // If the client has timed out, change the outcome from unknown to failed.
                     self.history.record_late_rejection(self.number);
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)

@@ -19,8 +19,8 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Grants the lease that `request` asks for, or releases the current one if the requested
-    /// duration is zero. Returns the value for the response: the request's sequence number if the
-    /// voter confirms the request, or 0 if it declines.
+    /// duration is zero. Returns the value of the response's `lease` field: the sequence number of
+    /// the lease request (`lease.number`) to confirm it, or 0 to decline it.
     ///
     /// A lease longer than this node's election timeout is declined. A running voter waits for an
     /// election timeout before it campaigns anyway, so a lease delays an election only if the voter

@@ -105,6 +105,7 @@ impl NodeState {
             success: false,
             last_log_index,
             incarnation: self.membership.incarnation,
+            // A rejection confirms no lease.
             lease: 0,
             report: MemberReport::default(),
         };
