@@ -35,6 +35,7 @@ fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
     in_virtual_time(async {
         let (lines, network) = (LogLines::default(), Network::new());
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
+        // In this runtime, a state machine can block (with `block`) while virtual time advances.
         let runtime = blocking_runtime_with_log(log);
         let (_test_running, test_end) = oneshot::channel();
         let receiver = Arc::new(Mutex::new(Some(test_end)));

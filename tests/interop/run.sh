@@ -70,6 +70,7 @@ start() { # INDEX: starts or restarts one process
   args=(--group interop --self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --sync true --warmup 1
     --seconds "$seconds" --inflight "${IN_FLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 "${extra_args[@]}")
   if [ "${kinds[$i]}" = java ]; then
+    # Runs a SOFAJRaft node with a Java heap of 1 GiB.
     run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
     # Disable log retention, because a run writes too little to trigger compaction otherwise.

@@ -44,6 +44,7 @@ impl Page<'_> {
         page
     }
 
+    /// Appends the summary: links to the latest leader changes and faults, and to the violation.
     fn append_headlines(&self, page: &mut String) {
         page.push_str("<h2>Summary</h2>\n<ul class=\"short\">\n");
         for (row_index, row) in headlines(self.rows) {
@@ -179,7 +180,7 @@ mod tests {
             kind: kind.clone(),
             text: (*text).to_owned(),
         };
-        let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), 2);
+        let rows = build_rows(&lines.iter().map(line).collect::<Vec<_>>(), /* nodes */ 2);
         let plan = Plan::default();
         Page { test: "t", violation: "a < b", plan: &plan, peer_ids: &peer_ids, rows: &rows }
             .render()

@@ -42,8 +42,8 @@ impl<A: App> StateMachine for AppMachine<A> {
     }
 
     /// Encodes the state. No commands are applied during the encoding, unless the app implements
-    /// [`fork`](App::fork), which returns a copy that is encoded in the background. Before the
-    /// first snapshot is written, it is decoded to check that it can be loaded.
+    /// [`fork`](App::fork), which returns a copy that is encoded in the background. For the first
+    /// snapshot, the encoded state is also decoded, to check that it can be loaded.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
         let is_decoding_verified = Arc::clone(&self.is_decoding_verified);
@@ -64,6 +64,7 @@ impl<A: App> StateMachine for AppMachine<A> {
                 Ok(writer.write(STATE_FILE, &bytes)?)
             })
         };
+        // `read` fails if `apply` has panicked, because the state may then be inconsistent.
         if let Ok(Some(fork)) = app.read(A::fork) {
             return Some(save_with(Box::new(move || Ok(encode_state(&fork)?))));
         }

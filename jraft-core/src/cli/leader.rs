@@ -60,6 +60,7 @@ impl CliService {
     ) -> Result<PeerId, Status> {
         let clock = &self.env.clock;
         let deadline = clock.now() + timeout;
+        // Waits for `delay`, and then asks `peer` which node is the leader.
         let request = |peer: PeerId, delay: Duration| async move {
             if !delay.is_zero() {
                 self.sleep(delay).await;

@@ -99,6 +99,7 @@ impl CliService {
         self.request_leader(group, peer, REQUEST_TIMEOUT).await
     }
 
+    /// Asks `peer` which node is the leader, with the given timeout.
     pub(super) async fn request_leader(
         &self,
         group: &GroupId,
@@ -479,6 +480,7 @@ impl CliService {
         self.request_members(group, &leader, only_alive, REQUEST_TIMEOUT).await
     }
 
+    /// Asks `leader` for the voters and learners, or only for those that are alive.
     pub(super) async fn request_members(
         &self,
         group: &GroupId,

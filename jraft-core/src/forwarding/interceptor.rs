@@ -1,5 +1,5 @@
-//! A hook through which the simulator intercepts the calls that a client makes on a member's
-//! handle.
+//! A hook through which the simulator intercepts a client's proposals and reads. A client makes
+//! these calls on a member's *handle*, which forwards proposals to the leader.
 
 use bytes::Bytes;
 use jraft_spi::LogIndex;
@@ -8,8 +8,9 @@ use super::request_id::RequestId;
 use crate::closure::Rejection;
 use crate::node::ProposeError;
 
-/// Delivers the result of a command to the client. If the callback is dropped without being called,
-/// the client receives an unknown outcome.
+/// Delivers the result of a command to the client: the reply and the index of the command's log
+/// entry, or an error. If the callback is dropped without being called, the client receives an
+/// unknown outcome.
 pub type ProposalCallback = Box<dyn FnOnce(Result<(Bytes, LogIndex), ProposeError>) + Send>;
 
 /// Observes the calls that a client makes on a member's handle. Proposed commands reach the member

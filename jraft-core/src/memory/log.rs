@@ -34,6 +34,7 @@ impl LogEngine for MemoryLogEngine {
     }
 
     fn sync(&mut self, done: Durable) {
+        // There is nothing to fsync, so report success immediately.
         done.ok();
     }
 

@@ -178,6 +178,8 @@ async fn check_linearizable_read(
     Ok(())
 }
 
+/// Prints the statistics of the run. `durations` are the write pause of the leadership transfer,
+/// the failover time, and the catch-up time of the replacement server.
 async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Duration; 3]) {
     let nodes = harness.cluster.poll_stats().await;
     let snapshots = nodes.iter().flatten().map(|stats| format_count(stats.snapshot));

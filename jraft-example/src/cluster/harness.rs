@@ -329,6 +329,8 @@ impl Harness {
         states
     }
 
+    /// Sleeps for one poll interval, or fails if `deadline` has passed. `description` names what
+    /// the caller is waiting for.
     async fn sleep_or_time_out(&mut self, deadline: Instant, description: &str) -> io::Result<()> {
         if real_time::now() >= deadline {
             return Err(io::Error::other(format!("timed out waiting for {description}")));

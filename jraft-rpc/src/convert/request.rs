@@ -67,7 +67,7 @@ pub fn encode_user_request(request: UserMessage) -> EncodedRequest {
     EncodedRequest::from_content(request.name.into(), request.body)
 }
 
-/// Decodes and validates a request.
+/// Decodes and validates a request from the `header` and `content` sections of its Bolt frame.
 ///
 /// # Errors
 /// Returns [`DecodeError::Unparsable`] for malformed protobuf or a missing required field, and

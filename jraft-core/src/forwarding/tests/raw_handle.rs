@@ -14,6 +14,8 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
         let host = TestHost::new();
         let journal = Journal::default();
         let applied_on_reader = Arc::clone(&journal.0);
+        // All three members run. The third uses `journal`, a state machine that lists the commands
+        // that it has applied.
         let members = start_three_members_with_third_running(&host, journal).await;
         let reader = members[2].handle();
         // No leader has been elected yet, so this barrier must wait for one.

@@ -88,6 +88,7 @@ impl NodeImpl {
             }
             () = self.env.sleep(timeout) => {
                 let mut text = format!("no leader within {} ms", timeout.as_millis());
+                // `no_leader` is the node's diagnosis of why the group has no leader.
                 if let Some(reason) = self.view.status().no_leader {
                     text += &format!(": {}", reason.message());
                 }

@@ -62,6 +62,7 @@ pub(super) struct Member {
     pub(super) outbox: Vec<Effect>,
     pub(super) log_reads: VecDeque<LogRead>,
     pub(super) applied: LogIndex,
+    /// The state machine callbacks that the node has requested, such as `on_leader_start`.
     pub(super) notices: Vec<FsmNotice>,
     /// Offset of the node's wall clock from the test clock, in milliseconds.
     pub(super) clock_offset_ms: i64,
@@ -87,7 +88,7 @@ pub(super) struct Group {
     pub(super) outcomes: Outcomes,
     /// Directed links that drop all packets.
     pub(super) cut_links: Vec<(usize, usize)>,
-    /// Nodes that have requested an early campaign.
+    /// Nodes that have asked to campaign without waiting for their election timeout.
     pub(super) early_campaigners: Vec<usize>,
     /// The number of tasks proposed so far. Tasks are numbered from 1.
     pub(super) task_count: u64,
@@ -108,6 +109,7 @@ pub(super) fn at(index: u64, term: u64) -> LogId {
     LogId::new(LogIndex(index), Term(term))
 }
 
+/// Returns a data entry at `index` with `term`.
 pub(super) fn data(index: u64, term: u64) -> LogEntry {
     let payload = format!("{term}/{index}").into_bytes();
     LogEntry::data(at(index, term), payload.into()).with_checksum()

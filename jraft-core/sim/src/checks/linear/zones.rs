@@ -96,8 +96,8 @@ fn value_after(operation: &Op) -> Option<Option<u64>> {
 fn explain_cycle(history: &[Op], a: &Zone, b: &Zone) -> Vec<String> {
     let mut lines =
         vec![format!("{:?} and {:?} would each have to precede the other", a.value, b.value)];
-    for position in [a.first_return, b.last_invocation, b.first_return, a.last_invocation] {
-        let line = describe::line(&history[position.1]);
+    for (_, position) in [a.first_return, b.last_invocation, b.first_return, a.last_invocation] {
+        let line = describe::line(&history[position]);
         if !lines.contains(&line) {
             lines.push(line);
         }

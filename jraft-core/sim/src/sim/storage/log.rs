@@ -128,6 +128,7 @@ pub struct SimLogEngine {
     wal: Arc<Mutex<DataDirEngine>>,
     /// Whether the disk thread has been started. The first `open` starts it.
     has_thread: bool,
+    /// The completion tokens of the fsync requests that wait for the disk thread.
     syncs: Arc<JobQueue<Durable>>,
     /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
@@ -168,11 +169,11 @@ async fn run_syncs(
         number += 1;
         let latency = context.latency.lock().log;
         context.simulate_latency(BEFORE_LOG_SYNC, number, latency).await;
-        let (result, op) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
+        let (result, op_number) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
         if !context.executor.is_alive(context.pid) {
             return;
         }
-        context.durability.lock().on_log_synced(op, &result);
+        context.durability.lock().on_log_synced(op_number, &result);
         context.simulate_latency(AFTER_LOG_SYNC, number, latency).await;
         context.durability.lock().on_result_returned_to_node(&result);
         for done in callbacks {
@@ -370,12 +371,12 @@ async fn run_saves(
             let latency = context.latency.lock().meta;
             context.simulate_latency(BEFORE_META_SAVE, number, latency).await;
             context.durability.lock().on_meta_save_started(&meta);
-            let (result, op) =
+            let (result, op_number) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
             if !context.executor.is_alive(context.pid) {
                 return;
             }
-            context.durability.lock().on_meta_saved(op, &result);
+            context.durability.lock().on_meta_saved(op_number, &result);
             context.simulate_latency(AFTER_META_SAVE, number, latency).await;
             context.durability.lock().on_result_returned_to_node(&result);
             done.finish(result);

@@ -84,6 +84,7 @@ impl Leadership {
 
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
     fn has_lease(&self, conf: &ConfigurationEntry, now: MonoTime) -> bool {
+        // The latest time `t` such that a quorum of voters has granted the lease at or after `t`.
         let granted_at = || {
             self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
                 replicator.contact.lease_confirmed_at()

@@ -104,9 +104,11 @@ impl Leadership {
             Ok(result) if result.success && result.term == self.sender.term => {
                 replicator.on_response(step);
                 replicator.on_snapshot_installed(last, new_version);
+                // Restart the comparison of the peer's hash of applied entries with the leader's.
                 self.log_hash_check.forget(&sent.peer);
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
+            // The peer responded but did not confirm the install, so there is no RPC error to pass.
             Ok(_) => back_off(replicator, new_version, None, &self.sender.setup.timing, step),
             Err(error) => back_off(replicator, new_version, error, &self.sender.setup.timing, step),
         }

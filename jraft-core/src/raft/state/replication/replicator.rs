@@ -1,8 +1,9 @@
 //! The leader's replication progress for one peer.
 //!
-//! `Sender` reads a [`Replicator`] to decide what to send, and the response handlers update it. It
-//! corresponds to SOFAJRaft's `Replicator`, but needs no lock: it is part of the `Leadership`,
-//! which is dropped when the leader steps down, so a replicator of an earlier term cannot send.
+//! `Sender`, which builds the leader's requests, reads a [`Replicator`] to decide what to send. The
+//! response handlers update the replicator. Unlike SOFAJRaft's `Replicator`, this one needs no
+//! lock: it is part of the `Leadership`, which is dropped when the leader steps down, so a
+//! replicator of an earlier term cannot send.
 
 use std::collections::VecDeque;
 
@@ -59,11 +60,12 @@ pub(crate) struct Replicator {
     pub(crate) peer: PeerId,
     state: ReplicatorState,
     /// A generation number, which changes whenever the requests in flight are dropped. Each request
-    /// records the version, so that a stale response can be recognized. A method that takes a
-    /// `version` and modifies the replicator stores it here when it drops those requests.
+    /// records the version, so that a stale response can be recognized. The methods that drop these
+    /// requests, such as `reset` and `pause`, take the new version as an argument.
     version: Version,
     next_seq: u64,
     next_index: LogIndex,
+    /// Raft's match index: the last entry that the peer is known to have persisted.
     matched: LogIndex,
     inflights: VecDeque<Inflight>,
     inflight_bytes: usize,
@@ -72,6 +74,7 @@ pub(crate) struct Replicator {
     is_reading: bool,
     heartbeat_in_flight: bool,
     loss: Loss,
+    /// The times and results of the latest requests to the peer.
     pub(crate) contact: Contact,
     /// The highest commit index that the peer can have learned from the requests sent so far.
     commit_sent: LogIndex,
@@ -94,8 +97,8 @@ pub(crate) struct Replicator {
 }
 
 impl Replicator {
-    /// Creates a replicator in the probe state. Until its first response, the peer counts as alive
-    /// for the duration of one leader lease.
+    /// Creates a replicator in the probe state. `last_log` is the leader's last log index. Until
+    /// its first response, the peer counts as alive for the duration of one leader lease.
     pub(crate) fn new(peer: PeerId, version: Version, last_log: LogIndex, now: MonoTime) -> Self {
         Self {
             peer,
