@@ -291,7 +291,8 @@ The command is rejected if a quorum still follows a leader. Use `change` in that
 const EXAMPLES: &str = "\
 Exit status:
   0  success
-  1  rejected, no leader, an unhealthy member (`status`, `top`), or a failed `check-hash`
+  1  rejected, no leader, an unhealthy member (`status`, `top`), a member that returned no
+     records (`why`), or a failed `check-hash`
   2  invalid arguments
   3  outcome unknown: the change may have taken effect or still be in progress; check `peers`
 

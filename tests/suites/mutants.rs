@@ -90,7 +90,9 @@ fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<Stri
 /// Runs a test and returns its panic message, if it fails.
 fn panic_message(program: &Path, test: &str, mutant: Option<&str>) -> Option<String> {
     let mut tests = Command::new(program);
-    tests.args([test, "--exact", "--include-ignored"]).env("JRAFT_RANDOM_SCHEDULES", SCHEDULE_SEEDS);
+    tests
+        .args([test, "--exact", "--include-ignored"])
+        .env("JRAFT_RANDOM_SCHEDULES", SCHEDULE_SEEDS);
     let output = run_in_copy(tests, mutant);
     let printed = stdout_and_stderr(&output);
     assert!(printed.contains("running 1 test\n"), "there is no test {test}:\n{printed}");

@@ -16,6 +16,8 @@ use super::error::StartError;
 use super::group_service::Member;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
+#[cfg(feature = "wal")]
+use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::node::{ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
@@ -77,8 +79,7 @@ impl StartPlan {
         #[cfg(feature = "wal")]
         if let Some((path, snapshot_dir)) = self.snapshot_recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
-            super::storages::Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env)
-                .await?;
+            Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env).await?;
         }
         let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let id = self.id.clone();

@@ -130,8 +130,10 @@ impl CounterClient {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            if matches!(error, NotAcked::Unknown(_)) {
-                unknown_outcome = Some(error.clone());
+            if let NotAcked::Unknown(reason) = &error {
+                let timeout = self.timeout;
+                let reason = format!("no result within {timeout:?}; one attempt failed: {reason}");
+                unknown_outcome = Some(NotAcked::Unknown(reason));
             }
             if is_invalid || real_time::now() + backoff >= deadline {
                 // An earlier attempt may have been applied even if a later one was rejected.

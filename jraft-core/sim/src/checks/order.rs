@@ -144,7 +144,9 @@ mod tests {
         world
             .observe(&Observation::Applies {
                 node: 0,
-                fingerprint: fingerprint(/* index */ 1, /* term */ 1, /* data */ "x"),
+                fingerprint: fingerprint(
+                    /* index */ 1, /* term */ 1, /* data */ "x",
+                ),
                 state_hash: 1,
             })
             .unwrap();

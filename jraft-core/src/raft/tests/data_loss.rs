@@ -115,7 +115,8 @@ fn vote_of_wiped_member_does_not_count() {
 /// then wiped. Its vote must not elect node 2, which lacks committed entries.
 #[test]
 fn wiped_node_does_not_elect_stale_candidate() {
-    let mut group = Group::with_initial_members(4, &[0, 1, 2]).with_assigned_directory_ids_and_leader();
+    let mut group =
+        Group::with_initial_members(4, &[0, 1, 2]).with_assigned_directory_ids_and_leader();
     group.crash(2);
     let change = ConfigurationChange::set_peers([peer(0), peer(2), peer(3)]);
     let mut response = group.change(0, &change);
