@@ -213,6 +213,12 @@ impl Command {
             _ => Some(CHANGE_LEADER_TIMEOUT),
         }
     }
+
+    /// Returns whether the command asks the leader to act, rather than only querying it.
+    pub(crate) fn acts_on_leader(&self) -> bool {
+        let is_query = matches!(self, Self::Leader | Self::Peers { .. } | Self::Learners { .. });
+        !is_query && self.leader_wait_timeout().is_some()
+    }
 }
 
 fn parse_peer(text: &str) -> Result<PeerId, ParseError> {

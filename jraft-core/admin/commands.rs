@@ -25,9 +25,7 @@ pub(crate) struct Admin {
 
 impl Admin {
     pub(crate) async fn run(&self, command: Command) -> Result<Output, Failure> {
-        if let Some(timeout) = command.leader_wait_timeout() {
-            self.wait_for_leader(timeout).await?;
-        }
+        self.check_preconditions(&command).await?;
         let Self { cli, group, peers, .. } = self;
         let voters_output = |voters: Vec<PeerId>| Output::peers("peers", &voters);
         let new_voters_output = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
@@ -85,6 +83,25 @@ impl Admin {
             Command::Rebalance { groups } => self.rebalance(groups).await,
             Command::ResetPeers { voters, yes } => self.reset_peers(&voters, yes).await,
         }
+    }
+
+    /// Waits for a leader if `command` needs one, and checks that the group is unambiguous.
+    async fn check_preconditions(&self, command: &Command) -> Result<(), Failure> {
+        if let Some(timeout) = command.leader_wait_timeout() {
+            self.wait_for_leader(timeout).await?;
+        }
+        if !command.acts_on_leader() {
+            return Ok(());
+        }
+        let mut statuses = self.cli.get_member_statuses(&self.group, &self.peers).await;
+        // A change depends only on the nodes in PEERS, so that a foreign member can be removed.
+        // A hash check needs a response from every member.
+        if !matches!(command, Command::CheckHash) {
+            statuses.retain(|member| {
+                self.peers.contains(&member.peer) || self.peers.is_learner(&member.peer)
+            });
+        }
+        reject_split_brain(&statuses)
     }
 
     async fn check_hash(&self) -> Result<Output, Failure> {
@@ -152,6 +169,7 @@ impl Admin {
             };
         }
         if members.is_learner(new) {
+            self.check_learner_responds(new).await?;
             let learner = std::slice::from_ref(new);
             cli.remove_learners(group, peers, learner).await.map_err(Failure::from_admin_error)?;
         }
@@ -180,6 +198,14 @@ impl Admin {
         cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::from_admin_error)
     }
 
+    /// Promotion takes two membership changes: the learner is removed, and then added as a voter.
+    /// If the learner were unreachable, only the removal would succeed.
+    async fn check_learner_responds(&self, learner: &PeerId) -> Result<(), Failure> {
+        self.cli.leader_known_to(&self.group, learner).await.map(drop).map_err(|error| {
+            Failure::rejected(error).hint("The learner must be running and following the leader.")
+        })
+    }
+
     /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
     async fn promote(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
         let Self { cli, group, peers, .. } = self;
@@ -190,12 +216,7 @@ impl Admin {
         if !members.is_learner(peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
         }
-        // Promotion takes two membership changes: the learner is removed, and then added as a
-        // voter. If the learner were unreachable, only the removal would succeed, so check first
-        // that it responds.
-        cli.leader_known_to(group, peer).await.map_err(|error| {
-            Failure::rejected(error).hint("The learner must be running and following the leader.")
-        })?;
+        self.check_learner_responds(peer).await?;
         cli.learner_to_follower(group, peers, peer).await.map_err(|error| {
             Failure::from_admin_error(error)
                 .hint(format!("If it is no longer a learner, run `add {peer}`."))
@@ -285,6 +306,23 @@ impl Admin {
         };
         statuses.iter().find(|member| has_quorum(member) && !is_in_other_group(member)).cloned()
     }
+}
+
+/// Fails if the nodes belong to different groups with the same name. A command would otherwise go
+/// to whichever leader responds first.
+fn reject_split_brain(members: &[MemberStatus]) -> Result<(), Failure> {
+    let statuses = || members.iter().filter_map(|member| Some((&member.peer, member.status()?)));
+    for (peer, status) in statuses() {
+        let conflict =
+            statuses().find(|(_, other)| other.cluster_id.conflicts_with(status.cluster_id));
+        if let Some((other_peer, _)) = conflict {
+            return Err(Failure::invalid(format!(
+                "{peer} and {other_peer} belong to different groups with the same name; \
+                 see \"Split brain\" in docs/operations.md"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn same_voters(a: &Configuration, b: &Configuration) -> bool {

@@ -236,6 +236,7 @@ fn failed_commands_report_reason_and_exit_code() {
     assert!(
         admin.run(&["promote", &unused]).2.contains("must be running and following the leader")
     );
+    assert!(admin.run(&["replace", cluster.address(2), &unused]).2.contains("must be running"));
     admin.run_ok(&["remove-learner", &unused]);
     // The state machine does not support snapshots.
     assert_eq!(admin.run(&["snapshot", cluster.address(0)]).0, 1);
@@ -309,6 +310,10 @@ fn distinguishes_groups_with_same_name() {
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
+    for command in [&["remove", &peers[0][2]][..], &["transfer", "any"], &["check-hash"]] {
+        let (exit, _, err) = Admin { peers: peers.concat().join(",") }.run(command);
+        assert!(exit == 1 && err.contains("belong to different groups"), "{command:?}: {err}");
+    }
 
     // Add a learner whose address belongs to a leaderless node of the other group.
     let [cluster, mut other] = clusters;

@@ -312,7 +312,12 @@ fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
     let other_group = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
     let other_group: Vec<&str> = other_group.map(|row| row.peer.as_str()).collect();
     let reachable = reachability_summary(rows);
-    let health = match report.and_then(|report| report.failure_tolerance) {
+    // The leader notices a failure only after a timeout, so its figure can be too high.
+    let voters = || rows.iter().filter(|row| row.kind == Membership::Voter);
+    let quorum = voters().count() / 2 + 1;
+    let spare_voters = voters().filter(|row| row.reachable).count().saturating_sub(quorum);
+    let tolerance = report.and_then(|report| report.failure_tolerance);
+    let health = match tolerance.map(|tolerance| spare_voters.min(tolerance as usize)) {
         _ if !other_group.is_empty() => {
             format!(
                 "SPLIT BRAIN: a second group with this name includes {}",
@@ -437,6 +442,15 @@ mod tests {
         statuses[0].members = Some("a:1,b:1".parse().unwrap());
         assert!(unhealthy(&statuses).is_empty());
         assert_eq!(assess(&statuses).members.len(), 2);
+    }
+
+    #[test]
+    fn unreachable_voter_lowers_reported_tolerance() {
+        let mut statuses = healthy();
+        statuses[0].report.as_mut().unwrap().failure_tolerance = Some(1);
+        assert!(assess(&statuses).summary.contains("tolerates 1 failure"));
+        statuses[2].leader = Err(Status::new(RaftError::ETIMEDOUT, "timed out"));
+        assert!(assess(&statuses).summary.contains("one more failure loses the quorum"));
     }
 
     #[test]
