@@ -68,7 +68,7 @@ set_up_one_host() { # puts all members on one loopback interface
   for i in 1 2 3; do ns[$i]=$client_ns host[$i]=127.0.0.1:908$i; done
   peers=${host[1]},${host[2]},${host[3]}
 }
-set_up_three_hosts() { # one namespace per member; member N's eth0 is linked to port toN of a bridge in the client namespace
+set_up_three_hosts() { # one namespace per member; each member's eth0 is connected to a bridge in the client namespace, whose interfaces are named `to1`, `to2` and `to3`
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"
@@ -146,14 +146,14 @@ has_converged() { # succeeds if all members have the same applied count, and it 
   [ "$(applied 2)" = "$count" ] && [ "$(applied 3)" = "$count" ] && sleep 1.5 && [ "$(applied)" = "$count" ]
 }
 check_same_entries() { # checks that all jraft-bench members end with the same entries
-  local states=0
+  local all_members_agree=0
   if retry_for 90 has_converged; then
     kill -TERM "${pid[@]}"
     wait "${pid[@]}"
-    states=$(grep -ho '"applied".*' "$work_dir"/?.out | sort | uniq -c | awk '$1 == 3' | wc -l)
+    all_members_agree=$(grep -ho '"applied".*' "$work_dir"/?.out | sort | uniq -c | awk '$1 == 3' | wc -l)
   fi
   log "  applied: $(applied 1), $(applied 2), $(applied 3)"
-  check "all members end with the same entries" "$states == 1"
+  check "all members end with the same entries" "$all_members_agree == 1"
 }
 
 # --- Diagnosis

@@ -241,7 +241,7 @@ impl World {
 
     /// Issues a certificate for `names`, and returns its files.
     fn certificate(&self, names: &[&str]) -> TlsFiles {
-        self.ca.issue_files(&self.directory(&names.concat()), names)
+        self.ca.issue_certificate(&self.directory(&names.concat()), names)
     }
 
     fn transport(&self, files: TlsFiles) -> Arc<Transport> {

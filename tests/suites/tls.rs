@@ -59,7 +59,7 @@ impl Certificates {
     /// Issues a certificate for `name`, writes it to that member's directory, and returns its
     /// paths.
     fn issue(&self, name: &str) -> TlsFiles {
-        self.authority.issue_files(&self.path(name), &[HOST, name])
+        self.authority.issue_certificate(&self.path(name), &[HOST, name])
     }
 }
 
@@ -495,7 +495,7 @@ fn manifest(file: &str) -> Vec<Value> {
 #[ignore = "rebuilds the example programs"]
 fn kubernetes_probes_work_with_tls() {
     let certificates = Certificates::new();
-    drop(certificates.authority.issue_files(&certificates.path("tls"), &["orders", HOST]));
+    drop(certificates.authority.issue_certificate(&certificates.path("tls"), &["orders", HOST]));
     let files = certificates.path("tls").display().to_string();
     let stateful_set =
         manifest("kubernetes.yaml").into_iter().find(|document| document["kind"] == "StatefulSet");

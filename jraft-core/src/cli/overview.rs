@@ -160,9 +160,9 @@ impl Overview {
             (conf.map(|conf| position_in_conf(conf, &member.peer)), &member.peer)
         });
         let clocks = statuses.iter().filter_map(|member| Some(member.report.as_ref()?.wall_ms));
-        let median_ms = median_clock(clocks.collect());
+        let median_clock_ms = median_clock(clocks.collect());
         let mut members: Vec<_> =
-            statuses.iter().map(|member| MemberRow::new(member, leader, median_ms)).collect();
+            statuses.iter().map(|member| MemberRow::new(member, leader, median_clock_ms)).collect();
         // Omit unreachable non-members: `statuses` may still include a node that was removed and
         // then stopped.
         members.retain(|row| row.reachable || row.kind != Membership::NonMember);
@@ -185,7 +185,11 @@ impl Overview {
 }
 
 impl MemberRow {
-    fn new(member: &MemberStatus, leader: Option<&MemberStatus>, median_ms: Option<u64>) -> Self {
+    fn new(
+        member: &MemberStatus,
+        leader: Option<&MemberStatus>,
+        median_clock_ms: Option<u64>,
+    ) -> Self {
         let peer = member.peer.to_string();
         let (report, status) = (member.report.as_deref(), member.status());
         let progress = leader.and_then(|leader| {
@@ -201,7 +205,7 @@ impl MemberRow {
             MemberState::Unreachable(_) => MemberRole::Unreachable,
             MemberState::Rejected(_) => MemberRole::Rejected,
         };
-        let mut warnings = warnings(member, leader, median_ms);
+        let mut warnings = warnings(member, leader, median_clock_ms);
         if kind == Membership::OtherGroup {
             warnings.push(OTHER_GROUP_WARNING.to_owned());
         }
@@ -257,7 +261,7 @@ fn membership(member: &MemberStatus, leader: Option<&MemberStatus>) -> Membershi
 fn warnings(
     member: &MemberStatus,
     leader: Option<&MemberStatus>,
-    median_ms: Option<u64>,
+    median_clock_ms: Option<u64>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     if let MemberState::NotFound(error)
@@ -275,7 +279,10 @@ fn warnings(
     }
     if let Some(report) = &member.report {
         warnings.extend(report.warnings.iter().cloned());
-        warnings.extend(median_ms.and_then(|median_ms| clock_warning(report.wall_ms, median_ms)));
+        warnings.extend(
+            median_clock_ms
+                .and_then(|median_clock_ms| clock_warning(report.wall_ms, median_clock_ms)),
+        );
     }
     warnings
 }
@@ -290,8 +297,8 @@ fn median_clock(mut clocks_ms: Vec<u64>) -> Option<u64> {
 /// Returns a warning if a clock is far from the median. One wrong clock is harmless, because the
 /// group time that state machines see is the median of the members' clocks. It should still be
 /// fixed before a second clock drifts.
-fn clock_warning(clock_ms: u64, median_ms: u64) -> Option<String> {
-    let skew = clock_ms.wrapping_sub(median_ms).cast_signed() / 1000;
+fn clock_warning(clock_ms: u64, median_clock_ms: u64) -> Option<String> {
+    let skew = clock_ms.wrapping_sub(median_clock_ms).cast_signed() / 1000;
     let direction = if skew < 0 { "slow" } else { "fast" };
     (skew.abs() > MAX_CLOCK_SKEW_SECS)
         .then(|| format!("clock is {} s {direction} relative to the other members", skew.abs()))

@@ -83,13 +83,14 @@ impl CliService {
             if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }
-            let local_ms = self.env.wall_ms();
-            let remote_ms: u64 = self.query(CLOCK_RPC, group, peer, deadline.since(start)).await?;
+            let local_clock_ms = self.env.wall_ms();
+            let remote_clock_ms: u64 =
+                self.query(CLOCK_RPC, group, peer, deadline.since(start)).await?;
             let round_trip = self.env.clock.now().since(start);
             // Assume that the member read its clock halfway through the round trip. The resulting
             // offset is wrong by at most half a round trip.
-            let midpoint_ms = local_ms.saturating_add(in_millis(round_trip / 2));
-            best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_ms)));
+            let midpoint_ms = local_clock_ms.saturating_add(in_millis(round_trip / 2));
+            best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_clock_ms)));
         }
         let (_, offset_ms) = best_sample;
         let mut records: Vec<Record> =
@@ -102,8 +103,8 @@ impl CliService {
 }
 
 /// Returns the offset that converts a remote timestamp to the local clock.
-fn clock_offset(local_ms: u64, remote_ms: u64) -> i64 {
-    local_ms.wrapping_sub(remote_ms).cast_signed()
+fn clock_offset(local_clock_ms: u64, remote_clock_ms: u64) -> i64 {
+    local_clock_ms.wrapping_sub(remote_clock_ms).cast_signed()
 }
 
 #[cfg(test)]

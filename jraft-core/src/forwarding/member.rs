@@ -191,7 +191,7 @@ impl Member {
 
     /// Generates a request ID from this member's wall clock, its origin and a counter.
     pub(super) fn new_request_id(&self) -> RequestId {
-        let number = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
-        RequestId::new(self.wall_time(), self.forwarding.tracker.origin(), number as u16)
+        let sequence = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
+        RequestId::new(self.wall_time(), self.forwarding.tracker.origin(), sequence as u16)
     }
 }

@@ -127,13 +127,20 @@ impl ForwardTracker {
     /// Starts a new epoch and returns the ID of its fence, to be sent to the leader of `term`. The
     /// `number` of that ID is the new epoch.
     ///
-    /// Returns `None` if the previous fence is too recent, or already invalidates the commands of
-    /// `epoch`. Fences are rate limited because one is enough to resolve all earlier commands, and
-    /// on a slow link, further fences would delay new commands.
-    pub(super) fn next_fence(&self, term: Term, epoch: u64, now: MonoTime) -> Option<ForwardId> {
+    /// `command_epoch` is the epoch of the command to resolve. Returns `None` if the previous fence
+    /// already covers that command, or was sent too recently. Fences are rate limited because one
+    /// is enough to resolve all earlier commands, and on a slow link, further fences would delay
+    /// new commands.
+    pub(super) fn next_fence(
+        &self,
+        term: Term,
+        command_epoch: u64,
+        now: MonoTime,
+    ) -> Option<ForwardId> {
         let mut state = self.state.lock();
-        let covers_epoch =
-            |(fence_term, fence): (Term, ForwardId)| fence_term == term && fence.number > epoch;
+        let covers_epoch = |(fence_term, fence): (Term, ForwardId)| {
+            fence_term == term && fence.number > command_epoch
+        };
         let is_too_soon = |last| now.since(last) < FENCE_INTERVAL;
         if state.fence.is_some_and(covers_epoch) || state.last_fence_at.is_some_and(is_too_soon) {
             return None;

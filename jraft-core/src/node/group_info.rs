@@ -78,9 +78,9 @@ mod tests {
             }
             let lowest_version_member: PeerId = "b:1".parse().unwrap();
             let has_group_info = |node: &&Arc<NodeImpl>| {
-                let error_ms = node.group_time_ms().abs_diff(node.env.wall_ms());
+                let clock_error_ms = node.group_time_ms().abs_diff(node.env.wall_ms());
                 node.cluster_version().limiting_member.as_ref() == Some(&lowest_version_member)
-                    && error_ms < 1000
+                    && clock_error_ms < 1000
             };
             wait_until(|| nodes.iter().any(has_group_info)).await;
             for service in services {

@@ -93,9 +93,9 @@ impl FixedHeader {
         let id = rest.get_i32();
         let codec = rest.get_u8();
         let kind = if is_response {
-            let number = rest.get_u16();
-            let status = ResponseStatus::from_number(number);
-            let status = status.ok_or(FrameError::UnknownStatus(number))?;
+            let status_code = rest.get_u16();
+            let status = ResponseStatus::from_number(status_code);
+            let status = status.ok_or(FrameError::UnknownStatus(status_code))?;
             if command == COMMAND_HEARTBEAT {
                 FrameKind::HeartbeatAck
             } else {

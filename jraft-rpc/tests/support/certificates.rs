@@ -82,7 +82,7 @@ impl Authority {
 
     /// Issues a certificate for `names`, and writes it with its key and the CA certificate to
     /// `dir`, replacing existing files.
-    pub fn issue_files(&self, dir: &Path, names: &[&str]) -> TlsFiles {
+    pub fn issue_certificate(&self, dir: &Path, names: &[&str]) -> TlsFiles {
         write_tls_files(dir, &self.sign(&certificate_params(names)), &self.pem())
     }
 }

@@ -70,8 +70,7 @@ async fn authorization_results(
 fn certificate_names_determine_access() {
     run(async {
         let fixture = TlsFixture::new();
-        // `issue_files` issues a certificate for these names, and returns the TLS configuration.
-        let files = fixture.issue_files(&["server"]);
+        let files = fixture.issue_certificate(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
         let mut server = fixture.start_server(files).await;
         server.expect_log("members: spiffe://prod/orders/*, c; admins: root, boss").await;
@@ -84,7 +83,7 @@ fn certificate_names_determine_access() {
             (&["spiffe://prod/order", "d.c"], false, false),
             (&[], false, false),
         ] {
-            let client = fixture.client(fixture.issue_files(names));
+            let client = fixture.client(fixture.issue_certificate(names));
             let [member_requests, admin_requests, public_requests] = requests_by_access();
             let counts = [&member_requests, &admin_requests, &public_requests].map(Vec::len);
             let expected =
@@ -118,8 +117,8 @@ fn certificate_names_determine_access() {
 fn every_certificate_has_full_access_by_default() {
     run(async {
         let fixture = TlsFixture::new();
-        let server = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let client = fixture.client(fixture.issue_files(&["b"]));
+        let server = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let client = fixture.client(fixture.issue_certificate(&["b"]));
         for requests in requests_by_access() {
             assert!(
                 authorization_results(&client, &server, &requests)
@@ -136,10 +135,11 @@ fn every_certificate_has_full_access_by_default() {
 fn bind_names_prevents_impersonation() {
     run(async {
         let fixture = TlsFixture::new();
-        let server = fixture.start_server(fixture.issue_files(&["server"]).bind_names(true)).await;
+        let server =
+            fixture.start_server(fixture.issue_certificate(&["server"]).bind_names(true)).await;
         // The requests below claim to come from 127.0.0.1.
-        let genuine_client = fixture.client(fixture.issue_files(&["a", "127.0.0.1"]));
-        let impostor_client = fixture.client(fixture.issue_files(&["a", "127.0.0.2"]));
+        let genuine_client = fixture.client(fixture.issue_certificate(&["a", "127.0.0.1"]));
+        let impostor_client = fixture.client(fixture.issue_certificate(&["a", "127.0.0.2"]));
         for request in [vote("g", 5), append(1, 0), append(1, 1)] {
             genuine_client.call(&server.endpoint, request.clone(), TIMEOUT).await.unwrap();
             let error = impostor_client
@@ -165,11 +165,12 @@ fn names_are_compared_literally() {
             ("10.0.0.1", "10.0.0.2", false),
         ] {
             let fixture = TlsFixture::new();
-            let server =
-                fixture.start_server(fixture.issue_files(&["server"]).admins([listed_name])).await;
+            let server = fixture
+                .start_server(fixture.issue_certificate(&["server"]).admins([listed_name]))
+                .await;
             let [_, admin_requests, _] = requests_by_access();
             let results = authorization_results(
-                &fixture.client(fixture.issue_files(&[name])),
+                &fixture.client(fixture.issue_certificate(&[name])),
                 &server,
                 &admin_requests[..1],
             )
@@ -183,8 +184,8 @@ fn names_are_compared_literally() {
 fn sends_nothing_to_non_member_server() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let server = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let client = fixture.client(fixture.issue_files(&["a"]).members(["a", "b"]));
+        let server = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let client = fixture.client(fixture.issue_certificate(&["a"]).members(["a", "b"]));
         let error = client.call(&server.endpoint, append(1, 1), TIMEOUT).await.unwrap_err();
         assert!(error.is_not_sent(), "{error}");
         assert!(error.to_string().contains("(server) is not listed in `members`"), "{error}");
@@ -197,9 +198,9 @@ fn bind_names_checks_host_even_if_server_name_is_set() {
     run_paused(async {
         for (host, is_accepted) in [("server", true), ("other", false)] {
             let fixture = TlsFixture::new();
-            let server = fixture.start_server(fixture.issue_files(&["orders", host])).await;
-            let client =
-                fixture.client(fixture.issue_files(&["a"]).server_name("orders").bind_names(true));
+            let server = fixture.start_server(fixture.issue_certificate(&["orders", host])).await;
+            let client = fixture
+                .client(fixture.issue_certificate(&["a"]).server_name("orders").bind_names(true));
             assert_eq!(ping(&client, &server.endpoint).await.is_ok(), is_accepted, "{host}");
         }
     });
@@ -209,9 +210,10 @@ fn bind_names_checks_host_even_if_server_name_is_set() {
 fn disabling_connect_plain_closes_plaintext_connections() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let server =
-            fixture.start_server(fixture.issue_files(&["server"]).plain(PlainRule::Accept)).await;
-        let files = fixture.issue_files(&["a"]).members(["a"]);
+        let server = fixture
+            .start_server(fixture.issue_certificate(&["server"]).plain(PlainRule::Accept))
+            .await;
+        let files = fixture.issue_certificate(&["a"]).members(["a"]);
         let net = fixture.net(&env(), files.clone().connect_plain(true));
         let client = client(&env(), Arc::clone(&net) as _);
         ping(&client, &server.endpoint).await.unwrap();

@@ -1,6 +1,6 @@
 //! Certificate verification, and the error message for each kind of invalid certificate.
 //!
-//! `issue_files(names)` issues a certificate for these subject names and returns its `TlsFiles`.
+//! `issue_certificate(names)` takes the subject names and returns the `TlsFiles`.
 //! `sign` returns a `[certificate, key]` pair in PEM format, which `write_tls_files` stores as
 //! `own.pem` and `own.key`, with the trusted CAs in `ca.pem`.
 
@@ -17,8 +17,8 @@ use crate::support::certificates::{certificate_params, write_tls_files};
 fn mutual_tls_passes_identity_to_processor() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let client = fixture.client(fixture.issue_files(&["b.example", "spiffe://prod/b"]));
+        let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let client = fixture.client(fixture.issue_certificate(&["b.example", "spiffe://prod/b"]));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
         // The echo processor responds to "who" with the caller's identity.
         let identity = client
@@ -37,20 +37,21 @@ fn mutual_tls_passes_identity_to_processor() {
 fn client_reports_untrusted_server() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.start_server(fixture.issue_files(&["other.example"])).await;
-        let error =
-            ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
+        let port = fixture.start_server(fixture.issue_certificate(&["other.example"])).await;
+        let error = ping(&fixture.client(fixture.issue_certificate(&["b"])), &port.endpoint)
+            .await
+            .unwrap_err();
         assert!(
             error.contains("is not valid for server") && error.contains("other.example"),
             "{error}"
         );
         // With `server_name`, the client expects that name in the certificate instead of the host
         // name.
-        let client = fixture.client(fixture.issue_files(&["b"]).server_name("other.example"));
+        let client = fixture.client(fixture.issue_certificate(&["b"]).server_name("other.example"));
         assert_eq!(ping(&client, &port.endpoint).await, Ok(RaftResponse::Ping));
 
         let untrusted_ca = Authority::new("untrusted");
-        let files = untrusted_ca.issue_files(&fixture.create_dir("untrusted"), &["b"]);
+        let files = untrusted_ca.issue_certificate(&fixture.create_dir("untrusted"), &["b"]);
         let error = ping(&fixture.client(files), &port.endpoint).await.unwrap_err();
         assert!(error.contains("is not signed by a trusted CA"), "{error}");
     });
@@ -63,11 +64,11 @@ fn certificate_failures_use_certificate_error_variant() {
 
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
         let files_rejecting_server =
-            untrusted_ca.issue_files(&fixture.create_dir("server_ca"), &["b"]);
+            untrusted_ca.issue_certificate(&fixture.create_dir("server_ca"), &["b"]);
         let files_rejected_by_server = write_tls_files(
             &fixture.create_dir("client_ca"),
             &untrusted_ca.sign(&certificate_params(&["b"])),
@@ -89,7 +90,7 @@ fn certificate_failures_use_certificate_error_variant() {
 fn both_sides_report_untrusted_client() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
 
         let untrusted_ca = Authority::new("untrusted");
         let both_cas = untrusted_ca.pem() + &fixture.authority.pem();
@@ -115,7 +116,7 @@ fn both_sides_report_untrusted_client() {
         {
             // Start a new server for each case, because a server rate-limits its warnings.
             let fixture = TlsFixture::new();
-            let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+            let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
             let mut params = certificate_params(&["b"]);
             params.not_before = date_time_ymd(start_year, 1, 1);
             params.not_after = date_time_ymd(end_year, 1, 1);
@@ -138,11 +139,11 @@ fn both_sides_report_untrusted_client() {
 fn reports_recreated_ca_with_same_name() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         // The fixture's CA is also named "first".
         let recreated_ca = Authority::new("first");
-        let client =
-            fixture.client(recreated_ca.issue_files(&fixture.create_dir("recreated"), &["b"]));
+        let client = fixture
+            .client(recreated_ca.issue_certificate(&fixture.create_dir("recreated"), &["b"]));
         let error = ping(&client, &port.endpoint).await.unwrap_err();
         let reason = "is signed by a different CA with the same name as a trusted CA";
         assert!(error.contains(reason), "{error}");
@@ -164,7 +165,7 @@ fn reports_recreated_ca_with_same_name() {
 fn rejects_client_without_certificate() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let mut roots = RootCertStore::empty();
         let authority = CertificateDer::from_pem_slice(fixture.authority.pem().as_bytes());
         roots.add(authority.unwrap()).unwrap();
@@ -249,7 +250,7 @@ fn startup_errors_name_the_invalid_file() {
 fn reports_name_missing_from_own_certificate() {
     run(async {
         let fixture = TlsFixture::new();
-        let files = fixture.issue_files(&["node1", "group"]);
+        let files = fixture.issue_certificate(&["node1", "group"]);
         let net = fixture.net(&env(), files.clone());
         // `missing_name` returns the name that clients expect for a host, if the certificate lacks
         // that name.

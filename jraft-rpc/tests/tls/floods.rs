@@ -21,15 +21,15 @@ fn stalled_handshake_flood_does_not_affect_clients() {
 fn check_flood(first_bytes: &'static [u8]) {
     run_paused(async {
         let fixture = TlsFixture::new();
-        // `issue_files` issues a certificate for the given names, and returns its TLS
+        // `issue_certificate` issues a certificate for the given names, and returns its TLS
         // configuration.
-        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let idle_client = fixture.client(fixture.issue_files(&["idle"]));
+        let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let idle_client = fixture.client(fixture.issue_certificate(&["idle"]));
         ping(&idle_client, &port.endpoint).await.unwrap();
         for _ in 0..2000 {
             spawn(keep_open(fixture.pipes.clone(), port.endpoint.clone(), first_bytes));
         }
-        let files = fixture.issue_files(&["new"]);
+        let files = fixture.issue_certificate(&["new"]);
         for _ in 0..5 {
             wait_ms(430).await;
             // The server has 1024 slots for unidentified connections, which are those that have not
@@ -71,19 +71,23 @@ async fn keep_open(net: PipeNet, to: Endpoint, first_bytes: &[u8]) {
 fn listed_member_connects_despite_busy_clients() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let net = fixture.net(&env(), fixture.issue_files(&["server"]).members(["member"]));
+        let net = fixture.net(&env(), fixture.issue_certificate(&["server"]).members(["member"]));
         let mut options = RpcOptions::default();
         options.max_connections = 1;
         let server = Server::start_at("server:1", net, Arc::default(), options).await;
         let (busy_client, to) =
-            (fixture.client(fixture.issue_files(&["busy"])), server.endpoint.clone());
+            (fixture.client(fixture.issue_certificate(&["busy"])), server.endpoint.clone());
         ping(&busy_client, &to).await.unwrap();
         spawn(async move {
             while ping(&busy_client, &to).await.is_ok() {
                 wait_ms(100).await;
             }
         });
-        ping(&fixture.client(fixture.issue_files(&["other"])), &server.endpoint).await.unwrap_err();
-        ping(&fixture.client(fixture.issue_files(&["member"])), &server.endpoint).await.unwrap();
+        ping(&fixture.client(fixture.issue_certificate(&["other"])), &server.endpoint)
+            .await
+            .unwrap_err();
+        ping(&fixture.client(fixture.issue_certificate(&["member"])), &server.endpoint)
+            .await
+            .unwrap();
     });
 }

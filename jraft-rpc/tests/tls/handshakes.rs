@@ -10,8 +10,7 @@ const PARTIAL_HELLO: [u8; 9] = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc];
 fn slow_handshake_times_out() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        // `issue_files` issues a certificate for the given names, and writes the TLS files.
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let started = tokio::time::Instant::now();
         let mut stream = fixture.pipes.connect(&port.endpoint).await.unwrap();
         // Send one byte per second. The server's timeout covers the whole handshake, so it closes
@@ -31,8 +30,8 @@ fn slow_handshake_times_out() {
 fn port_probe_is_not_counted_as_failure() {
     run(async {
         let fixture = TlsFixture::new();
-        let port = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let client = fixture.client(fixture.issue_files(&["b"]));
+        let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let client = fixture.client(fixture.issue_certificate(&["b"]));
         // The probe returns the time of the attempt if the connection is refused, and `None`
         // otherwise.
         assert_eq!(

@@ -46,8 +46,8 @@ impl TlsFixture {
 
     /// Issues a certificate for these subject names, and returns the TLS configuration that uses
     /// it.
-    fn issue_files(&self, names: &[&str]) -> TlsFiles {
-        self.authority.issue_files(&self.create_dir(&names.join("").replace('/', "_")), names)
+    fn issue_certificate(&self, names: &[&str]) -> TlsFiles {
+        self.authority.issue_certificate(&self.create_dir(&names.join("").replace('/', "_")), names)
     }
 
     fn net(&self, env: &Env, files: TlsFiles) -> Arc<TlsNet> {

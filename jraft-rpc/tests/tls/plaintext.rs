@@ -7,10 +7,10 @@ use jraft_rpc::io::tls::PlainRule;
 fn both_sides_report_tls_mismatch() {
     run(async {
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let error = ping(&fixture.plain_client(), &port.endpoint).await.unwrap_err();
         assert!(error.contains("the server requires TLS"), "{error}");
-        port.expect_log("this port requires TLS, but received plaintext bolt").await;
+        port.expect_log("this port requires TLS, but received a plaintext Bolt RPC request").await;
         let request = append(/* first_index */ 1, /* count */ 3);
         let call = fixture.plain_client().call(&port.endpoint, request, TIMEOUT).await;
         assert!(
@@ -18,9 +18,9 @@ fn both_sides_report_tls_mismatch() {
             "the call must fail as not sent: {call:?}"
         );
 
-        // Open a new port, because the first one rate-limits its warnings and would omit the next.
+        // Start a new server, because rate limiting would suppress a second warning on the first.
         let fixture = TlsFixture::new();
-        let mut port = fixture.start_server(fixture.issue_files(&["server"])).await;
+        let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let mut browser = RawClient::new(fixture.pipes.connect(&port.endpoint).await.unwrap());
         browser.send(b"GET / HTTP/1.1\r\n\r\n").await;
         port.expect_log("this port requires TLS, but received an HTTP request").await;
@@ -28,8 +28,9 @@ fn both_sides_report_tls_mismatch() {
         let fixture = TlsFixture::new();
         let pipes = Arc::new(fixture.pipes.clone());
         let mut port = TestServer::open(|_| pipes).await;
-        let error =
-            ping(&fixture.client(fixture.issue_files(&["b"])), &port.endpoint).await.unwrap_err();
+        let error = ping(&fixture.client(fixture.issue_certificate(&["b"])), &port.endpoint)
+            .await
+            .unwrap_err();
         assert!(error.contains("check that the peer has TLS enabled"), "{error}");
         port.expect_log("a TLS handshake, but TLS is not enabled on this port").await;
     });
@@ -39,14 +40,14 @@ fn both_sides_report_tls_mismatch() {
 fn accepts_tls_and_plaintext_during_migration() {
     run(async {
         let fixture = TlsFixture::new();
-        let files = fixture.issue_files(&["server"]);
-        let net = fixture.net(&env(), files.clone().plain(PlainRule::Accept));
+        let tls_settings = fixture.issue_certificate(&["server"]);
+        let net = fixture.net(&env(), tls_settings.clone().plain(PlainRule::Accept));
         let port_net = Arc::clone(&net);
         let mut port = TestServer::open(|_| port_net).await;
         port.expect_log("PLAINTEXT CONNECTIONS HAVE FULL ACCESS").await;
         let clients = [
-            fixture.client(fixture.issue_files(&["b"])),
-            fixture.client(fixture.issue_files(&["b"]).connect_plain(true)),
+            fixture.client(fixture.issue_certificate(&["b"])),
+            fixture.client(fixture.issue_certificate(&["b"]).connect_plain(true)),
             fixture.plain_client(),
         ];
         for client in &clients {
@@ -58,11 +59,12 @@ fn accepts_tls_and_plaintext_during_migration() {
         let tls = port.listener.stats().tls.unwrap();
         assert_eq!((tls.handshakes, tls.plaintext, tls.failed_handshakes), (1, 2, 0));
 
-        // End the migration by switching to `files`, the original TLS settings, which do not accept
+        // End the migration by restoring the original `tls_settings`, which do not accept
         // plaintext.
-        net.change(files).unwrap();
+        net.change(tls_settings).unwrap();
         wait_until("plaintext connections are closed", || {
-            // Only the TLS client is still connected.
+            // `members` counts connections from group members. A client counts as a member once
+            // its AppendEntries request is accepted. Only the TLS client is still connected.
             port.listener.stats().connections.members == 1
         })
         .await;

@@ -12,8 +12,8 @@ const RELOAD_WAIT_MS: u64 = 11_000;
 fn reloads_only_consistent_files() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut server = fixture.start_server(fixture.issue_files(&["server"])).await;
-        let client = fixture.client(fixture.issue_files(&["b"]));
+        let mut server = fixture.start_server(fixture.issue_certificate(&["server"])).await;
+        let client = fixture.client(fixture.issue_certificate(&["b"]));
         ping(&client, &server.endpoint).await.unwrap();
         let path = fixture.create_dir("server");
         let reloads = |server: &TestServer| {
@@ -28,13 +28,13 @@ fn reloads_only_consistent_files() {
         wait_ms(3 * RELOAD_WAIT_MS).await;
         server.expect_log("own.key: key does not match").await;
         assert_eq!(reloads(&server), (0, 1), "the failure must be counted once");
-        ping(&fixture.client(fixture.issue_files(&["c"])), &server.endpoint).await.unwrap();
+        ping(&fixture.client(fixture.issue_certificate(&["c"])), &server.endpoint).await.unwrap();
 
         std::fs::write(path.join("own.key"), &key).unwrap();
         wait_ms(RELOAD_WAIT_MS).await;
         server.expect_log("reloaded TLS certificates").await;
         assert_eq!(reloads(&server), (1, 1));
-        ping(&fixture.client(fixture.issue_files(&["d"])), &server.endpoint).await.unwrap();
+        ping(&fixture.client(fixture.issue_certificate(&["d"])), &server.endpoint).await.unwrap();
         // The existing connection is unaffected.
         ping(&client, &server.endpoint).await.unwrap();
         assert_eq!(client.stats()[0].lost, 0, "no call may lose its connection");
@@ -95,7 +95,7 @@ fn revokes_connections_of_removed_ca_or_name() {
 fn closes_connection_when_certificate_expires() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let files = fixture.issue_files(&["server"]);
+        let files = fixture.issue_certificate(&["server"]);
         let mut wall_clock = None;
         let server = TestServer::open(|env| {
             wall_clock = Some(FakeWallClock::install(env, /* year */ 2030));

@@ -102,10 +102,10 @@ impl WalEngine {
         let mut names = BTreeMap::new();
         let mut groups = BTreeMap::new();
         let mut recovered_groups = BTreeMap::new();
-        for (number, group) in replay.groups {
-            recovered_groups.insert(group.name.clone(), (number, group.recovered()));
-            names.insert(number, group.name);
-            groups.insert(number, group.index);
+        for (group_number, group) in replay.groups {
+            recovered_groups.insert(group.name.clone(), (group_number, group.recovered()));
+            names.insert(group_number, group.name);
+            groups.insert(group_number, group.index);
         }
         let shared = Arc::new(Shared::new(groups, tail));
         pool.record_write_progress(end.offset, /* new_bytes */ 0);

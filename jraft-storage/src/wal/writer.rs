@@ -1,8 +1,9 @@
 //! The write path: buffers records, writes and fsyncs batches, and rolls over to the next segment.
 //!
 //! Records are buffered in the `tail` of the shared state. A record that is not a log entry is a
-//! *control record*: it has a kind, a group number, two numeric fields, extra bytes and a payload.
-//! `push_control` takes these six values as three pairs, in that order.
+//! *control record*: `push_control` takes its fields as `(kind, group), (index, term),
+//! (extra, payload)`, where `extra` is a header extension. The meaning of the last four fields
+//! depends on the kind.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -78,17 +79,21 @@ impl Writer {
     }
 
     /// Adds a group to the log.
-    pub(super) fn register_group(&mut self, number: u32, name: &str) -> Result<(), StorageError> {
+    pub(super) fn register_group(
+        &mut self,
+        group_number: u32,
+        name: &str,
+    ) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
-            this.names.insert(number, name.to_owned());
+            this.names.insert(group_number, name.to_owned());
             // The group's log is empty: its first and next index are both 1.
-            this.shared.lock().groups.insert(number, GroupIndex::new(1, 1));
+            this.shared.lock().groups.insert(group_number, GroupIndex::new(1, 1));
             if this.buffer_preamble_if_needed() {
                 return Ok(()); // The segment's first records already register every group.
             }
             this.ensure_segment_space(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
-            state.tail.push_control((Kind::State, number), (1, 1), (&[], name.as_bytes()));
+            state.tail.push_control((Kind::State, group_number), (1, 1), (&[], name.as_bytes()));
             Ok(())
         })
     }
@@ -131,11 +136,11 @@ impl Writer {
         }
         self.run_unless_failed(|this| {
             this.buffer_preamble_if_needed();
-            // The record has no extra bytes and no payload.
+            // The record has no header extension and no payload.
             this.ensure_segment_space(control_length(0, 0))?;
             let state = &mut *this.shared.lock();
             let group_index = state.groups.get_mut(&group).expect("writer's group is registered");
-            let (changed, kind, number) = match change {
+            let (changed, kind, log_index) = match change {
                 Change::TruncatePrefix(first) => {
                     (group_index.truncate_prefix(first), Kind::TruncatePrefix, first)
                 }
@@ -148,7 +153,7 @@ impl Writer {
                 group_index.reset(next);
             }
             if changed {
-                state.tail.push_control((kind, group), (number, 0), (&[], &[]));
+                state.tail.push_control((kind, group), (log_index, 0), (&[], &[]));
             }
             Ok(())
         })
@@ -322,17 +327,17 @@ impl Writer {
         let sequence = end.segment.to_le_bytes();
         let numbers = (end.offset, u64::from(last_checksum));
         state.tail.push_control((Kind::Link, 0), numbers, (&sequence, &[]));
-        for (&number, name) in &self.names {
-            let group_index = &state.groups[&number];
+        for (&group_number, name) in &self.names {
+            let group_index = &state.groups[&group_number];
             let numbers = (group_index.first(), group_index.next());
-            state.tail.push_control((Kind::State, number), numbers, (&[], name.as_bytes()));
+            state.tail.push_control((Kind::State, group_number), numbers, (&[], name.as_bytes()));
         }
         true
     }
 
     fn preamble_length(&self) -> u64 {
         let states = self.names.values().map(|name| control_length(0, name.len()));
-        // The 8 extra bytes of the link record are the previous segment's sequence number.
+        // The link record's 8-byte header extension is the previous segment's sequence number.
         (control_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
     }
 

@@ -59,9 +59,9 @@ for case in "$@"; do
   for i in 1 2 3; do mount_disk "$i" 128M; done
   start_counter --set wal_segment_bytes=4194304
   if [ "$case" = leader ]; then fill_leader_disk; else fill_all_disks; fi
-  alive=0
-  for i in 1 2 3; do if kill -0 "${pid[$i]}" 2>/dev/null; then alive=$((alive + 1)); else start_server "$i"; fi; done
-  check "no process exits: $alive of 3 are running" "$alive == 3"
+  alive_count=0
+  for i in 1 2 3; do if kill -0 "${pid[$i]}" 2>/dev/null; then alive_count=$((alive_count + 1)); else start_server "$i"; fi; done
+  check "no process exits: $alive_count of 3 are running" "$alive_count == 3"
   retry_for 10 write_once
   check_counter # no acknowledged write is lost, and no write is applied twice
 done

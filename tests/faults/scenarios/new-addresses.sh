@@ -70,8 +70,8 @@ for i in 1 2 3; do
   sleep 2
   restart_at "$i" "10.77.0.1$i"
   check_catch_up "$i"
-  alive=$(for old_pid in "${old_pids[@]}"; do kill -0 "$old_pid" 2>/dev/null && echo "$old_pid"; done | wc -l)
-  check "the other two members need no restart" "$alive == 2"
+  alive_count=$(for old_pid in "${old_pids[@]}"; do kill -0 "$old_pid" 2>/dev/null && echo "$old_pid"; done | wc -l)
+  check "the other two members need no restart" "$alive_count == 2"
 done
 
 log "  killing all hosts, and restarting them with swapped addresses"

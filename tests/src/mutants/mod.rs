@@ -75,7 +75,7 @@ impl fmt::Display for Detector {
 pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
     let mut mutants: Vec<Mutant> = Vec::new();
     for (index, line) in text.lines().enumerate() {
-        let number = index + 1;
+        let line_number = index + 1;
         if line.trim().is_empty() || line.starts_with('#') {
             continue;
         }
@@ -96,7 +96,7 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
                 }
                 None => {
                     let file = line.trim().to_owned();
-                    mutant.edits.push(Edit { file, line: number, text: String::new() });
+                    mutant.edits.push(Edit { file, line: line_number, text: String::new() });
                     Some(())
                 }
             },
@@ -106,7 +106,7 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
             }),
             _ => None,
         };
-        parsed.ok_or_else(|| format!("{MUTANTS_FILE}:{number}: invalid line: {line}"))?;
+        parsed.ok_or_else(|| format!("{MUTANTS_FILE}:{line_number}: invalid line: {line}"))?;
     }
     Ok(mutants)
 }

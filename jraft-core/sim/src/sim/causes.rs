@@ -277,13 +277,13 @@ fn collect_records(world: &World) -> Vec<Record> {
     let mut records = Vec::new();
     for node in 0..world.nodes.len() {
         let Some(handle) = world.observer.node(node) else { continue };
-        let node_ms =
+        let node_clock_ms =
             world.executor.with_clock(Some(node), |clock, now| clock.wall_time(now)) / 1_000_000;
         // A real tool can only estimate the clock offset, so add up to 20 ms of error. The 5 is an
         // arbitrary key that makes this random value independent of others.
         let offset_error = KeyedRng::new(world.executor.seed, 5).with(node as u64).within(0, 20);
         records.extend(handle.recorder().into_iter().map(|mut record| {
-            record.at = (record.at + global_ms + offset_error).saturating_sub(node_ms);
+            record.at = (record.at + global_ms + offset_error).saturating_sub(node_clock_ms);
             record
         }));
     }

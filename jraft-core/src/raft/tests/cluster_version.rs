@@ -73,9 +73,9 @@ impl Group {
     /// Returns the offset of the group time on node `i` from the test clock, in milliseconds.
     fn group_time_offset_ms(&self, i: usize) -> Option<i64> {
         let clock = self.state(i).group_info().clock?;
-        let group_ms = clock.time_ms(self.now, self.members[i].wall_ms(self.now));
-        let true_ms = START_MS + self.now.as_nanos() / 1_000_000;
-        Some(group_ms.cast_signed() - true_ms.cast_signed())
+        let group_time_ms = clock.time_ms(self.now, self.members[i].wall_ms(self.now));
+        let true_time_ms = START_MS + self.now.as_nanos() / 1_000_000;
+        Some(group_time_ms.cast_signed() - true_time_ms.cast_signed())
     }
 }
 

@@ -63,6 +63,7 @@ impl FsmWorker {
         }
         let snapshot = snapshot.expect("a snapshot must be published before it is loaded");
         let reader = SnapshotReader::new(Arc::clone(&snapshot));
+        // The table is the snapshot's metadata. `last` describes the last included log position.
         let last = snapshot.table().last.clone();
         assert!(last.id.index > self.applied, "the snapshot must be newer than the applied state");
         sim_point!("before snapshot load");
@@ -98,7 +99,8 @@ impl FsmWorker {
         self.resolve_orphans_and_applied_callbacks();
     }
 
-    /// Returns whether the latest snapshot covers the next entry to apply.
+    /// Returns whether the latest snapshot covers the next entry to apply, according to the last
+    /// included log ID in the snapshot's metadata (`table`).
     pub(super) fn is_log_replaced_by_snapshot(&self) -> bool {
         let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
         snapshot.is_some_and(|snapshot| snapshot.table().last.id.index > self.applied)

@@ -79,7 +79,7 @@ impl TlsAcceptor {
                     () = self.shared.env.sleep(REJECT_LINGER) => {}
                 }
                 let protocol = match first_bytes[0] {
-                    BOLT_V1 | BOLT_V2 => "plaintext bolt".to_owned(),
+                    BOLT_V1 | BOLT_V2 => "a plaintext Bolt RPC request".to_owned(),
                     _ => guess_protocol(first_bytes),
                 };
                 Err(io::Error::other(format!("this port requires TLS, but received {protocol}")))

@@ -3,6 +3,8 @@
 //! Each process has its own instance of the application. A *reference instance* never crashes or
 //! loads a snapshot, and applies each command once, in log order. All other instances must return
 //! the same replies and reach the same states.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,5 +1,7 @@
 //! Membership changes and data loss. After the fault phase all nodes are made members again, so
 //! that the later phases can check each of them.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::path::Path;
 use std::sync::Arc;

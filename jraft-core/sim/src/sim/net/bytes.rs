@@ -92,9 +92,10 @@ impl ByteNet {
         };
         let mut connection_count = self.connection_count.lock();
         *connection_count += 1;
-        let number = *connection_count;
+        let connection_number = *connection_count;
         drop(connection_count);
-        let (forward, backward) = (Pipe::new(number * 2), Pipe::new(number * 2 + 1));
+        let (forward, backward) =
+            (Pipe::new(connection_number * 2), Pipe::new(connection_number * 2 + 1));
         let stream = |from: ProcessId, to: ProcessId, outbound: &Arc<Pipe>, inbound: &Arc<Pipe>| {
             let (net, outbound, inbound) =
                 (Arc::clone(self), Arc::clone(outbound), Arc::clone(inbound));

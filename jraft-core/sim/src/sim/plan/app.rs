@@ -15,7 +15,7 @@ use crate::sim::rng::SimRng;
 pub fn app_plan(seed: u64) -> Plan {
     let mut rng = SimRng::new(seed, "guest");
     let nodes = rng.choose(&[3, 3, 3, 3, 5]);
-    let fault_ms = rng.choose(&[1_500, 3_000]);
+    let fault_phase_ms = rng.choose(&[1_500, 3_000]);
     let mut plan = Plan {
         seed,
         nodes,
@@ -32,12 +32,12 @@ pub fn app_plan(seed: u64) -> Plan {
             timeout_ms: 1_000,
             read_index: true,
         },
-        fault_ms,
+        fault_ms: fault_phase_ms,
         ..Plan::default()
     };
     let kills_only = rng.chance(500);
     let mut at = rng.within(300_000, 1_000_000);
-    while at < fault_ms * 1000 {
+    while at < fault_phase_ms * 1000 {
         add_fault(&mut plan, &mut rng, at, kills_only);
         at += rng.within(50_000, 800_000);
     }
@@ -45,10 +45,10 @@ pub fn app_plan(seed: u64) -> Plan {
     // asked to be woken.
     let mut rng = SimRng::new(seed, "time");
     for _ in 0..rng.below(4) {
-        let at = rng.within(200_000, fault_ms * 1000);
+        let at = rng.within(200_000, fault_phase_ms * 1000);
         plan.events.push(Event { at, action: Action::AdvanceToWakeup });
     }
-    plan.events.retain(|event| event.at < fault_ms * 1000);
+    plan.events.retain(|event| event.at < fault_phase_ms * 1000);
     plan.events.sort_by_key(|event| event.at);
     plan
 }

@@ -45,9 +45,9 @@ fn add_slow_uplink(plan: &mut Plan) {
     plan.load.timeout_ms = 3_000;
     // Choose the bandwidth so that sending one entry to all followers takes a quarter or an eighth
     // of the election timeout.
-    let entry_ms = timeout / rng.choose(&[4, 8]);
+    let entry_transfer_ms = timeout / rng.choose(&[4, 8]);
     plan.net.uplink =
-        (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_ms;
+        (plan.load.payload + OVERHEAD_BYTES) * (plan.nodes as u64 - 1) * 1000 / entry_transfer_ms;
     // With one shared connection, heartbeats and votes are queued behind entries.
     plan.net.shares_one_connection = rng.chance(500);
     // At this bandwidth, a request with several entries would take too long to send.

@@ -11,12 +11,12 @@ use crate::sim::storage::log::DiskLatency;
 pub fn generate_plan(seed: u64) -> Plan {
     let mut rng = SimRng::new(seed, "plan");
     let nodes = rng.choose(&[1, 2, 3, 3, 3, 3, 5, 5, 5, 7]);
-    let fault_ms = rng.choose(&[5_000, 10_000, 10_000, 20_000]);
+    let fault_phase_ms = rng.choose(&[5_000, 10_000, 10_000, 20_000]);
     let mut plan = Plan {
         seed,
         nodes,
         learners: generate_learners(seed, nodes),
-        fault_ms,
+        fault_ms: fault_phase_ms,
         // `chance` takes a probability in per mille.
         real_transport: rng.chance(150),
         policy: generate_policy(&mut rng, nodes),
@@ -37,7 +37,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         // This plan has no power failures, so writes survive in the page cache without fsync.
         plan.options.push(("raft.sync".to_owned(), "false".to_owned()));
     }
-    plan.events = faults.generate_events(&mut rng, fault_ms * 1000);
+    plan.events = faults.generate_events(&mut rng, fault_phase_ms * 1000);
     super::rare_faults::add_rare_faults(&mut plan);
     plan
 }

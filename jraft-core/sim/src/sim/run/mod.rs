@@ -2,6 +2,8 @@
 //! is optional, the faults end only for a quorum of the nodes. In the third, all faults end.
 //! Afterwards, all nodes must have the same log and state, and the client history must be
 //! linearizable. See `tests/sim/SIMULATOR.md`.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
@@ -267,8 +269,10 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     }
     // Check for leaked task callbacks before the shutdown, which would run them and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
-    if let Some(number) = world.history.first_with_pending_callback(is_alive) {
-        world.executor.fail(format!("I-29: the callback of operation {number} is still pending"));
+    if let Some(operation) = world.history.first_with_pending_callback(is_alive) {
+        world
+            .executor
+            .fail(format!("I-29: the callback of operation {operation} is still pending"));
     }
     // If the plan asks for it, kill a majority and test recovery with a forced configuration.
     quorum_loss::run(world);
@@ -450,7 +454,9 @@ fn shut_down_all(world: &Arc<World>) {
         world.executor.fail("a node did not shut down");
     }
     let crashed = world.crashed.lock().clone();
-    if let Some(number) = world.history.first_with_pending_callback(|pid| !crashed.contains(&pid)) {
-        world.executor.fail(format!("I-29: the callback of operation {number} never ran"));
+    if let Some(operation) =
+        world.history.first_with_pending_callback(|pid| !crashed.contains(&pid))
+    {
+        world.executor.fail(format!("I-29: the callback of operation {operation} never ran"));
     }
 }

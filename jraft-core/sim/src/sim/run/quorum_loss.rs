@@ -5,6 +5,8 @@
 //! All logs are equal when the phase starts, so no data is lost. The members that restart are only
 //! a minority of the old configuration. If a majority restarted, it could elect its own leader and
 //! form a second group.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Script commands for proposals and client load, and the final checks.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;

@@ -48,7 +48,7 @@ impl Script {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let mut parts = Vec::new();
         let mut lines = text.lines().enumerate().peekable();
-        while let Some((number, line)) = lines.next() {
+        while let Some((line_index, line)) = lines.next() {
             if line.trim().is_empty() || line.starts_with('#') {
                 parts.push(Part::Other(line.to_owned()));
                 continue;
@@ -64,8 +64,8 @@ impl Script {
                     section.push(line.trim_end().to_owned());
                 }
             }
-            let blocks = parse_blocks(number + 1, &source_lines)?;
-            let paragraph = Paragraph { line: number + 1, blocks, output, source_lines };
+            let blocks = parse_blocks(line_index + 1, &source_lines)?;
+            let paragraph = Paragraph { line: line_index + 1, blocks, output, source_lines };
             parts.push(Part::Paragraph(paragraph));
         }
         Ok(Self(parts))

@@ -2,6 +2,8 @@
 //!
 //! A [`DurabilityTracker`] tracks what was written and what is durable. It determines durability
 //! from the simulated disk, so it also detects a log that reports an fsync too early.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -163,18 +165,18 @@ async fn run_syncs(
     jobs: Arc<JobQueue<Durable>>,
     has_failed: Arc<AtomicBool>,
 ) {
-    let mut number = 0;
+    let mut sync_count = 0;
     loop {
         let callbacks = jobs.take_all().await;
-        number += 1;
+        sync_count += 1;
         let latency = context.latency.lock().log;
-        context.simulate_latency(BEFORE_LOG_SYNC, number, latency).await;
+        context.simulate_latency(BEFORE_LOG_SYNC, sync_count, latency).await;
         let (result, op_number) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
         if !context.executor.is_alive(context.pid) {
             return;
         }
         context.durability.lock().on_log_synced(op_number, &result);
-        context.simulate_latency(AFTER_LOG_SYNC, number, latency).await;
+        context.simulate_latency(AFTER_LOG_SYNC, sync_count, latency).await;
         context.durability.lock().on_result_returned_to_node(&result);
         for done in callbacks {
             done.finish(result.clone());
@@ -364,12 +366,12 @@ async fn run_saves(
     file: Arc<Mutex<FileMetaStorage>>,
     jobs: Arc<JobQueue<(RaftMeta, Durable)>>,
 ) {
-    let mut number = 0;
+    let mut save_count = 0;
     loop {
         for (meta, done) in jobs.take_all().await {
-            number += 1;
+            save_count += 1;
             let latency = context.latency.lock().meta;
-            context.simulate_latency(BEFORE_META_SAVE, number, latency).await;
+            context.simulate_latency(BEFORE_META_SAVE, save_count, latency).await;
             context.durability.lock().on_meta_save_started(&meta);
             let (result, op_number) =
                 run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
@@ -377,7 +379,7 @@ async fn run_saves(
                 return;
             }
             context.durability.lock().on_meta_saved(op_number, &result);
-            context.simulate_latency(AFTER_META_SAVE, number, latency).await;
+            context.simulate_latency(AFTER_META_SAVE, save_count, latency).await;
             context.durability.lock().on_result_returned_to_node(&result);
             done.finish(result);
         }

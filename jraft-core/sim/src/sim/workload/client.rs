@@ -1,5 +1,7 @@
 //! Simulated clients. Each sends one operation at a time to the presumed leader, and records the
 //! outcome in the [`History`].
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

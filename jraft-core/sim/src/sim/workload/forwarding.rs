@@ -1,6 +1,8 @@
 //! Client behaviour in a group whose members forward proposals to the leader. A client sends its
 //! commands to any member. If a command has a request ID, a failed attempt is retried on another
 //! member, up to `MAX_ATTEMPTS` attempts in total.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

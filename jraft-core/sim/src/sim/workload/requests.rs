@@ -1,6 +1,8 @@
 //! Tracks the requests of a group whose members forward proposals. Each request must be applied at
 //! most once (I-24), must not be applied if it was rejected (I-26), and must return the same reply
 //! to every attempt (I-39). An unknown outcome must have a documented reason (I-40).
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
 

@@ -41,7 +41,8 @@ impl Retention {
         let base = recovered.first.prev();
         let last = recovered.last;
         let total_bytes = recovered.bytes;
-        let steps = (total_bytes / MAX_CHECKPOINT_BYTES).clamp(1, MAX_RECOVERED_CHECKPOINTS);
+        let steps =
+            (total_bytes / MAX_CHECKPOINT_SPACING_BYTES).clamp(1, MAX_RECOVERED_CHECKPOINTS);
         let checkpoint = |step| {
             let index = base.0 + (last.0 - base.0) / steps * step;
             let last = if step == steps { last } else { LogIndex(index) };
@@ -68,7 +69,7 @@ impl Retention {
         while self.checkpoints.back().is_some_and(|checkpoint| checkpoint.last > last) {
             self.checkpoints.pop_back();
         }
-        let spacing = (limit.bytes / CHECKPOINTS_PER_LIMIT).clamp(1, MAX_CHECKPOINT_BYTES);
+        let spacing = (limit.bytes / CHECKPOINTS_PER_LIMIT).clamp(1, MAX_CHECKPOINT_SPACING_BYTES);
         let is_checkpoint_due_after = |checkpoint: &Checkpoint| {
             checkpoint.last < last
                 && (total_bytes - checkpoint.total_bytes >= spacing
@@ -79,8 +80,8 @@ impl Retention {
         }
     }
 
-    /// Returns the last index that `limit` does not require to be retained, because its entry is
-    /// older than `limit.age` or is followed by at least `limit.bytes` bytes.
+    /// Returns the last index that may be compacted. An entry may be compacted if it is older than
+    /// `limit.age`, or if at least `limit.bytes` bytes follow it.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
         let is_expired = |checkpoint: &&Checkpoint| {
             self.total_bytes - checkpoint.total_bytes >= limit.bytes
@@ -120,7 +121,7 @@ const MAX_RECOVERED_CHECKPOINTS: u64 = 1024;
 /// Approximate number of checkpoints within the retention limit.
 const CHECKPOINTS_PER_LIMIT: u64 = 16;
 /// Upper bound on the intended spacing of checkpoints, in bytes.
-const MAX_CHECKPOINT_BYTES: u64 = 1 << 20;
+const MAX_CHECKPOINT_SPACING_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
