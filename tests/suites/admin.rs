@@ -310,7 +310,7 @@ fn distinguishes_groups_with_same_name() {
     assert_eq!(status.matches("another group with the same name").count(), 3, "{status}");
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
-    for command in [&["remove", &peers[0][2]][..], &["transfer", "any"], &["check-hash"]] {
+    for command in [&["remove", &peers[0][2]][..], &["transfer", "best"], &["check-hash"]] {
         let (exit, _, err) = Admin { peers: peers.concat().join(",") }.run(command);
         assert!(exit == 1 && err.contains("belong to different groups"), "{command:?}: {err}");
     }

@@ -453,7 +453,7 @@ mod tests {
 
     #[test]
     fn unreachable_voter_lowers_reported_tolerance() {
-        let mut statuses = healthy();
+        let mut statuses = healthy_statuses();
         statuses[0].report.as_mut().unwrap().failure_tolerance = Some(1);
         assert!(assess(&statuses).summary.contains("tolerates 1 failure"));
         statuses[2].leader = Err(Status::new(RaftError::ETIMEDOUT, "timed out"));
