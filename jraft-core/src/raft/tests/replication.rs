@@ -179,7 +179,7 @@ fn every_member_has_replicator_even_if_unreachable() {
 }
 
 #[test]
-fn only_current_leader_commits_after_quorum_responds() {
+fn deposed_leader_ignores_late_acknowledgements() {
     let mut group = Group::new(3);
     let early_task = group.propose(0, 1);
     assert_eq!(group.outcome(early_task), "rejected");
