@@ -1,6 +1,7 @@
-//! Tests the diagnosis of leader changes with hand-written records: the evidence for each cause,
-//! and the precedence of the rules. The simulator's `sim causes` command checks the same causes
-//! with records from running nodes.
+//! Tests the diagnosis of leader changes: the evidence for each cause, and the precedence of the
+//! rules. The input is a hand-written list of records, each of which is one event that a member
+//! logged. The simulator's `sim causes` command checks the same causes with records from running
+//! nodes.
 
 use jraft_spi::Cause;
 

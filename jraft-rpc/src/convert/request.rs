@@ -1,7 +1,7 @@
 //! Serialization of requests.
 //!
-//! As in SOFAJRaft, `server` is the sender of a request, `peer` is its receiver, and a [`Class`]
-//! identifies the type of a request by its Java class.
+//! As in SOFAJRaft, the `server` field of a request is its sender, and the `peer` field is its
+//! receiver. A [`Class`] identifies the type of a request by its Java class.
 
 use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};

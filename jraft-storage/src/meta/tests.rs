@@ -140,6 +140,7 @@ fn save_can_be_retried_after_full_disk() {
         assert_eq!(error.is_full(), op_index < 4, "call {op_index}: {error}");
         if error.is_full() {
             assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
+            // Load from a copy of the disk, which has no hook.
             assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
             save(&mut storage, &meta(3, "b:1")).unwrap();
             let disk = disk.crash(Crash::LoseUnsynced);

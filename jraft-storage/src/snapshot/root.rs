@@ -33,8 +33,8 @@ impl SnapshotRoot {
         self.path.join(format!("{prefix}{index}"))
     }
 
-    /// Returns the directory for a draft (an unpublished snapshot) whose writing cannot resume. The
-    /// draft is discarded after an interruption.
+    /// Returns the directory in which a draft (an unpublished snapshot) is written. Unlike a draft
+    /// in `download_dir`, it is discarded if writing is interrupted.
     pub(super) fn draft_dir(&self) -> PathBuf {
         self.path.join(DRAFT_DIR)
     }

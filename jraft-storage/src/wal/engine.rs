@@ -52,8 +52,8 @@ struct OpenGroup {
     name: GroupId,
     /// Identifies the group in WAL records.
     number: u32,
-    /// Can be upgraded as long as the `GroupWriter` exists. Once that is dropped, the group can be
-    /// reopened.
+    /// A weak reference to `GroupWriter::_in_use`. The group can be reopened only after its
+    /// `GroupWriter` has been dropped.
     in_use: Weak<()>,
 }
 
@@ -87,8 +87,9 @@ impl WalEngine {
         let options = validate_options(options)?;
         create_dir_durable(&*disk, &dir)?;
         let files = Arc::new(FileCache::new(disk));
-        // `end` is the position after the last record, and `chain` is the initial value for the
-        // checksum of the next record.
+        // `replay` holds the recovered state of each group, and `spares` lists files that can be
+        // reused as segments. `end` is the position after the last record, and `chain` is the
+        // initial value for the checksum of the next record.
         let Recovery { replay, mut segments, spares, mut end, mut chain } =
             recover(&files, &dir, &options, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
@@ -169,6 +170,7 @@ impl WalEngine {
             return worker.start(&self.pool, self.failure_handler());
         }
         for _ in 0..MAX_INLINE_STEPS {
+            // `run_step` returns `false` if there is no work left, or if the disk is full.
             match self.pool.run_step() {
                 Ok(true) => {}
                 Ok(false) => return,

@@ -33,8 +33,8 @@ pub(super) struct Writer {
     written: Position,
     /// Everything before this position has been fsynced.
     durable: Position,
-    /// End position and last checksum of the previous segment. The active segment's link record
-    /// stores them.
+    /// The end position and the last checksum of the previous segment. Both are stored in the link
+    /// record at the start of the active segment.
     previous_segment_end: (Position, u32),
     /// Bytes written since `run_maintenance` last reported progress to the pool.
     unreported_bytes: u64,
@@ -93,6 +93,7 @@ impl Writer {
             }
             this.ensure_segment_space(control_length(0, name.len()))?;
             let mut state = this.shared.lock();
+            // A `State` record holds the group's first and next index, and its name.
             state.tail.push_control((Kind::State, group_number), (1, 1), (&[], name.as_bytes()));
             Ok(())
         })
@@ -185,9 +186,9 @@ impl Writer {
         })
     }
 
-    /// Syncs, then writes an empty batch whose durable watermark records that the entire log has
-    /// been fsynced. Recovery then reports damage to the last entries as corruption, instead of
-    /// discarding them as a torn write.
+    /// Syncs, then writes an empty batch. The header of that batch contains the fsynced position,
+    /// which shows that all earlier batches are durable. If the last entries are later damaged,
+    /// recovery therefore reports corruption instead of discarding them as a torn write.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
         self.run_unless_failed(|this| {
@@ -277,8 +278,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Releases segments without live entries to the pool, after persisting the truncation that
-    /// freed them.
+    /// Hands segments back to the pool if they no longer contain live entries. First persists the
+    /// truncation that freed them.
     fn release_segments(&mut self) -> Result<(), StorageError> {
         let oldest_needed = self.oldest_needed_segment();
         while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed)

@@ -100,6 +100,7 @@ fn member_table(members: &[MemberRow]) -> String {
         let last_contact = member
             .last_contact_ms
             .map(|ms| format!("{} ago", format_duration(Duration::from_millis(ms))));
+        // Each cell's CSS classes and text. Cells of class `wide` are hidden on narrow screens.
         let cells = [
             ("number", member.lag.map(format_count)),
             ("number", last_contact),

@@ -54,6 +54,7 @@ pub(super) fn heal_and_converge(group: &mut Group) {
         if !group.is_up(i) {
             group.start(i);
         }
+        // End the node's event loop iteration, which executes its pending effects.
         group.run_iteration(i);
         group.resume_disk(i);
     }

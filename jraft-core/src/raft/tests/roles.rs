@@ -98,8 +98,8 @@ fn simultaneous_candidates_elect_leader_in_any_message_order() {
         group.crash(2);
         group.advance_ms(2000);
         for i in 0..2 {
-            // Both nodes start at once: with a pre-vote for even seeds, and with a vote for odd
-            // seeds.
+            // Both nodes start an election at the same time. For even seeds they begin with a
+            // pre-vote, and for odd seeds they skip it.
             if seed % 2 == 0 { group.fire(i, TimerKind::Election) } else { campaign(&mut group, i) }
         }
         let deadline = group.now + Duration::from_secs(10);

@@ -1,11 +1,13 @@
 //! Tests for the order in which snapshot files are written, and for their retention and removal.
 //!
 //! A *draft* is a snapshot that is still being written, in the directory `temp` or, if it is a
-//! download, in `fetched`. `resume` returns the draft for a download, and keeps those of the given
-//! files that an earlier attempt has already fetched. `seal` writes the draft's file table and
-//! fsyncs all its files, and `publish` renames the draft into place. The boolean that `save` and
-//! `publish` take, and that `open_and_verify` returns, is `true` for a snapshot installed from the
-//! leader. The marker file `installing` persists that flag.
+//! download, in `fetched`. `resume(files)` returns the draft for a download. If an earlier attempt
+//! has already fetched some of `files`, the draft still contains them. `seal` writes the draft's
+//! file table and fsyncs all its files, and `publish` renames the draft into place.
+//!
+//! `save` and `publish` take a boolean that is `true` for a snapshot installed from the leader. The
+//! marker file `installing` persists that flag. `open_and_verify` returns the newest snapshot's
+//! index and this flag.
 //!
 //! A test snapshot is identified by its last log index: `files(20)` and `table(20)` are the files
 //! and the file table of the snapshot that ends at entry 20. `disk_with_snapshots` takes such

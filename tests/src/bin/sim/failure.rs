@@ -1,5 +1,6 @@
-//! Reports an invariant violation: prints the last events of the run, and saves its plan for
-//! replay.
+//! Reports an invariant violation: prints the last events of the run, and saves its plan (the seed,
+//! settings and scheduled faults) for replay. Labels such as I-34 refer to
+//! `tests/sim/INVARIANTS.md`.
 
 use std::fs;
 use std::io;
@@ -27,6 +28,7 @@ pub(crate) fn default_dir() -> PathBuf {
 pub(crate) fn save_plan(plan: &Plan, violation: &str, dir: &Path) -> io::Result<PathBuf> {
     let mut plan = plan.clone();
     plan.comments.extend(violation.lines().map(str::to_owned));
+    // The saved plan names the invariant that a replay is expected to violate.
     plan.expect = Some(invariant_name(violation));
     fs::create_dir_all(dir)?;
     let path = dir.join(format!("seed-{}.plan", plan.seed));

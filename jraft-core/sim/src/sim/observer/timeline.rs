@@ -229,7 +229,8 @@ fn format_id(id: LogId) -> String {
     format!("{}@{}", id.index, id.term)
 }
 
-/// Formats a response. It names its recipient, which is the request's sender (`server`).
+/// Formats a response. The text names the recipient of the response, which is the sender of the
+/// request (its `server` field).
 fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
     let verdict = |is_ok: bool| if is_ok { "ack" } else { "nack" };
     match (request, response) {

@@ -246,8 +246,8 @@ impl History {
     /// duplicated writes (I-24), and rejected writes that were applied (I-26). The labels refer to
     /// `tests/sim/INVARIANTS.md`.
     ///
-    /// `requests` knows where each request was applied. It exists only if the members forward
-    /// proposals to the leader.
+    /// `requests` gives the log index at which each request was applied. It is `Some` only if the
+    /// members forward proposals to the leader.
     ///
     /// # Errors
     /// Describes the operations that have no valid order, or reports that the search exceeded its
@@ -283,9 +283,9 @@ impl History {
     }
 }
 
-/// Replaces each unknown outcome with the actual one, which `requests` recorded from the state
-/// machines. An operation that was never applied counts as failed. Without this step, many unknown
-/// outcomes would make the linearizability search exceed its budget.
+/// Replaces each unknown outcome with the result that the state machines reported to `requests`. An
+/// operation that was never applied counts as failed. Without this step, a history with many
+/// unknown outcomes would make the linearizability search exceed its budget.
 fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
     for (number, op) in (0..).zip(ops) {
         if matches!(op.completion, None | Some(Completion::Unknown)) {

@@ -53,6 +53,7 @@ impl World {
             return;
         }
         let pid = self.executor.start(node);
+        // `armed_faults` holds the faults that are scheduled but have not occurred yet.
         self.nodes[node].armed_faults.lock().reset_for_restart();
         self.record_event(Some(node), LineKind::Started { epoch: pid.epoch }, || {
             format!("starts, process {}", pid.epoch)
@@ -215,6 +216,8 @@ impl World {
         sim_node.durability.lock().process_exited(disk);
         self.observer.observe(&Observation::Exited { node });
         self.observer.unregister_node(node);
+        // Drop the service later, because the crash may have been triggered by the process's own
+        // code, which is then still running.
         self.dead_services.lock().extend(sim_node.service.lock().take());
         *self.has_dead_process.lock() = true;
     }

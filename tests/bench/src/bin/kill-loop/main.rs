@@ -109,7 +109,8 @@ struct Summary {
     unknown: u64,
     /// Rejected writes.
     failed: u64,
-    /// How often a client received a counter value that was too low, given its previous response.
+    /// How often a client received a counter value below its previous value plus the delta that it
+    /// had just added.
     non_monotonic_responses: u64,
     verdict: Verdict,
     consistent: bool,
@@ -213,6 +214,9 @@ async fn run_rounds(
 /// Returns the failover time, or `None` if the node was a follower. After a kill, the failover time
 /// is the time until the next acknowledged write. After a graceful shutdown or a transfer, it is
 /// the longest interval between acknowledged writes.
+///
+/// The `*_draw` arguments are random numbers. They select the node, the delay before the fault, and
+/// the extra time for which the node stays down.
 async fn run_round(
     harness: &mut Harness,
     args: &Arguments,
