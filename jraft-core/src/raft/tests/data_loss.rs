@@ -7,8 +7,8 @@
 //! `Group::wipe` restarts a node with an empty disk and multiplies its incarnation by 10. Setting
 //! `has_lost_data` only exempts a node from the test harness's durability checks.
 //! `group.propose(i, count)` proposes `count` tasks on node `i`, and `group.settle()` delivers
-//! packets until none is in flight. `Group::bootstrapped` starts each node with one log entry, which
-//! stands in for the initial configuration.
+//! packets until none is in flight. `Group::bootstrapped` starts each node with one log entry,
+//! which stands in for the initial configuration.
 
 use jraft_spi::message::{RaftResponse, VoteRejection};
 use jraft_spi::{ConfigurationChange, NodeOptions};
