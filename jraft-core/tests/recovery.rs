@@ -37,6 +37,8 @@ pub(crate) fn builder(net: &PipeNet, address: &str, conf: &str, dir: &Path) -> R
         .data_dir(dir)
 }
 
+/// Starts a member. If `backup` is set and `dir` has no data, the member bootstraps from that copy
+/// of a snapshot.
 async fn start(
     net: &PipeNet,
     address: &str,

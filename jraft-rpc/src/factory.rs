@@ -1,4 +1,4 @@
-//! The factory for clients and servers of bolt, the RPC protocol that SOFAJRaft uses. Corresponds
+//! The factory for clients and servers of Bolt, the RPC protocol that SOFAJRaft uses. Corresponds
 //! to SOFAJRaft's `BoltRaftRpcFactory`.
 
 use std::fmt;
@@ -18,7 +18,7 @@ use crate::log_limit::LogLimit;
 use crate::observed_addrs::ObservedAddrs;
 use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 
-/// A [`RaftRpcFactory`] that creates bolt clients and servers on a [`Net`].
+/// A [`RaftRpcFactory`] that creates Bolt clients and servers on a [`Net`].
 ///
 /// A jraft `Runtime` uses it by default. Create one yourself to run a node on another network:
 ///
@@ -48,9 +48,9 @@ impl BoltRpcFactory {
         Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 
-    /// Makes the factory share `observed_addrs` with the other factories of the process. Servers
-    /// record the source addresses of vote requests there, and clients use those addresses to reach
-    /// members whose DNS records are stale.
+    /// Makes the factory share `observed_addrs` with the other factories of the process. Each
+    /// server stores the source addresses of vote requests there, and clients use those addresses
+    /// to reach members whose DNS records are stale.
     #[doc(hidden)]
     #[must_use]
     pub fn with_observed_addrs(mut self, observed_addrs: &ObservedAddrs) -> Self {

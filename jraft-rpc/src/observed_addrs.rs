@@ -23,7 +23,7 @@ pub struct ObservedAddrs(Arc<Mutex<BTreeMap<Endpoint, Observation>>>);
 struct Observation {
     ip: IpAddr,
     observed_at: MonoTime,
-    /// When a client first tried this address in the latest trial period.
+    /// The start of the latest trial period, during which clients try to connect to this address.
     first_tried_at: Option<MonoTime>,
 }
 
@@ -47,8 +47,8 @@ impl ObservedAddrs {
     /// Returns an address to try in addition to those that the member's host name resolves to.
     ///
     /// If the member is behind NAT, the observed address belongs to another machine and connecting
-    /// to it is useless. The address is therefore returned only for [`TRIAL_DURATION`] in each
-    /// [`MIN_TRIAL_INTERVAL`].
+    /// to it is useless. The address is therefore returned only during a *trial period*, which
+    /// lasts [`TRIAL_DURATION`] and starts at most once per [`MIN_TRIAL_INTERVAL`].
     pub(crate) fn address_to_try(&self, member: &Endpoint, now: MonoTime) -> Option<SocketAddr> {
         let mut observations = self.0.lock();
         let observation = observations

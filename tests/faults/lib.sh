@@ -49,7 +49,7 @@ clean() { # DIR: thaws and unmounts the disks, kills the processes and deletes t
   rm -rf --one-file-system "$1"
 }
 has_no_processes() { [ -z "$(ip netns pids "$1")" ]; } # NAMESPACE
-clean_all() { # cleans up the cases of earlier runs whose process has exited
+clean_all() { # cleans up the test cases that earlier runs left behind; skips runs that are still in progress
   local dir
   for dir in "${TMPDIR:-/tmp}"/jraft-faults.??????; do
     [ -d "$dir" ] && ! kill -0 "$(cat "$dir/owner")" 2>/dev/null && log "removing $dir" && clean "$dir"
@@ -68,7 +68,9 @@ set_up_one_host() { # puts all members on one loopback interface
   for i in 1 2 3; do ns[$i]=$client_ns host[$i]=127.0.0.1:908$i; done
   peers=${host[1]},${host[2]},${host[3]}
 }
-set_up_three_hosts() { # one namespace per member; each member's eth0 is connected to a bridge in the client namespace, whose interfaces are named `to1`, `to2` and `to3`
+# Each member's eth0 is connected to a bridge in the client namespace. The bridge's interfaces are
+# named `to1`, `to2` and `to3`.
+set_up_three_hosts() { # puts each member in its own namespace
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"

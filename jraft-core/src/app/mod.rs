@@ -83,12 +83,12 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Passes the current group time and log position to the application. The group time is a
-    /// wall-clock time that is recorded in the log, so it is the same on every member. Called
-    /// before each command, and when the time returned by [`Self::wake_at`] is reached.
+    /// Receives the current group time and log position. The group time is a wall-clock time that
+    /// is stored in the log, so it is the same on every member. Called before each command, and
+    /// when the time returned by [`Self::wake_at`] is reached.
     ///
-    /// Use this method to store the parts of the context that `apply` needs. The calls are
-    /// identical on every member, so this method may modify the state.
+    /// Use this method to store the parts of the context that `apply` needs. Every member makes the
+    /// same sequence of calls with the same arguments, so this method may modify the state.
     ///
     /// ```
     /// # use jraft_core::{App, GroupTime, ApplyContext};
@@ -125,8 +125,8 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Returns the next time at which the state must change without a command, such as the earliest
     /// expiry.
     ///
-    /// Called after each batch of commands. The leader ensures that [`Self::on_time`] runs at that
-    /// time, up to about 100 ms late, even if the group is idle. Default: `None`.
+    /// Called after each batch of commands. The leader ensures that [`Self::on_time`] runs within
+    /// about 100 ms after the returned time, even if the group is idle. Default: `None`.
     fn wake_at(&self) -> Option<GroupTime> {
         None
     }

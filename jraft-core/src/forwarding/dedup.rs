@@ -131,8 +131,8 @@ impl DedupTable {
     /// `id, index u64, length u32, reply` for each request. A length of `u32::MAX` marks a reply
     /// that is not stored.
     ///
-    /// The state hash check passes `with_replies = false`, because members may store different
-    /// replies, while the rest of the table is identical on all of them.
+    /// `with_replies` is `false` when the table is hashed to compare the members' states. Members
+    /// may store different replies, whereas the rest of the table is identical on all of them.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);

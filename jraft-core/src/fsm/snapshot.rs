@@ -43,7 +43,8 @@ impl fmt::Debug for SaveSnapshot {
     }
 }
 
-/// Creates the files of a new snapshot, which takes effect only when all of them are durable.
+/// Creates the files of a new snapshot. The snapshot takes effect only when all its files are
+/// durable.
 pub struct SnapshotWriter<'a> {
     /// The storage for the unfinished snapshot.
     draft: &'a mut dyn SnapshotDraft,
@@ -53,8 +54,8 @@ pub struct SnapshotWriter<'a> {
     /// The first error from flushing a dropped `FileWriter`. `drop` cannot return the error to the
     /// state machine, so `finish` reports it.
     flush_error: Option<io::Error>,
-    /// Whether the files are not stored, but only hashed, to compare the state with that of other
-    /// members (a *hash check*).
+    /// Whether this is a *hash check*, which hashes the files instead of storing them, in order to
+    /// compare this member's state with that of the others.
     is_hash_check: bool,
 }
 
@@ -66,8 +67,8 @@ impl<'a> SnapshotWriter<'a> {
     ) -> Self {
         Self { is_hash_check: true, ..Self::new(draft, on_write) }
     }
-    /// Returns `true` if the files are only hashed, to compare the state with that of other
-    /// members, and are not stored.
+    /// Returns `true` if the files are hashed instead of stored. The hash is used to compare this
+    /// member's state with that of the others.
     pub const fn is_hash_check(&self) -> bool {
         self.is_hash_check
     }
@@ -214,6 +215,8 @@ impl SnapshotReader {
         Self { files }
     }
 
+    /// Returns the snapshot's metadata: its list of files, and `last`, which holds the ID of the
+    /// last included entry and the configuration at that entry.
     fn table(&self) -> &SnapshotTable {
         self.files.table()
     }

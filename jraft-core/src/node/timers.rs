@@ -1,7 +1,10 @@
-//! A node's timers. A follower runs the election timer, and a candidate runs the vote timer, which
-//! limits how long the candidate waits for votes. A leader runs the heartbeat timer, the commit
-//! broadcast timer, which sends the commit index to idle followers, and the step-down timer, which
-//! triggers a check that the leader is still in contact with a quorum.
+//! A node's timers.
+//!
+//! - A follower runs the election timer.
+//! - A candidate runs the vote timer, which limits how long it waits for votes.
+//! - A leader runs the heartbeat, commit broadcast and step-down timers. The commit broadcast timer
+//!   sends the commit index to idle followers. The step-down timer triggers a check that the leader
+//!   is still in contact with a quorum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

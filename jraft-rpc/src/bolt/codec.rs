@@ -1,5 +1,5 @@
-//! Frame encoding and decoding for bolt, SOFAJRaft's wire protocol (bolt's `RpcCommandEncoder` and
-//! `RpcCommandDecoder`).
+//! Frame encoding and decoding for Bolt, SOFAJRaft's wire protocol. Corresponds to Bolt's
+//! `RpcCommandEncoder` and `RpcCommandDecoder`.
 //!
 //! A frame is a fixed-size header followed by three parts of variable length: `class` (the Java
 //! class name of the message), `header` and `content`. The frame's `codec` field identifies the
@@ -13,7 +13,7 @@ use tokio_util::codec::{Decoder, Encoder};
 use super::fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, check_limits};
 use super::frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 
-/// A [`tokio_util::codec`] for one side of a bolt connection.
+/// A [`tokio_util::codec`] for one side of a Bolt connection.
 ///
 /// The codec is stateless and performs no I/O. The [module documentation](super) has an example.
 ///

@@ -24,8 +24,8 @@ pub use response::{
 /// The reason that a message cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Invalid protobuf or a missing required field. As in SOFAJRaft, the server responds with a
-    /// bolt error status.
+    /// Invalid protobuf or a missing required field. As in SOFAJRaft, the server responds with an
+    /// error status of Bolt, the underlying RPC protocol.
     Unparsable(String),
     /// A well-formed message with an invalid value. The server responds with this status.
     Invalid(Status),

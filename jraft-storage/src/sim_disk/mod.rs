@@ -42,7 +42,8 @@ use image::Image;
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
-    /// The epoch of the process that owns this handle. A crash makes it stale.
+    /// Identifies the process that owns this handle, by the number of crashes before that process
+    /// started. The next crash invalidates the handle.
     epoch: u64,
 }
 
@@ -192,8 +193,8 @@ impl SimDisk {
         run: impl FnOnce(&mut Image, HookAction) -> io::Result<T>,
     ) -> io::Result<T> {
         let (scheduled, hook) = self.state.lock().admit(self.epoch, &op)?;
-        // `for_op` replaces a fault that this operation cannot have, such as a short write of a
-        // sync, with a plain error.
+        // If the hook returns a fault that does not apply to this operation, `for_op` replaces it
+        // with a plain error. For example, a short write does not apply to a sync.
         let run_hook = |phase| {
             hook.as_ref().map_or(HookAction::Proceed, |hook| hook(&op, phase)).for_op(&op, phase)
         };

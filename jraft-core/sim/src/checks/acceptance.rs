@@ -1,5 +1,5 @@
-//! Invariant I-12: a node acknowledges entries only after it has persisted both the entries and the
-//! term that its response carries.
+//! Invariant I-12 of `tests/sim/INVARIANTS.md`: a node acknowledges entries only after it has
+//! persisted both the entries and the term in its response.
 //!
 //! A response may be sent after the node has moved to a newer term. In that case everything that
 //! the response acknowledges must have been durable before the term changed.
@@ -70,7 +70,8 @@ impl Acceptance {
             ));
         }
         let last = request.entries.entries().last().map(|entry| entry.id.index);
-        // `guarantees_durability` is false if fsync is disabled and power can fail.
+        // Entries do not have to be durable in a run that disables fsync and injects power
+        // failures. `guarantees_durability` is false in such a run.
         let lacks_entries =
             facts.guarantees_durability() && last.is_some_and(|last| last > change.durable_last);
         if change.durable_term >= request.term && !lacks_entries {
@@ -171,8 +172,9 @@ mod tests {
 
     /// Returns a group in which node 0 has persisted term 3, and two entries with terms 1 and 3.
     ///
-    /// The tests pass it requests built by `append(leader, term, (prev_index, prev_term),
-    /// entry_terms)` and `install(leader, term, (last_index, last_term))`.
+    /// The first argument of `responds`, `receives` and `inspect` is the node. Requests are built
+    /// by `append(leader, term, (prev_index, prev_term), entry_terms)` and `install(leader, term,
+    /// (last_index, last_term))`, and nodes by `FakeNode::new(role, term, entry_terms)`.
     fn world() -> World<Acceptance> {
         let world = World::new(Acceptance::new(3));
         world.persist_meta(0, 3, None);

@@ -1,5 +1,5 @@
-//! Checks invariants I-9 and I-13: a node votes for at most one candidate per term, even across
-//! restarts, and sends a vote only after it is durable.
+//! Checks invariants I-9 and I-13 of `tests/sim/INVARIANTS.md`: a node votes for at most one
+//! candidate per term, even across restarts, and sends a vote only after it is durable.
 
 use std::collections::BTreeMap;
 
@@ -43,8 +43,9 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
 }
 
 impl Votes {
-    /// Checks and records that `node` votes for the candidate, `request.server`. A node that sends
-    /// a vote request votes for itself.
+    /// Records a vote of `node` for the candidate, `request.server`. Fails if the vote is not
+    /// durable, or if the node has voted for another candidate in that term. Sending a vote request
+    /// counts as a vote for the sender.
     fn record_vote(&mut self, node: usize, request: &RequestVoteRequest, facts: &Facts) -> Verdict {
         let (term, candidate) = (request.term, &request.server);
         let mut durability = facts.nodes[node].durability.lock();

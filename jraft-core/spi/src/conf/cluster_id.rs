@@ -1,7 +1,7 @@
 //! The cluster ID, which distinguishes groups that have the same name and member addresses.
 
-/// A random ID that identifies a group's log history, together with the ID that the group had
-/// before its last recovery.
+/// A random ID that identifies a group's log history. Also holds the ID that the group had before
+/// its last disaster recovery.
 ///
 /// The first leader generates the ID at bootstrap and stores it in the log. A group that is
 /// recovered with a forced configuration or from a backup gets a new ID, because it may lack
@@ -51,8 +51,8 @@ impl ClusterId {
 
     /// Returns whether a node with this ID accepts RPCs from a node with `other`.
     ///
-    /// RPCs are accepted if `other` is the same ID, is unknown, or is a direct child of this ID,
-    /// that is, the result of one recovery from it.
+    /// RPCs are accepted if `other` is the same ID, is unknown, or is a direct child of this ID. A
+    /// direct child is the ID that this group gets when it is recovered once.
     pub const fn accepts(self, other: Self) -> bool {
         match (self.current, other.current) {
             (_, 0) => true,

@@ -33,8 +33,8 @@ pub(crate) async fn send_forward_request(
     payload: Vec<u8>,
 ) -> Result<Bytes, Status> {
     let term = node.status().term;
-    // `epoch` counts the fences that the sender has issued. A fence is an entry that resolves the
-    // outcome of earlier forwarded requests; this sender issues none.
+    // A fence is a log entry that resolves the outcome of earlier forwarded requests. `epoch`
+    // counts the fences that the sender has issued, and this sender issues none.
     let body = ForwardRequest { term, epoch: 0, payload: payload.into() }.encode();
     let name = request_name(node.group(), node.id());
     let timeout = Duration::from_secs(30);
@@ -46,8 +46,8 @@ pub(crate) async fn send_forward_request(
     }
 }
 
-/// Records each command. The reply is the number of commands so far, followed by the command, such
-/// as `1 buy`.
+/// A state machine that keeps a list of its commands. Each reply is the number of commands so far,
+/// followed by the command, such as `1 buy`.
 #[derive(Default)]
 struct Journal(Arc<Mutex<Vec<String>>>);
 
@@ -91,7 +91,8 @@ fn retried_request_is_applied_once_on_any_member() {
         let members = start_three(&host).await;
         let id = members[0].handle().new_request_id();
         let mut replies = Vec::new();
-        // The first two attempts are concurrent.
+        // The first two attempts are concurrent. `with_index` makes each result a pair of the reply
+        // and the command's log index.
         let first = members[0].handle().propose_once(id, "buy").with_index();
         let second = members[1].handle().propose_once(id, "buy").with_index();
         replies.push(first.await.unwrap());
@@ -266,8 +267,8 @@ fn with_frequent_hash_check(builder: RaftGroupBuilder) -> RaftGroupBuilder {
 }
 
 /// A raw state machine implements `StateMachine` directly instead of `App`. It gets no periodic
-/// hash check, because the check hashes snapshots, and its snapshots may be large, or may differ
-/// for equal states.
+/// hash check: the check hashes snapshots, and the snapshots of a raw state machine may be large,
+/// or may differ for equal states.
 #[test]
 fn raw_state_machine_has_no_periodic_hash_check() {
     in_virtual_time(async {
@@ -276,9 +277,9 @@ fn raw_state_machine_has_no_periodic_hash_check() {
         let raw_member = raw_member.start_forwarding(Journal::default()).await.unwrap();
         raw_member.handle().propose("one").await.unwrap();
         let last_index = raw_member.node().status().last_log.index;
-        // Wait until an `App` group has run a check. It starts later than the raw group, so a check
-        // in the raw group would have been due by then. The check is entry 3 of the `App` group,
-        // after the configuration and the protocol version.
+        // Wait until an `App` group has run a check. That group starts later than the raw group, so
+        // a check in the raw group would have been due by then. The check is entry 3 in the `App`
+        // group's log; entries 1 and 2 hold the configuration and the protocol version.
         let app = with_frequent_hash_check(host.builder("a:1", "a:1"))
             .start_app(Counter(0))
             .await

@@ -19,7 +19,8 @@ use crate::node_status::SnapshotProgress;
 pub(crate) struct OpenedSnapshot {
     /// Whether the node has snapshot storage.
     pub(crate) supported: bool,
-    /// The configuration of the latest snapshot. Its `id` is the snapshot's last entry.
+    /// The group's configuration as of the latest snapshot. Its `id` is the ID of the last entry
+    /// that the snapshot includes.
     pub(crate) last: ConfigurationEntry,
     /// The size of the latest snapshot.
     pub(crate) bytes: u64,
@@ -68,7 +69,8 @@ pub(crate) struct Snapshots {
     pub(crate) save_duration: Option<Duration>,
     /// The duration of the last install, from download to load.
     pub(crate) install_duration: Option<Duration>,
-    /// Tracks the size and age of the log's entries, which determine what compaction may remove.
+    /// Tracks the size and age of the log's entries. Compaction uses both to decide which entries
+    /// to keep.
     pub(crate) retention: Retention,
     /// When to check next whether a snapshot or a compaction is due.
     pub(crate) next_check: MonoTime,

@@ -138,6 +138,7 @@ pub(super) fn vote_response(term: u64, granted: bool) -> RaftResponse {
     })
 }
 
+/// Builds an AppendEntries response. `last` is the responder's last log index.
 pub(super) fn append_response(term: u64, success: bool, last: Option<u64>) -> RaftResponse {
     let last_log_index = last.map(LogIndex);
     RaftResponse::AppendEntries(AppendEntriesResponse {

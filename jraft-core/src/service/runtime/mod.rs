@@ -58,7 +58,7 @@ pub(super) struct Inner {
         Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     /// The function that stops each running member (a node with its storage and listener), keyed by
-    /// the member's address in memory. The node ID would not be a unique key: a stopping member
+    /// the member's pointer address. The node ID would not be a unique key: a stopping member
     /// releases its ID before it is removed from this list, so a new member with the same ID may
     /// start in between.
     pub(super) members: Mutex<Vec<(usize, StopMember)>>,
@@ -282,9 +282,9 @@ impl Runtime {
         &self.inner
     }
 
-    /// Returns the log engine of a data directory, reusing the engine if it is already open. If two
-    /// groups are given the same directory by mistake, the shared engine can then reject the second
-    /// with an error that names the first.
+    /// Returns the log engine of a data directory, reusing the engine if it is already open. Reuse
+    /// gives a better error if two groups are given the same directory by mistake: the engine
+    /// rejects the second group and names the first.
     #[cfg(feature = "wal")]
     pub(super) fn directory_engine(
         &self,

@@ -130,12 +130,12 @@ impl TlsAcceptor {
             expiry_secs,
         );
         let stream = self.shared.register_revocable(active_config, credentials, Box::new(stream));
-        // With `bind_names`, a member may use only a peer ID whose host its certificate names.
+        // If `bind_names` is set, the host in a member's peer ID must appear in its certificate.
         let hosts = active_config.files.bind_names.then(|| CertifiedHosts::new(leaf));
         let host_check =
             hosts.map(|hosts| Box::new(move |host: &str| hosts.contains(host)) as HostCheck);
-        // If no member names are configured, every valid certificate counts as a member's, but none
-        // counts as listed. Only listed members are exempt from `max_connections`.
+        // If no list of member names is configured, every client with a valid certificate is a
+        // member, but not a *listed* member. Only listed members are exempt from `max_connections`.
         let is_listed_member = identity.is_member && !active_config.files.members.is_empty();
         Ok(Authenticated {
             stream,
@@ -153,8 +153,8 @@ impl TlsAcceptor {
     ) -> io::Result<TlsStream<Box<dyn Stream>>> {
         let mut acceptor = server::Acceptor::default();
         acceptor.read_tls(&mut first_bytes)?;
-        // Reading the `ClientHello` needs no cryptography. Do it before entering the limiter, so
-        // that a client that sends it slowly cannot delay other handshakes.
+        // Reading the `ClientHello` needs no cryptography. Read it before entering the handshake
+        // limiter, because a slow client would otherwise delay other handshakes.
         let hello = LazyConfigAcceptor::new(acceptor, stream).await?;
         self.limiter.run(client_addr, async { hello.into_stream(config).await }).await
     }

@@ -46,7 +46,7 @@ impl TlsConfigs {
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
         let trust_store = TrustStore::new(&ca_certs, &provider)
             .map_err(|error| TlsError::file(&files.ca_certs, error))?;
-        // Verify this process's own certificate, as a server will when this process connects to it.
+        // Verify this process's own certificate in the same way that a server verifies a client's.
         trust_store.check_chain(&chain, Side::Client, &*env.clock).map_err(|reason| {
             let (path, ca_path) = (files.certificate.clone(), files.ca_certs.clone());
             TlsError::InvalidCertificate { path, ca_path, reason }

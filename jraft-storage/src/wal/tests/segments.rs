@@ -254,9 +254,9 @@ fn oversized_entry_skips_prepared_segment() {
 
 /// Returns whether a segment still contains a batch from an earlier use of its file.
 ///
-/// Each batch header records the position up to which the log was durable when the batch was
-/// written. In a batch written since the file was recycled, that position is in the same segment or
-/// the previous one. In a stale batch, it is in an older segment.
+/// Each batch header contains the position up to which the log was durable when the batch was
+/// written. For a batch written since the file was recycled, that position is in the same segment
+/// or the previous one. For a stale batch, it is in an older segment.
 fn has_stale_batch(disk: &SimDisk) -> bool {
     segments(disk).iter().any(|path| {
         let bytes = disk.bytes(path);
@@ -371,8 +371,8 @@ fn tolerates_spare_with_number_of_next_segment() {
     assert_eq!(open(&disk).unwrap().all_entries(), written);
 }
 
-/// Recovery turns a segment into a spare, and a later segment with the same sequence number is then
-/// retired. The two spares must have different names.
+/// Recovery turns a segment into a spare. A later segment reuses its sequence number, and also
+/// becomes a spare when it is retired. The two spares must have different names.
 #[test]
 fn retired_segment_does_not_collide_with_spare() {
     let (disk, mut written) = (new_disk(), Vec::new());
@@ -401,8 +401,8 @@ fn retired_segment_does_not_collide_with_spare() {
     }
 }
 
-/// The sync callback runs after the fsync but before segments are retired, so a truncation that it
-/// makes is not durable yet. The engine must persist that truncation before it retires a segment.
+/// The sync callback runs after the fsync but before segments are retired. A truncation made in the
+/// callback is therefore not durable yet, and the engine must persist it before retiring a segment.
 #[test]
 fn persists_truncation_from_sync_callback_before_retiring() {
     let disk = new_disk();

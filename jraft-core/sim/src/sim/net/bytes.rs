@@ -225,8 +225,8 @@ impl ConnectionEnd {
         count
     }
 
-    /// Schedules the arrival of a chunk that has passed the sender's bandwidth limiter. It arrives
-    /// after `delay` nanoseconds, but not before any earlier chunk.
+    /// Schedules the arrival of a chunk that has left the sender's bandwidth limiter. The chunk
+    /// arrives after `delay` nanoseconds, but not before any earlier chunk.
     fn propagate(self, delay: u64, chunk: Vec<u8>) {
         let executor = Arc::clone(&self.net.executor);
         let mut state = self.outbound.state.lock();
@@ -269,6 +269,8 @@ impl ConnectionEnd {
         self.reset();
     }
 
+    /// Retransmits to a host that was powered off. An empty chunk is enough: the receiving process
+    /// is dead, so the chunk can only cause a reset or another retransmission.
     fn retransmit(self) {
         if self.net.executor.is_alive(self.from) {
             self.outbound.state.lock().is_reset = false;

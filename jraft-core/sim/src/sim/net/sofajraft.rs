@@ -39,9 +39,11 @@ fn strip_entry(mut entry: LogEntry) -> LogEntry {
 }
 
 /// Removes the extension fields from a request that the emulated member receives, but sets
-/// `needs_all_votes`. With that flag, a candidate with an empty log promises to become leader only
-/// if all voters vote for it. The emulated member runs this library, which rejects such a candidate
-/// unless the flag is set. A real SOFAJRaft member has no such rule.
+/// `needs_all_votes` in a vote request.
+///
+/// With that flag, a candidate with an empty log promises to become leader only if all voters vote
+/// for it. A real SOFAJRaft member does not require the flag. The emulated member, however, runs
+/// this library, and would reject such a candidate if the flag were missing.
 pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
     let mut request = strip_request(request);
     if let RaftRequest::RequestVote(vote) = &mut request {

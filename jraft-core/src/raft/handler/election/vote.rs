@@ -37,8 +37,9 @@ impl NodeState {
             match rejection {
                 None => self.grant_pre_vote(&request.server, step.now),
                 Some(VoteRejection::NewerLog) => {
-                    // This node cannot vote for the candidate, so waiting for a member with a
-                    // higher priority to win may be futile.
+                    // The local log is newer, so this node cannot vote for the candidate. Deferring
+                    // its own campaign to members with a higher election priority may then be
+                    // futile, because they may be unable to win.
                     self.election.priority.stop_deferring_to_higher_priorities()
                 }
                 Some(_) => {}
@@ -109,8 +110,8 @@ impl NodeState {
     /// requester.
     ///
     /// A campaigning node grants a pre-vote to itself. That grant counts only if this node takes
-    /// precedence over the requester: it has already passed its pre-vote, or the logs are equal and
-    /// it has the smaller address.
+    /// precedence over the requester: either this node has already won its pre-vote round, or the
+    /// logs are equal and this node has the smaller address.
     fn prefers_other_candidate(&self, request: &RequestVoteRequest, now: MonoTime) -> bool {
         let candidate = &request.server;
         self.election.pre_vote_grant.candidate(now).is_some_and(|granted_to| {
@@ -123,9 +124,11 @@ impl NodeState {
     /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
     /// least as up to date as the local one. `NewerLog` means that the local log is newer.
     ///
-    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate gets a vote
-    /// only if it declares that it needs the votes of all voters. A voter with data would reject
-    /// that candidate, so a unanimous vote proves that the new group discards no data.
+    /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
+    /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
+    /// voter with data would reject that candidate, so a unanimous vote proves that the new group
+    /// discards no data.
+    /// discards no data.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
@@ -152,8 +155,8 @@ impl NodeState {
             let reason = Reason::HigherTermVote(request.server.clone());
             self.step_down(request.term, reason, step);
         }
-        // Check the log for retries too: SOFAJRaft 1.3.14 can request a vote twice in one term, the
-        // second time with a shorter log.
+        // Check the log even if this node has already voted for this candidate: SOFAJRaft 1.3.14
+        // can request a vote twice in one term, the second time with a shorter log.
         if let Some(rejection) = self.check_candidate_log(request, step.now) {
             return self.reject_vote(request, rejection, reply, step);
         }
@@ -202,8 +205,9 @@ impl NodeState {
             return reject_timeout_now(reply, self.term, step);
         }
         // A node with an empty log must not campaign here, because winning would bootstrap a new
-        // group. Such a node could win: if a SOFAJRaft member voted for it in the same term before
-        // the node lost its data, that member grants the vote again without checking the log.
+        // group. Such a node could win as follows: a SOFAJRaft member votes for it, the node loses
+        // its data, and the node campaigns in the same term again. That member then repeats its
+        // vote without checking the log.
         let is_eligible = self.role == Role::Follower
             && self.has_log()
             && !self.health.fsm.is_stuck()

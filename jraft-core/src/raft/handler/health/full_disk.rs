@@ -6,9 +6,9 @@
 //! write. A response that depends on a new term or a vote is delayed, because those must be
 //! persisted first.
 //!
-//! Only an operation whose failure leaves the storage unchanged is retried, such as creating or
-//! renaming a file. A failed write or fsync of the segment that is being appended to is fatal, even
-//! if the cause is a full disk.
+//! An operation is retried only if its failure leaves the storage unchanged, as when a file cannot
+//! be created or renamed. A failed write or fsync of the current log segment is fatal, even if the
+//! cause is a full disk.
 
 use jraft_spi::{RaftError, Status};
 
@@ -20,7 +20,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Records that `blocked_write` failed for lack of space. It is retried, with all later writes.
+    /// Handles a write that failed for lack of space. The log worker retries `blocked_write` and
+    /// all later writes.
     pub(in crate::raft) fn on_full_disk(
         &mut self,
         blocked_write: WriteId,

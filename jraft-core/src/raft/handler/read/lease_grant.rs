@@ -5,10 +5,10 @@
 //! may vote for another candidate before the lease expires. In this library, the leader requests
 //! the lease explicitly, and each voter that grants it is bound by it.
 //!
-//! A restarted voter does not know which leases it granted, so before it votes or campaigns, it
-//! waits for the duration of the longest lease that it may have granted. The voter persists that
-//! duration in `raft_meta` before it confirms a lease. After a restart of the whole group, the
-//! election is therefore delayed by up to an election timeout.
+//! A restarted voter does not know which leases it granted. Before it votes or campaigns, it
+//! therefore waits for the duration of the longest lease that it may have granted. The voter
+//! persists that duration in the `raft_meta` file before it confirms a lease. After a restart of
+//! the whole group, this wait delays the election by up to an election timeout.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Grants the lease that `request` asks for, or releases the current one if the requested
-    /// duration is zero. Returns the value of the response's `lease` field: the sequence number of
-    /// the lease request (`lease.number`) to confirm it, or 0 to decline it.
+    /// duration is zero. Returns the value for the response's `lease` field: the sequence number of
+    /// the lease request (`lease.number`) if the request is confirmed, or 0 if it is declined.
     ///
     /// A lease longer than this node's election timeout is declined. A running voter waits for an
     /// election timeout before it campaigns anyway, so a lease delays an election only if the voter
@@ -43,7 +43,7 @@ impl NodeState {
         self.read.lease.longest_ms = self.read.lease.longest_ms.max(lease.ms);
         self.persist_lease_duration(lease.ms);
         // A lease granted before this node restarted stays in force even if the leader now requests
-        // a release. Until it expires, this node confirms no request.
+        // a release. Until that lease expires, this node confirms no request.
         if self.read.lease.is_active_from_before_restart(now) { 0 } else { lease.number }
     }
 }
