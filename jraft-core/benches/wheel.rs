@@ -1,9 +1,10 @@
 //! Compares the timing wheel with the `hashed_wheel_timer` crate, using 10,000 timers.
 //!
 //! That crate, the baseline, cannot cancel timers, so it does not appear under "insert and cancel".
-//! It reads the wall clock and fires timers on its own thread, so its firing time is measured from
-//! the deadline that all its timers share to the last callback. That includes the thread's wake-up
-//! latency, whereas the results for `Wheel` contain CPU work only.
+//! It reads the wall clock and fires timers on its own thread. To measure its firing time, all
+//! timers get the same deadline, and the measurement runs from that deadline until the last
+//! callback. The result includes the thread's wake-up latency, whereas the results for `Wheel`
+//! contain CPU work only.
 #![expect(clippy::disallowed_methods, reason = "the benchmark and its baseline measure real time")]
 
 use std::hint::black_box;

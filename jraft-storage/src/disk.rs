@@ -400,8 +400,8 @@ fn is_full(error: &io::Error) -> bool {
 /// Creates a directory and any missing parents, and persists their entries.
 ///
 /// Each level is persisted before the next is created. If the process is killed midway, every
-/// directory on the path is therefore durable, except possibly the deepest one that exists. To
-/// cover that one, every call starts by fsyncing its parent.
+/// directory on the path is therefore durable, except possibly the deepest one that exists. For
+/// that reason, every call starts by fsyncing the parent of the deepest existing directory.
 pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let mut missing = Vec::new();
     for level in dir.ancestors().filter(|level| !level.as_os_str().is_empty()) {

@@ -56,8 +56,8 @@ impl Certificates {
         path
     }
 
-    /// Issues a certificate for `name`, writes it to that member's directory, and returns its
-    /// paths.
+    /// Issues a certificate for `name` and writes it to that member's directory. Returns TLS
+    /// settings that refer to the written files.
     fn issue(&self, name: &str) -> TlsFiles {
         self.authority.issue_certificate(&self.path(name), &[HOST, name])
     }
@@ -67,6 +67,7 @@ fn runtime(files: TlsFiles) -> Runtime {
     cluster::runtime_without_logging().tls(files).build().unwrap()
 }
 
+/// Returns a TLS runtime that uses `world`, the clock and network that a test's nodes share.
 fn runtime_in(world: &World, files: TlsFiles) -> Runtime {
     world.runtime().tls(files).build().unwrap()
 }

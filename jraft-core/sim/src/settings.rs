@@ -32,7 +32,8 @@ impl FromStr for Plan {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let plan: plan::Plan = text.parse()?;
-        // This public type simulates an `App`, whose members always forward commands to the leader.
+        // `Sim` runs only groups whose members forward commands to the leader, so its plans must
+        // enable forwarding.
         if plan.forwarding { Ok(Self(plan)) } else { Err("missing line \"forwarding\"".to_owned()) }
     }
 }

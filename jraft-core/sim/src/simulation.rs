@@ -122,9 +122,9 @@ impl<A: App> Sim<A> {
     ///
     /// | Call | What is checked |
     /// | ---- | --------------- |
-    /// | `propose`, `propose_once` | A command is applied at most once across retries, and never if all attempts were rejected. Every attempt gets the reply that the log order determines. An outcome is *unknown* only for a reason documented on `AppHandle::propose`. |
+    /// | `propose`, `propose_once` | A command is applied at most once across retries, and never if all attempts were rejected. Every reply, including the reply to a retry, equals the result of applying the commands in log order. An outcome is *unknown* only for a reason documented on `AppHandle::propose`. |
     /// | `read` | It observes every command whose reply any client had already received. |
-    /// | `read_local`, `read_after`, `wait_for`, `while_leading` | Nothing. Assert what you rely on in `run`. |
+    /// | `read_local`, `read_after`, `wait_for`, `while_leading` | Nothing. Add your own assertions to the `run` closure. |
     ///
     /// **Clients must be deterministic.** Take randomness from the generator and request IDs from
     /// the handle. A client that reads the system clock or entropy fails the test; `tokio::time`
@@ -261,8 +261,9 @@ fn print_stats(stats: &AppStats) {
     println!("{stats}");
 }
 
-/// Runs plans in parallel, each on a new thread. The standard library seeds the hasher of `HashMap`
-/// once per thread, so only a new thread can derive that seed from the plan.
+/// Runs plans in parallel, each on a new thread. To make the iteration order of `HashMap`
+/// reproducible, its hasher is seeded from the plan. This requires a new thread, because the
+/// standard library chooses that seed only once per thread.
 fn run_plans(spec: &Arc<AppSpec>, plans: &[plan::Plan], with_timeline: bool) -> Vec<Report> {
     let run = |plan: &plan::Plan| {
         jraft_tripwire::seed_hash_maps(plan.seed);

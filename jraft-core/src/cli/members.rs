@@ -28,8 +28,8 @@ pub struct MemberStatus {
     pub report: Option<Box<NodeReport>>,
     /// The group's configuration, if the node is the leader.
     pub members: Option<Configuration>,
-    /// The reason why a node that responded provided no report: `EACCES` if the caller may not
-    /// read it, or `EINVAL` if this version cannot decode it. The node's health is then unknown.
+    /// Set if the node responded but provided no report: `EACCES` if the caller may not read the
+    /// report, or `EINVAL` if this version cannot decode it. The node's health is then unknown.
     pub report_error: Option<Status>,
 }
 

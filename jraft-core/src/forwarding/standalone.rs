@@ -25,6 +25,7 @@ pub fn apply_standalone(
     command: Bytes,
 ) -> Result<Bytes, ApplyError> {
     let entry = [LogEntry::data(context.id, command)];
+    // The slot receives the state machine's reply.
     let mut slots = [Slot::default()];
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
     // has none, so it starts at offset 0.
@@ -58,7 +59,7 @@ impl RaftGroupBuilder {
         machine: impl ForwardingStateMachine,
         version: u32,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // Accept every command, and report that it requires only application version 1.
+        // Treat every command as valid, and as requiring only application version 1.
         let app_info = AppInfo { required_version: |_| Ok(1), version, periodic_hash_check: true };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }

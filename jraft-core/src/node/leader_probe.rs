@@ -24,8 +24,8 @@ use crate::timer::random_in;
 
 /// Random part of the delay before a campaign. Doubles with each attempt.
 const JITTER: Duration = Duration::from_millis(10);
-/// Additional delay per rank. A node's rank is the number of distinct election priorities whose
-/// members get to campaign before this node.
+/// Additional delay per rank. Members with a higher election priority campaign first, and a node's
+/// rank is the number of priority levels that it must wait for.
 const RANK_DELAY: Duration = Duration::from_millis(50);
 /// Number of early campaigns before the node falls back to the election timeout.
 const MAX_ATTEMPTS: u32 = 7;
@@ -89,7 +89,8 @@ impl NodeImpl {
                 if view.leader().is_some() || !view.role().is_active() {
                     return;
                 }
-                // The node ignores this if a leader's request has arrived since `started_at`.
+                // The node ignores this event if it has received a request from a leader since
+                // `started_at`.
                 inbox.send(Event::EarlyCampaign(started_at));
                 delay = random_in(JITTER, JITTER * (1 << attempt), &mut rng);
             }

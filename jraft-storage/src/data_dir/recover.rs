@@ -52,15 +52,18 @@ impl DataDir {
         }
         dir.ensure_empty_log(group, logger)?;
         let source = FileSnapshot::open(disk, backup_dir)?;
+        // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
         copy_files(&source, &mut *draft).context("copy", backup_dir)?;
         let last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
-        // group may still have them. The new group gets a different cluster ID, a child of the old
-        // one, so that it rejects those members and the two histories cannot mix.
+        // group may still have them. The two histories must not mix. The new group therefore gets a
+        // different cluster ID (a child of the old ID), which makes its members reject the old
+        // ones.
         let cluster_id = source.table().last.cluster_id.child();
+        // Sealing writes the metadata and makes the files durable.
         draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
         // While it is in effect, the first leader needs the vote of every member. The restored

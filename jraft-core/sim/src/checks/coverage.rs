@@ -160,7 +160,8 @@ pub struct CoverageTracker {
 }
 
 impl CoverageTracker {
-    /// Updates the counters for `observation`. `facts` must not include that observation yet.
+    /// Updates the counters for `observation`. `facts` is what the checks know about the group from
+    /// earlier observations, and must not include this one yet.
     pub fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) {
         self.nodes.resize(facts.nodes.len(), TrackedNode::default());
         match observation {
@@ -237,6 +238,7 @@ impl CoverageTracker {
             self.count_role_change(node, view, facts);
         }
         let newly_committed = view.committed().0.saturating_sub(previous.committed.0);
+        // "Leader-like" means `Leader` or `Transferring`.
         if newly_committed > 0 && view.role().is_leader_like() {
             self.coverage.commits += 1;
             self.coverage.committed_entries += newly_committed;
@@ -282,8 +284,9 @@ impl CoverageTracker {
             self.coverage.starts_from_snapshot += 1;
             return;
         }
-        // The snapshot skips the entries that the node had committed but not yet applied.
-        // `facts.committed` lists the group's committed entries, with index 1 at position 0.
+        // Count the entries that the node had committed but not yet applied when it installed the
+        // snapshot. `facts.committed` lists the group's committed entries, with index 1 at
+        // position 0.
         let skipped =
             node_facts.applied.0 as usize..self.nodes[node].committed_before_install.0 as usize;
         let skipped = facts.committed.get(skipped).unwrap_or_default().iter();
@@ -453,9 +456,9 @@ mod tests {
     fn counts_stale_and_duplicate_requests() {
         let mut world = world();
         inspect(&mut world, 0, Role::Follower, 3, &[1, 3]);
-        // The arguments of `vote` and `append` are the sender, its term, and the `(index, term)` of
-        // the last or preceding entry. The final argument is the pre-vote flag for `vote`, and the
-        // terms of the entries for `append`.
+        // The arguments are `vote(sender, term, last_entry, is_pre_vote)` and
+        // `append(sender, term, preceding_entry, terms_of_new_entries)`. An entry is identified by
+        // `(index, term)`.
         for request in [
             vote(1, 2, (0, 0), false),
             vote(1, 2, (0, 0), true),
@@ -478,8 +481,8 @@ mod tests {
         let leader = Some(super::super::support::peer(1));
         let follower = FakeNode { leader, ..FakeNode::new(Role::Follower, 3, &[1, 3]) };
         world.inspect(0, &follower).unwrap();
-        // The first argument of `responds` is the responding node. The arguments of `vote_response`
-        // are the term and whether the vote is granted.
+        // The first argument of `responds` is the responding node. The responses are
+        // `vote_response(term, granted)` and `append_response(term)`, which reports success.
         world.responds(0, &vote(2, 4, (2, 3), true), &vote_response(3, false)).unwrap();
         world.responds(0, &vote(2, 4, (1, 1), true), &vote_response(3, false)).unwrap();
         world.responds(0, &vote(2, 4, (2, 3), false), &vote_response(4, true)).unwrap();

@@ -1,5 +1,5 @@
-//! Checks invariant I-36 of `tests/sim/INVARIANTS.md`: a leader does not send a second snapshot to
-//! a responsive node that has installed one.
+//! Checks invariant I-36 of `tests/sim/INVARIANTS.md`: once a node has installed a snapshot, the
+//! leader does not send it another one, as long as the node keeps responding.
 //!
 //! To avoid a second snapshot, the leader must retain the entries that follow the first snapshot.
 //! The check is skipped if `log_retention_for_peer_bytes` is too low for that.
@@ -63,11 +63,11 @@ impl Installs {
     /// if the leader's clock has jumped since the last response. The leader may then consider the
     /// peer unresponsive, and need not retain entries for it.
     fn forget_unresponsive(&mut self, node: usize, peer: usize, facts: &Facts) {
-        let timeout = facts.options.election_timeout_ms * 1_000_000;
+        let timeout_ns = facts.options.election_timeout_ms * 1_000_000;
         let clock_jumped_at = facts.nodes[node].clock_jumped_at.unwrap_or_default();
         self.0.retain(|key, tracked| {
             *key != (node, peer)
-                || facts.now - tracked.last_contact <= timeout
+                || facts.now - tracked.last_contact <= timeout_ns
                     && clock_jumped_at <= tracked.last_contact
         });
     }
@@ -131,9 +131,9 @@ mod tests {
     /// Returns a group in which node 0 has installed a snapshot up to index 7 from node 1, the
     /// leader of term 3. The request is sent twice, because a retry is not a violation.
     ///
-    /// The arguments of `install` are the leader, its term, and the `(index, term)` of the
-    /// snapshot's last entry. Those of `append` are the leader, its term, the `(index, term)` of
-    /// the preceding entry, and the terms of the new entries.
+    /// The messages are `install(leader, term, last_included_entry)` and
+    /// `append(leader, term, preceding_entry, terms_of_new_entries)`. An entry is identified by
+    /// `(index, term)`. `install_response(term)` and `append_response(term)` report success.
     fn world() -> World<Installs> {
         let mut world = World::new(Installs::default());
         let request = install(1, 3, (7, 2));

@@ -320,8 +320,8 @@ fn transfer_waits_for_restarted_target() {
 #[test]
 fn transfer_by_new_leader_waits_for_restarted_target() {
     let mut group = group_with_lease(3);
-    // Give node 1 a data directory ID. SOFAJRaft nodes have none, so the leader concludes that node
-    // 1 honors leases.
+    // Give node 1 a data directory ID. SOFAJRaft nodes have no such ID and ignore leases. The ID
+    // therefore shows the leader that node 1 honors leases.
     group.members[1].directory_id = 1;
     group.restart(1);
     group.advance_ms(500);
@@ -345,8 +345,8 @@ fn transfer_by_new_leader_waits_for_restarted_target() {
 fn transfer_avoids_recently_restarted_member() {
     for restarted in 1..3 {
         let mut group = group_with_lease(3);
-        // Give the node a data directory ID. SOFAJRaft nodes have none, so the leader concludes
-        // that the node honors leases.
+        // Give the node a data directory ID. SOFAJRaft nodes have no such ID and ignore leases. The
+        // ID therefore shows the leader that this node honors leases.
         group.members[restarted].directory_id = 1;
         group.restart(restarted);
         group.advance_ms(500);
@@ -402,8 +402,8 @@ fn sofajraft_members_grant_no_lease() {
 #[test]
 fn transfer_picks_sofajraft_member_with_longest_log() {
     let mut group = Group::with_sofajraft_followers(&[1]);
-    // Give node 2 a data directory ID. SOFAJRaft nodes have none, so the leader concludes that node
-    // 2 honors leases.
+    // Give node 2 a data directory ID. SOFAJRaft nodes have no such ID and ignore leases. The ID
+    // therefore shows the leader that node 2 honors leases.
     group.members[2].directory_id = 1;
     group.restart(2);
     group.advance_ms(1000);

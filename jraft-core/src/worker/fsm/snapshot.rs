@@ -63,7 +63,8 @@ impl FsmWorker {
         }
         let snapshot = snapshot.expect("a snapshot must be published before it is loaded");
         let reader = SnapshotReader::new(Arc::clone(&snapshot));
-        // The table is the snapshot's metadata. `last` describes the last included log position.
+        // `table()` is the snapshot's metadata. Its `last` field holds the ID of the last included
+        // entry, and the configuration at that entry.
         let last = snapshot.table().last.clone();
         assert!(last.id.index > self.applied, "the snapshot must be newer than the applied state");
         sim_point!("before snapshot load");
@@ -87,6 +88,7 @@ impl FsmWorker {
             }
             return self.resolve_orphans_and_applied_callbacks();
         }
+        // Complete the orphans that the snapshot covers, with an unknown outcome.
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
         self.term = last.id.term;
         let id = last.id;

@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Creates the trace file, if one was requested.
+/// Creates the trace file, if one was requested. A trace has one JSON line per simulated event.
 fn create_trace(path: Option<&Path>) -> Result<Trace, String> {
     let Some(path) = path else { return Ok(Trace::off()) };
     Trace::create(path)
@@ -115,6 +115,7 @@ fn thread_count(requested: Option<NonZeroUsize>) -> usize {
     requested.or_else(|| available_parallelism().ok()).map_or(1, Into::into)
 }
 
+/// Runs new seeds for a given number of minutes. Returns whether an invariant was violated.
 fn soak(args: &SoakArgs) -> Result<bool, String> {
     let first_seed = args.from.unwrap_or_else(real_time::fresh_seed);
     eprintln!("starting at seed {first_seed}");
@@ -225,6 +226,7 @@ fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
         Err(RunError::Plan(_)) => None,
     };
     let mut print_progress = |line: &str| eprintln!("{line}");
+    // `budget` is the maximum number of runs.
     let shrunk = shrink(&plan, args.budget, &mut run, &mut print_progress);
     let shrunk = shrunk.map_err(|reason| format!("{}: {reason}", args.plan.display()))?;
     let path = args.out.clone().unwrap_or_else(|| shrunk_path(&args.plan));

@@ -59,9 +59,9 @@ impl Service {
     }
 }
 
-/// A request processor that ignores its requests. The simulator needs the `Node` before the service
-/// starts, and gets it by registering a processor factory, which is called with the `Node` and
-/// returns this type.
+/// A request processor that ignores its requests. It exists only because the simulator needs the
+/// `Node` before the service starts. The simulator registers a processor factory, which receives
+/// the `Node` and must return some processor.
 pub(crate) struct NoopProcessor;
 
 impl UserProcessor for NoopProcessor {

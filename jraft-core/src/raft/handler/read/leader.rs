@@ -58,7 +58,7 @@ impl Leadership {
         }
     }
 
-    /// Returns the read index to the readers.
+    /// Responds to the reads with the read index `index`.
     pub(super) fn respond_to_reads(
         &mut self,
         responders: Vec<ReadResponder>,

@@ -63,6 +63,7 @@ impl NodeState {
     /// Rejecting proposals then provides backpressure.
     fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
+            // `halt` is set if the state machine has stopped applying entries after an error.
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
             Role::Leader => None,

@@ -11,8 +11,9 @@ pub(crate) struct PendingReads {
     pub(crate) last_request_number: u64,
     /// The reads of each request in flight, by request number.
     pub(crate) in_flight: BTreeMap<u64, Vec<ReadResponder>>,
-    /// Reads that wait for the next request. They cannot share a request in flight, because the
-    /// leader may have chosen its read index before these reads arrived.
+    /// Reads that wait for the next request. They cannot join a request that is already in flight,
+    /// because the leader may have chosen the read index for that request before these reads
+    /// arrived.
     pub(crate) waiting: Vec<ReadResponder>,
 }
 

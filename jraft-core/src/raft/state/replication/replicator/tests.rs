@@ -9,7 +9,7 @@ use super::*;
 const WINDOW_REQUESTS: usize = 2;
 /// The initial limit on bytes in flight.
 const WINDOW_BYTES: usize = 256 << 10;
-/// The leader's last compacted index, if it has never compacted its log.
+/// Passed as the last compacted index, to indicate that the leader has never compacted its log.
 const NOTHING_COMPACTED: LogIndex = LogIndex::ZERO;
 const NOW: MonoTime = MonoTime::from_nanos(1_000);
 
@@ -195,7 +195,8 @@ fn request_limit_grows_back_after_failure() {
         }
         replicator.on_accepted(in_flight.remove(0), NOW);
     }
-    // The loop has just acknowledged one request, so the limit is one more than those in flight.
+    // The loop ends by acknowledging one request, so `in_flight` holds one request fewer than the
+    // limit.
     assert_eq!(in_flight.len() + 1, 8, "the limit must double three times");
 }
 

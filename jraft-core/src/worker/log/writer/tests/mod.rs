@@ -51,6 +51,7 @@ pub(super) struct EngineState {
     pub(super) capacity: Option<usize>,
 }
 
+/// A log engine whose fsyncs stay pending until the test completes them.
 #[derive(Clone, Default)]
 pub(super) struct SlowEngine(pub(super) Arc<Mutex<EngineState>>);
 
@@ -177,7 +178,8 @@ pub(super) fn execute(worker: &mut LogWorker, command: Command) {
     assert!(pin!(worker.execute(command)).poll(&mut context).is_ready());
 }
 
-/// Appends entry `index` to the log of the group in `slot`, and starts an fsync or a flush.
+/// Appends entry `index` to the log of the group in `slot`, and starts an fsync. If fsync is
+/// disabled for the group, only flushes the data to the operating system.
 fn write(worker: &mut LogWorker, slot: u64, index: u64) {
     execute(worker, append_command(slot, index, 1));
     worker.sync();
@@ -413,7 +415,8 @@ fn writes_resume_in_order_after_full_disk() {
             ReportedEvents { durable: to_ids(durable), failures: 0, disk_full: to_ids(disk_full) };
         assert_eq!(reported_events(&inbox), expected);
     };
-    // The disk has space for entries 1 to 5, so the append of entries 4 to 9 is incomplete.
+    // The disk has space for entries 1 to 5, so writes 3 and 4 are durable, and write 9 (the append
+    // of entries 4 to 9) reports a full disk.
     check(&[3, 4], &[9]);
     engine.0.lock().capacity = Some(1);
     execute(&mut worker, Command::Retry);
