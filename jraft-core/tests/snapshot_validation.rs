@@ -1,5 +1,7 @@
 //! Tests that invalid snapshot requests and responses are rejected with a reason, change nothing,
 //! and do not affect later valid requests.
+//!
+//! A snapshot's *table* is its metadata: the last included entry and the list of files.
 #![cfg(feature = "wal")]
 
 use std::collections::BTreeMap;
@@ -241,8 +243,8 @@ fn invalid_file_responses_abort_download() {
     });
 }
 
-/// Installing such a snapshot would give the node a last log term above its current term, so its
-/// next start would fail the consistency check.
+/// If the node installed a snapshot whose last term exceeds the leader's term, its last log term
+/// would exceed its current term. Its next start would then fail the consistency check.
 #[test]
 fn rejects_snapshot_with_higher_term_than_its_leader() {
     in_virtual_time(async {

@@ -31,6 +31,7 @@ fn unknown_outcome() -> Behavior {
 
 #[tokio::test(start_paused = true)]
 async fn prints_only_value_to_stdout() {
+    // `script` uses the listed behaviors for successive requests, then repeats the last one.
     let fake = FakeTransport::script(&[Behavior::Applied]);
     assert_eq!(run(&fake, &["add", "5"]).await, (ACKED, "5\n".into(), String::new()));
     assert_eq!(run(&fake, &["add", "-7"]).await, (ACKED, "-2\n".into(), String::new()));
@@ -180,8 +181,8 @@ fn rejects_invalid_arguments() {
     }
 }
 
-/// Under random faults, each write is applied exactly once if it was acknowledged, or if its
-/// outcome was unknown and `verify` retried it.
+/// Under random faults, each acknowledged write is applied exactly once. So is each write with an
+/// unknown outcome, after `verify` has retried it.
 #[tokio::test(start_paused = true)]
 async fn applies_adds_exactly_once_under_random_faults() {
     let mut unresolved_count = 0;

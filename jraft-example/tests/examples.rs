@@ -345,6 +345,7 @@ fn free_address() -> String {
 async fn custom_log_stores_entries() {
     let lines = run_example("custom_log", &[&free_address()]).await;
     assert!(lines.starts_with("one is line 1\ntwo is line 2\nthree is line 3\n"), "{lines}");
+    // Entry 1 is the configuration entry with which the leader starts its term.
     assert!(lines.ends_with("the store holds entries 1 to 4\n"), "{lines}");
 }
 

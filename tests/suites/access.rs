@@ -142,6 +142,7 @@ fn fence_with_future_term_does_not_block_forwarding() {
                 .await
                 .unwrap();
         }
+        // `start_three` has already added 1, so the first expected total is 2.
         for (node, expected) in nodes.iter().zip(2..) {
             assert_eq!(node.handle().propose(1).await.unwrap(), expected);
         }

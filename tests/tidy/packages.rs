@@ -7,8 +7,8 @@ use std::process::Command;
 use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
-/// The manifest keys that crates.io needs to display and index a package, as prefixes of the lines
-/// that set them.
+/// Each published manifest must have a line that starts with each of these prefixes. crates.io uses
+/// these keys to display and index a package.
 const REQUIRED_METADATA: [&str; 6] =
     ["description = ", "license.", "readme = ", "keywords", "categories = ", "include.workspace"];
 

@@ -141,6 +141,7 @@ impl<'a> RowBuilder<'a> {
         if let Some(row) = self.mergeable_rows.get(&line.text[..]).map(|&row| &mut self.rows[row])
             && row.cells[node].is_none()
         {
+            // For a command, a later member's cell shows only its delay behind the first member.
             let delay_ms = (line.at - row.at) as f64 / 1e6;
             row.cells[node] =
                 Some(if kind == RowKind::Command { format!("+{delay_ms:.1} ms") } else { text });

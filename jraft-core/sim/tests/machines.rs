@@ -73,7 +73,8 @@ fn failure_writes_replayable_plan_and_html() {
         let panic = catch_unwind(std::panic::AssertUnwindSafe(|| sim.run())).unwrap_err();
         *panic.downcast::<String>().unwrap()
     };
-    // Seed 23 keeps the test fast: its failing plan takes few runs to minimize.
+    // A plan describes one run, including its faults. Seed 23 keeps the test fast, because its
+    // failing plan takes few runs to minimize.
     let message = failure_message(buggy_counter_sim().seeds(23..24));
     assert!(message.starts_with("state divergence: "), "{message}");
     let read_report = |extension: &str| {

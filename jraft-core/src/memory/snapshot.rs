@@ -83,6 +83,7 @@ impl SnapshotStorage for MemorySnapshotStorage {
         Ok(())
     }
 
+    /// Does nothing, because a replaced snapshot is freed when its last reference is dropped.
     fn prune(&mut self, _on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-/// The response queues of one connection. The key is the header of the request's frame in bolt,
-/// SOFAJRaft's RPC protocol. That header identifies the pair of peers.
+/// The response queues of one connection. In Bolt, SOFAJRaft's RPC protocol, the header of an
+/// AppendEntries frame identifies the leader and the follower. That header is the key of this map.
 #[derive(Debug)]
 pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
 

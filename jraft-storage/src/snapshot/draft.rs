@@ -174,6 +174,7 @@ impl SnapshotDraft for FileDraft {
     }
 
     fn dir(&self) -> Option<&Path> {
+        // A simulated disk has no paths that `std::fs` could open.
         self.root.disk.is_real().then_some(&self.dir)
     }
 

@@ -1,6 +1,6 @@
 //! Encodes and decodes segment headers and batch headers. All integers are little-endian.
 //!
-//! A *segment* is one file of the log. A *batch* is the records that one write adds to a segment.
+//! A *segment* is one file of the log. Each write adds one *batch* of records to a segment.
 
 use std::fmt;
 
@@ -49,7 +49,8 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u64,
     /// ID of the data directory.
     pub(super) directory_id: u64,
-    /// Whether the file was zero-filled. A recycled file contains stale records instead.
+    /// Whether the file was zero-filled at creation. If not, it is a recycled file, which contains
+    /// stale records.
     pub(super) zeroed: bool,
 }
 

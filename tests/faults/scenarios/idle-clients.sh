@@ -11,7 +11,7 @@ connections=${1:-1100}
 begin_case "$connections idle connections to each member"
 set_up_one_host
 ulimit -n $((connections + 1000)) || abort "cannot raise the file descriptor limit"
-start_counter
+start_counter # starts the three members of a replicated counter
 # `retry_for SECONDS COMMAND` repeats the command until it succeeds or the time is up.
 # `add PEERS TIMEOUT_MS` increments the counter, and counts an acknowledged write in `acked`.
 retry_for 10 add "$peers" 1000 || abort "no write was acknowledged before the fault"

@@ -25,6 +25,8 @@ pub(super) fn appended_conf<'a>(
     facts: &'a Facts,
 ) -> Option<(&'a ConfigurationEntry, &'a ConfigurationEntry)> {
     let new = view.conf();
+    // The leader-like roles are `Leader` and `Transferring` (a leader that is transferring
+    // leadership).
     let is_from_current_term = view.role().is_leader_like() && new.id.term == view.term();
     // `facts.confs` holds the configurations seen in earlier inspections, by log ID.
     (is_from_current_term && facts.confs.get(new.id).is_none())
@@ -52,6 +54,8 @@ impl Check for Changes {
             ))
         };
         if is_first_in_term(new, *view) {
+            // In each entry, `conf` is the new configuration. `old_conf` is the old one, and is
+            // empty unless the entry is joint.
             let is_repeated = has_same_members(&new.conf, &old.conf)
                 && has_same_members(&new.old_conf, &old.old_conf);
             return if is_repeated {

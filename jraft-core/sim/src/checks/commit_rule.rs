@@ -29,6 +29,8 @@ impl Check for CommitRule {
         };
         let id = LogId::new(committed, term);
         check_committed_prefix(*node, *view, facts)?;
+        // The leader-like roles are `Leader` and `Transferring` (a leader that is transferring
+        // leadership).
         let leader_term = if view.role().is_leader_like() {
             view.term()
         } else if previous.role.is_leader_like() {
@@ -71,6 +73,8 @@ fn check_quorum(
              counting replicas"
         ));
     }
+    // `counts_as_durable` is also true if durability cannot be required of the node, for example
+    // because it lost its data.
     let has_entry = |peer: &PeerId| {
         facts.node_index(peer).is_some_and(|node| facts.counts_as_durable(node, id))
     };

@@ -10,7 +10,7 @@ use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// What the check has observed about a node since the node last started.
+/// What the check has observed about a node since the node last started. Times are in nanoseconds.
 #[derive(Clone, Copy, Default)]
 struct ContactHistory {
     /// When the latest accepted request from a leader arrived.
@@ -88,6 +88,8 @@ mod tests {
     /// 100 ms ago, and has just responded. With an election timeout of 1000 ms, the check allows
     /// node 0 to campaign after another 650 ms.
     fn world() -> World<FreshLeader> {
+        // The arguments of `append` are the leader, its term, the previous entry's index and term,
+        // and the terms of the new entries.
         let (mut world, heartbeat) = (World::new(FreshLeader::new(3)), append(1, 3, (0, 0), &[]));
         world.advance_ms(5_000);
         world.receives(0, &heartbeat).unwrap();

@@ -73,6 +73,7 @@ impl App for Locks {
 async fn start_three<A: App + Default>(host: &TestHost) -> Vec<RaftGroupService<AppHandle<A>>> {
     let mut members = Vec::new();
     for address in ["a:1", "b:1", "c:1"] {
+        // The arguments are the node's own address and the initial configuration.
         let builder = host.builder(address, "a:1,b:1,c:1");
         members.push(builder.start_app(A::default()).await.unwrap());
     }

@@ -71,7 +71,7 @@ impl NodeState {
             step.record(LogEvent::InitialConfIgnored(Arc::clone(conf), initial_conf.clone()));
         }
         // The configuration may record this node's data directory under another member's ID, for
-        // example because two directories were swapped.
+        // example because two directories were swapped. `incarnation` is the directory's ID.
         if let Some(owner) = self.directory_owner(self.me(), self.membership.incarnation) {
             step.record(LogEvent::ForeignDirectory(owner));
         }
@@ -85,12 +85,13 @@ impl NodeState {
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
-            // The campaign starts after a short delay that grows with `rank`.
+            // `rank: 0` selects the shortest delay before the campaign.
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }
 
-    /// Becomes a follower in `term`, from any active role.
+    /// Becomes a follower in `term`. Does nothing unless the role is active, that is, the node has
+    /// started and has neither failed nor begun to shut down.
     pub(in crate::raft) fn step_down(&mut self, term: Term, reason: Reason, step: &mut Step) {
         if !self.role.is_active() {
             return;
@@ -103,6 +104,8 @@ impl NodeState {
             .leadership
             .as_ref()
             .map(|leadership| Box::new(leadership.peer_health(last, step.now)));
+        // The leader-like roles are `Leader` and `Transferring` (a leader that is transferring
+        // leadership).
         if self.role.is_leader_like() {
             self.end_leadership(&reason, step);
         }

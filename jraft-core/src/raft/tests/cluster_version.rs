@@ -82,6 +82,8 @@ impl Group {
 #[test]
 fn cluster_version_is_minimum_of_members() {
     let mut group = Group::with_versions(&[3, 3, 2]);
+    // The arguments are the node, the protocol version, the application version and the limiting
+    // member.
     group.assert_version(0, PROTOCOL_VERSION, 2, Some(2));
     group.assert_version(1, PROTOCOL_VERSION, 2, None);
     group.exchange_reports(0, &[1]);
@@ -245,7 +247,7 @@ fn group_time_is_lower_of_two_clocks() {
 #[test]
 fn only_heartbeats_carry_versions_and_reports() {
     let mut group = Group::with_versions(&[2, 2, 2]);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     for _ in 0..2 {
         assert!(!group.net.is_empty());
         for packet in &group.net {

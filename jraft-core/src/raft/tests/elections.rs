@@ -126,6 +126,7 @@ fn vote_requests_wait_for_own_vote_to_persist() {
     group.advance_ms(2000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     assert!(group.net.is_empty());
+    // Complete the pending write of the term and vote.
     group.finish_meta_save(0);
     let requests = group.take(|packet| packet.kind() == "Vote");
     assert_eq!(requests.len(), 2);

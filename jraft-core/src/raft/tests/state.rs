@@ -101,7 +101,7 @@ fn log_usage(budget: usize) -> (usize, bool) {
     // Evict the leader's initial entry, which is already applied, so that only the proposal counts.
     // Eviction happens at the end of an event loop iteration.
     group.run_iteration(0);
-    group.propose(0, 1);
+    group.propose(0, /* count */ 1);
     let state = group.state(0);
     (state.log.bytes_in_memory(), state.is_log_full())
 }

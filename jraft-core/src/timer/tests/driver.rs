@@ -202,6 +202,7 @@ fn job_panic_does_not_stop_driver() {
     timer.schedule(Duration::from_millis(2), Box::new(|| panic!("{}", "formatted"))).unwrap();
     timer.schedule(Duration::from_millis(3), runs.job(1)).unwrap();
     test_env.advance_ms(3);
+    // Each of the two panics is logged.
     assert_eq!((runs.ids(), test_env.log_line_count()), (vec![0, 1], 2));
 }
 
@@ -262,6 +263,7 @@ fn only_earlier_deadline_wakes_driver() {
     let runs = Runs::new(&test_env);
     timer.schedule(Duration::from_secs(3_600), runs.job(0)).unwrap();
     test_env.advance_ms(10);
+    // `sleep_count` is the number of sleeps that the driver has started so far.
     assert_eq!(test_env.sleep_count(), 1);
     timer.schedule(Duration::from_secs(7_200), runs.job(1)).unwrap();
     test_env.advance_ms(10);

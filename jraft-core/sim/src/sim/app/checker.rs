@@ -228,6 +228,7 @@ impl AppChecker {
         let add_context =
             |error: String| format!("{error}, after loading the snapshot at index {last}");
         let state = check_state(app).map_err(add_context)?;
+        // `(last, true)` is the position of a command, which is the final step at its index.
         let expected =
             self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|entry| *entry.0);
         expected
@@ -330,6 +331,8 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
             Ok(Bytes::new())
         }
     }));
+    // `jraft_tripwire` detects whether this thread used a nondeterministic resource, such as the
+    // system clock.
     if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
         return Err(format!(
             "nondeterministic call: the state machine accessed {call}, so members may diverge"
@@ -338,6 +341,7 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
     let reply = match result {
         Ok(result) => result.map_err(|error| format!("state machine error: {error}"))?,
         Err(_) => {
+            // Retrieve the message of the panic that was just caught.
             let message = panics::take().unwrap_or_default();
             return Err(format!("state machine panic: {message}"));
         }

@@ -14,10 +14,12 @@ impl NodeState {
     /// Fills in `report`. `applied` is the state machine's applied index.
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
+        // `leader` is the known leader. `leadership` is set only if this node is the leader.
         if self.leader.is_some() && self.leadership.is_none() {
             report.leader_last_contact_ms =
                 Some(elapsed_ms(now, self.election.last_leader_contact));
         }
+        // `halted` is set if the state machine has stopped applying entries.
         let halt_reason = self.halted().map(|halted| &halted.reason);
         let warnings =
             [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];

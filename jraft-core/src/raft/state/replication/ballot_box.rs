@@ -19,9 +19,9 @@ struct PendingRange {
 /// Counts the acknowledgements that a leader receives in its term.
 #[derive(Debug)]
 pub(crate) struct BallotBox {
-    /// The first uncommitted index of this term. Entries of earlier terms are committed only
-    /// indirectly, when an entry of this term is, and never by counting their replicas (Raft thesis
-    /// 3.6.2).
+    /// The first uncommitted index of this term. Entries of earlier terms are never committed by
+    /// counting their replicas. They are committed only together with an entry of this term (Raft
+    /// thesis 3.6.2).
     pending_index: LogIndex,
     ranges: VecDeque<PendingRange>,
     match_indexes: BTreeMap<PeerId, LogIndex>,

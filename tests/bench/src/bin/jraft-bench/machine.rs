@@ -76,6 +76,7 @@ impl StateMachine for BenchMachine {
         Some(SaveSnapshot::new(move |writer| {
             writer.write(DIGEST_FILE, applied.to_string().as_bytes())?;
             if padding_mib > 0 {
+                // The padding is derived from the entry count, which allows a load to verify it.
                 state_file::write(applied.count, padding_mib, &mut writer.create(PADDING_FILE)?)?;
             }
             Ok(())

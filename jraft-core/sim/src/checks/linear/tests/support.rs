@@ -28,6 +28,7 @@ impl SimRng {
         self.below(100) < chance
     }
 
+    /// Returns a random index into a slice with `length` elements.
     pub(super) fn index(&mut self, length: usize) -> usize {
         usize::try_from(self.below(length as u64)).unwrap()
     }
