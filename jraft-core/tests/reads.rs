@@ -10,7 +10,8 @@ use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Rejection, Runtime, StateMachine};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Waits for a signal before each entry: `true` applies it, and `false` fails.
+/// A state machine that waits for a signal before each entry. On `true` it applies the entry, and
+/// on `false` it returns an error.
 struct SignalledMachine(UnboundedReceiver<bool>);
 
 impl StateMachine for SignalledMachine {
@@ -154,7 +155,7 @@ fn read_on_every_node(option: ReadOnlyOption) {
         let leader = nodes.iter().find(|node| node.is_leader()).unwrap().clone();
         let work = |worker| add_and_read(&nodes, &leader, worker);
         tokio::join!(work(0), work(1), work(2), work(3), work(4));
-        // 5 workers have each added 1 ten times in each of 20 rounds.
+        // 5 workers x 20 rounds x 10 increments = 1000. Adding 0 returns the sum.
         assert_eq!(leader.propose::<i64>(encode_number(0)).await.unwrap(), 1000);
         if option == ReadOnlyOption::LeaseBased {
             while !read_succeeds_immediately(&leader).await {

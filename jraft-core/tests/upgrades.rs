@@ -46,7 +46,7 @@ struct NewApp {
     total: i64,
     #[serde(default)]
     doubled: u32,
-    /// The application version that the group has recorded in its log.
+    /// The group's current application version, as stored in its log.
     #[serde(default)]
     version: u32,
 }
@@ -242,8 +242,8 @@ fn stopped_old_member_blocks_version_until_removed() {
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
         assert_eq!(b.handle().read(|old| old.total).await.unwrap(), 6);
 
-        // `c` has been down since before the last start of `a`. Once `b` has also restarted, no
-        // running member knows the version of `c`.
+        // The current process of `a` started after `c` had stopped, so it does not know the version
+        // of `c`. Once `b` has also restarted, no running member does.
         b.shutdown().await;
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
@@ -324,8 +324,9 @@ fn recorded_version_persists_while_member_is_down() {
 }
 
 /// Request IDs need version 2 of the library's protocol, which is independent of the application
-/// version. The group must record that version in its log even while it is idle, because after the
-/// restart one member is down and cannot report its protocol version.
+/// version. The group must write the protocol version to its log even while it is idle. Otherwise,
+/// it could not use request IDs after the restart below, where one member stays down and cannot
+/// report its version.
 #[test]
 fn idle_group_keeps_protocol_version_after_partial_restart() {
     in_virtual_time(async {

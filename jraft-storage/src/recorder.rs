@@ -1,4 +1,4 @@
-//! Stores dumps of a node's flight recorder, its in-memory history of recent events, as JSON Lines
+//! Stores dumps of a node's flight recorder (its in-memory history of recent events) as JSON Lines
 //! files in the `recorder` directory. They are for operators; the library never reads them.
 
 use std::path::Path;

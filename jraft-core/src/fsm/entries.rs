@@ -1,7 +1,7 @@
 //! The batch of committed entries that is passed to a state machine.
 //!
-//! Corresponds to SOFAJRaft's `Iterator`, except that the FSM worker runs the completion callbacks,
-//! so a state machine cannot forget to run one.
+//! Corresponds to SOFAJRaft's `Iterator`, except that the library runs the completion callbacks. A
+//! state machine therefore cannot forget to run one.
 
 use std::any::Any;
 use std::mem;
@@ -12,8 +12,8 @@ use jraft_spi::{LogEntry, LogId, LogIndex};
 use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
-/// Holds the task of an entry that is being applied, if it was proposed on this node, and the state
-/// machine's reply.
+/// The per-entry state while a batch is applied: the proposal (`task`), if the entry was proposed
+/// on this node, and the state machine's reply.
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) task: Option<AcceptedTask>,
@@ -31,17 +31,18 @@ pub struct Entries<'a> {
     /// Called by [`Self::commit`] with the index of the last entry yielded.
     on_commit: &'a mut dyn FnMut(LogIndex),
     is_past_shutdown_deadline: &'a dyn Fn() -> bool,
-    /// Where each command starts in its entry. Set only in a forwarding group (one that accepts
-    /// proposals on any member), where a header, the envelope, precedes each command.
+    /// Where each command starts in its entry. Set only in a forwarding group, which is a group
+    /// that accepts proposals on any member. In such a group, each command is preceded by a header
+    /// called the envelope.
     commands: Option<Commands<'a>>,
 }
 
-/// Describes consecutive commands in a forwarding group that have the same
+/// Describes a run of consecutive commands in a forwarding group. All of them have the same
 /// [group time](Entry::time) and application version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
-    /// For each entry, the offset of the command in the payload, and whether the reply is needed by
-    /// the member that forwarded the command or by the deduplication table.
+    /// For each entry, the offset of the command in the payload, and whether its reply is needed. A
+    /// reply is needed by the member that forwarded the command, or by the deduplication table.
     pub(crate) offsets: &'a [(usize, bool)],
     pub(crate) time: GroupTime,
     pub(crate) version: u32,

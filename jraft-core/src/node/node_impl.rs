@@ -38,8 +38,8 @@ use crate::worker::snapshot::SnapshotThread;
 /// internal entry, and an error message for a payload that cannot be decoded.
 pub(crate) type ExtractCommand = fn(Bytes) -> Result<Option<Bytes>, String>;
 
-/// Maximum number of log reads that the application can have queued at the read worker. The limit
-/// keeps them from delaying replication, which uses the same worker.
+/// Maximum number of log reads that the application can have queued at the read worker. Replication
+/// uses the same worker, and would be delayed by a longer queue.
 const MAX_ENTRY_READS: usize = 4;
 
 /// Handles to a node's storage and the workers that access it.
@@ -131,7 +131,7 @@ impl NodeImpl {
         })
     }
 
-    /// Checks a task's size, adds its checksum if enabled, and queues it.
+    /// Checks the size of a task (a proposal), adds its checksum if enabled, and queues it.
     pub(super) fn enqueue_task(
         &self,
         mut task: Task,
@@ -155,8 +155,8 @@ impl NodeImpl {
         Ok(())
     }
 
-    /// Rejects a raw proposal, which has no envelope, if this group's entries must have one. Such
-    /// an entry would be committed, and would then halt the state machine of every member.
+    /// Rejects a raw proposal (one without an envelope) if this group requires envelopes. If it were
+    /// accepted, it would be committed and then halt the state machine of every member.
     pub(super) fn check_raw_proposal_allowed(&self) -> Result<(), Rejection> {
         if self.extract_command.is_none() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The fixed-size header that starts every frame (bolt's `RpcProtocol`).
+//! The fixed-size header that starts every frame of Bolt, the RPC protocol of SOFAJRaft.
+//! Corresponds to `RpcProtocol` in the Java implementation.
 
 use bytes::{Buf, BufMut};
 
@@ -6,9 +7,9 @@ use super::error::{CONTENT, FrameError, guess_protocol};
 use super::frame::Accepts;
 use super::status::ResponseStatus;
 
-/// The fixed-size start of a frame. Three variable-length parts follow it: the class name, the
-/// *bolt header* and the content. The bolt header is bolt's name for the second part, not for this
-/// struct.
+/// The fixed-size start of a frame. Three variable-length parts follow it: the Java class name of
+/// the message, the *bolt header* and the content. Despite its name, the bolt header is unrelated
+/// to this struct.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FixedHeader {
     pub(crate) kind: FrameKind,

@@ -4,10 +4,10 @@
 //! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. A client
 //! has two connections to each endpoint, one per traffic class. Each is the other's *sibling*.
 //!
-//! Calls are queued while the connection is up, and during the first connection attempt after it
-//! was idle or lost. The first vote requests after startup therefore wait for the connection
-//! instead of failing. If that attempt fails, the queued calls and all later ones fail immediately,
-//! as in SOFAJRaft, until a background attempt succeeds.
+//! Calls are queued while the connection is up, and during the first attempt to connect after the
+//! connection was idle or lost. The first vote requests after startup therefore wait for the
+//! connection instead of failing. If that attempt fails, the queued calls and all later ones fail
+//! immediately, as in SOFAJRaft, until a background attempt succeeds.
 //!
 //! The queue is bounded: a server that stops reading causes calls to fail (backpressure).
 
@@ -85,11 +85,13 @@ pub(super) struct LivenessSignals {
     pub(super) suspect: Notify,
     /// Notified when the sibling was closed because it was unresponsive.
     pub(super) sibling_dead: Notify,
-    /// Notified when the sibling receives a response, so that this connection skips its backoff.
+    /// Notified when the sibling receives a response. This connection then retries without waiting
+    /// for its backoff.
     pub(super) reachable: Notify,
     /// Set when the sibling receives the first response of a session, and cleared when a session of
-    /// this connection ends. While it is set, this connection's last connect error is out of date,
-    /// so new calls wait for the next attempt instead of failing with that error.
+    /// this connection ends. While it is set, the error from this connection's last attempt is
+    /// considered out of date. New calls therefore wait for the next attempt instead of failing
+    /// with that error.
     pub(super) reachable_again: AtomicBool,
 }
 
@@ -315,8 +317,8 @@ impl Connection {
         slog::info!(self.shared.env.log, "connected"; "to" => %self.to, "kind" => self.traffic_class);
     }
 
-    /// Records that the server processed none of the pending calls, by changing the phase from `Up`
-    /// to `Connecting`. In any phase but `Up`, `fail_all` reports the calls as not sent.
+    /// Marks the pending calls as not delivered to the server, by changing the phase from `Up` to
+    /// `Connecting`. In any phase but `Up`, `fail_all` reports the calls as not sent.
     pub(super) fn mark_calls_undelivered(&self) {
         let mut state = self.state.lock();
         if state.phase == Phase::Up {
@@ -426,9 +428,9 @@ const MAX_UNSENT_BYTES: usize = 64 << 20;
 const MAX_UNSENT_BYTES_CONNECTING: usize = 4 << 20;
 /// Maximum number of calls in flight.
 const MAX_CALLS: usize = 65_536;
-/// A connection that is lost with no call in flight reconnects only if it was used within this
-/// period. A server at its connection limit evicts connections that have been idle for this long.
-/// An evicted connection therefore stays closed until its next call, instead of immediately
+/// If a connection is lost while no call is in flight, it reconnects only if it was used within
+/// this period. A server at its connection limit evicts connections that have been idle for this
+/// long. An evicted connection therefore stays closed until its next call, instead of immediately
 /// counting toward the server's limit again.
 const RECONNECT_WINDOW: Duration = Duration::from_secs(1);
 /// How long after the last call to keep retrying a failed connection.

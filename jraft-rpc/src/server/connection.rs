@@ -52,8 +52,8 @@ pub(super) struct State {
     leaders: BTreeSet<Endpoint>,
     pub(super) in_flight: InFlight,
     pub(super) kind: ConnectionKind,
-    /// When the last request completed. Before the first request completes, this is when the
-    /// connection was given a slot, and before that, when it was accepted.
+    /// The time of the latest of these events: the connection was accepted, it was given a slot, or
+    /// one of its requests completed.
     last_active_at: MonoTime,
     /// The number of bytes received so far for a frame that is still incomplete.
     pub(super) buffered_bytes: usize,
@@ -132,8 +132,8 @@ impl Connection {
         }
     }
 
-    /// Releases the state of a closed connection, and discards later responses. Notifies the local
-    /// nodes that each leader that sent heartbeats on the connection may have exited.
+    /// Releases the state of a closed connection, and discards later responses. If a leader sent
+    /// heartbeats on this connection, notifies the local nodes that this leader may have exited.
     pub(super) fn on_closed(&self) {
         self.expire_requests(MonoTime::from_nanos(u64::MAX));
         let leaders = self.with_state(|state| {
@@ -174,11 +174,12 @@ impl Connection {
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
     ///
-    /// Returns `None` for an application request if too many connections are *busy*, which means
-    /// that they have application requests in flight.
+    /// Returns `None` for an application request that would exceed the port's limit of *busy*
+    /// connections. For this limit, a connection is busy while it has an application request in
+    /// flight.
     pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
         let Context { env, limits, .. } = &*self.context;
-        // Set a deadline, so that a request that never gets a response does not count toward the
+        // Set a deadline. Without one, a request that never gets a response would count toward the
         // connection's limits forever.
         let deadline = env.clock.now() + request_timeout(request);
         let reply_to = ReplyTo::for_request(request);

@@ -46,7 +46,7 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
     [member_requests, admin_requests, public_requests]
 }
 
-/// Sends each request, and returns whether it passed authorization. Other errors are ignored.
+/// Sends each request, and returns whether it was authorized. Other errors are ignored.
 async fn authorization_results(
     client: &Arc<dyn RaftClientService>,
     server: &TestServer,
@@ -70,6 +70,7 @@ async fn authorization_results(
 fn certificate_names_determine_access() {
     run(async {
         let fixture = TlsFixture::new();
+        // `files` holds the paths of the certificate files and the TLS settings.
         let files = fixture.issue_certificate(&["server"]);
         let files = files.members(["spiffe://prod/orders/*", "c"]).admins(["root", "boss"]);
         let mut server = fixture.start_server(files).await;

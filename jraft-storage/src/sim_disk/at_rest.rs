@@ -58,6 +58,7 @@ impl SimDisk {
     }
 
     /// Copies one sector over another, like a misdirected write, without extending the file.
+    /// `from` and `to` are each a file and a sector number.
     ///
     /// # Panics
     ///

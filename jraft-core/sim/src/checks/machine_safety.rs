@@ -1,5 +1,5 @@
-//! Invariant I-5: all state machines apply the same entries in order and without gaps, and apply
-//! each entry at most once between restarts.
+//! Checks invariant I-5 of `tests/sim/INVARIANTS.md`: all state machines apply the same entries in
+//! order and without gaps, and apply each entry at most once between restarts.
 //!
 //! State machines receive only user entries, so a gap in the applied indexes is not always an
 //! error. The check does not know the type of an entry. It therefore reports that a node skipped an
@@ -28,7 +28,8 @@ impl Check for MachineSafety {
             return Err(format!("I-5: node {node} applied a different entry {id} than others"));
         }
         check_no_gap(*node, fingerprint, facts)?;
-        // An entry has a recorded fingerprint once some node has applied it.
+        // A fingerprint (an entry's ID and the hash of its content) is recorded once some node has
+        // applied the entry.
         if entry.fingerprint.is_some() {
             if entry.state_hash == *state_hash {
                 return Ok(());

@@ -1,8 +1,8 @@
 //! Checks invariants I-6 and I-11 of `tests/sim/INVARIANTS.md`: a node's term and commit index
 //! never decrease, and its commit index lies between its applied index and its last log index.
 //!
-//! A restart resets the commit index. It may also lower the term, if that term was not durable and
-//! the node neither voted nor acknowledged entries in it.
+//! A restart resets the commit index. It may also lower the term, but only if the higher term was
+//! not yet durable and the node neither voted nor acknowledged entries in it.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::{LogIndex, Term};

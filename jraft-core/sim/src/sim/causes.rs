@@ -1,6 +1,6 @@
-//! Tests the diagnosis of leader changes. Each seed deposes a leader with one fault, collects the
-//! recent events from every member's flight recorder, and checks that `explain` identifies that
-//! fault as the cause.
+//! Tests the diagnosis of leader changes. Each run deposes a leader with one fault, collects every
+//! member's flight recorder (its history of recent events), and checks that `explain` identifies
+//! that fault as the cause.
 
 use std::sync::Arc;
 
@@ -80,8 +80,8 @@ pub struct CauseResult {
     pub expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
     pub reported: Option<Diagnosis>,
-    /// Why the group has no leader during the fault, as `[expected, reported]`. `None` means that
-    /// the group has a leader.
+    /// Why the group has no leader during the fault: first the expected cause, then the reported
+    /// one. `None` means that the group has a leader.
     pub no_leader_causes: [Option<Cause>; 2],
 }
 
@@ -262,8 +262,8 @@ fn current_leader(world: &Arc<World>) -> Option<usize> {
     leaders.max().map(|(_, node)| node)
 }
 
-/// Returns the simulator's global time in milliseconds. `collect_records` converts every record's
-/// timestamp from its node's clock to this time.
+/// Returns the simulator's global time in milliseconds. `collect_records` converts each timestamp
+/// from the recording node's clock to this time.
 fn global_time_ms(world: &World) -> u64 {
     world.executor.now() / 1_000_000 + EPOCH_MS
 }

@@ -123,9 +123,9 @@ impl NodeImpl {
     }
 }
 
-/// Returns `NotMember` if the node was removed from the group. A node that was never added has an
-/// empty configuration, and gets `None`: it may be added at any time, so the caller should keep
-/// waiting for a leader.
+/// Returns `NotMember` if the node was removed from the group. Returns `None` for a node that was
+/// never added, whose configuration is empty. Such a node may be added at any time, so the caller
+/// should keep waiting for a leader.
 fn removal_rejection(node: &NodeStatus) -> Option<Rejection> {
     Rejection::if_not_member(node).filter(|_| !node.conf.is_empty())
 }

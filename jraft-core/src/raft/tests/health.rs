@@ -51,7 +51,7 @@ fn wiped_member_is_not_ready_until_readmitted() {
     );
     assert_eq!(group.report(0).failure_tolerance, Some(0));
 
-    // Replacing the member with itself readmits it.
+    // An operator requests readmission with a change that replaces the member with itself.
     let _response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);

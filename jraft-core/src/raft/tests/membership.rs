@@ -1,7 +1,8 @@
 //! Membership changes: joint configurations, catch-up of new voters and removal of the leader.
 //!
-//! A *task* is a proposed command. `Group::settle` delivers packets until none is in flight,
-//! `Group::fire` fires a timer, and `Group::act` runs an event handler on a node.
+//! A *task* is a proposed command, and `Group::propose(node, count)` proposes `count` of them.
+//! `Group::settle` delivers packets until none is in flight, `Group::fire` fires a timer, and
+//! `Group::act` runs an event handler on a node.
 
 use jraft_spi::{Configuration, ConfigurationChange, NodeOptions, RaftError, Status};
 use tokio::sync::oneshot;

@@ -229,9 +229,9 @@ fn rejecting_vote_does_not_reset_election_timer() {
 fn pre_vote_changes_no_state() {
     let mut group = voter(5, Some(2), &[1, 2]);
     group.advance_ms(2000);
-    // A pre-vote request does change the state in two ways: the node records that a candidate had a
-    // non-empty log, and that a candidate had a stale log. Send a request of each kind before
-    // capturing the state.
+    // Despite the test's name, a node remembers two facts from pre-vote requests: that it has seen
+    // a candidate with a non-empty log, and that it has seen one with a stale log. Send a request
+    // of each kind before capturing the state.
     group.pre_vote(1, 0, 6, at(1, 2));
     group.pre_vote(1, 0, 6, at(2, 2));
     let (original_state, timers) =
@@ -317,7 +317,9 @@ fn learner_never_campaigns() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 3));
 }
 
-/// A *bootstrap vote* is a vote for a candidate with an empty log, in a group's first election.
+/// A *bootstrap vote* is a vote for a candidate with an empty log, in a group's first election. It
+/// is granted only if the candidate declares, with `needs_all_votes`, that it will not become
+/// leader without the votes of all voters.
 #[test]
 fn bootstrap_vote_requires_unanimity() {
     let mut group = voter(0, None, &[]);

@@ -35,7 +35,7 @@ struct Port {
 /// Transports are compared by pointer. Each variant keeps its transport alive, so that another
 /// transport cannot be allocated at the same memory address.
 pub(in crate::service) enum Transport {
-    /// The default transport, which implements SOFAJRaft's bolt protocol.
+    /// The default transport, which implements Bolt, the RPC protocol of SOFAJRaft.
     BuiltIn,
     Memory(Network),
     Custom(Arc<dyn RaftRpcFactory>),
@@ -52,8 +52,8 @@ impl Transport {
     }
 }
 
-/// A node's reference to a shared listener, with the request names of the processors that the node
-/// registered.
+/// A node's reference to a shared listener. It lists the node's request processors by request name,
+/// which [`Listeners::release`] needs to unregister them.
 pub(in crate::service) struct ListenerRegistration {
     pub(in crate::service) endpoint: Endpoint,
     request_names: Vec<String>,

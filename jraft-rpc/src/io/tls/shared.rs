@@ -52,8 +52,8 @@ impl ActiveConfig {
     /// give it different roles (member, admin).
     fn revocation_reason(&self, peer: &PeerCredentials, env: &Env) -> Option<String> {
         // A peer without a certificate uses a plaintext connection. If the peer is the client, the
-        // connection is incoming, and the rule `plain` decides whether it is allowed. Otherwise it
-        // is outgoing, and is allowed only if `connect_plain` is set.
+        // connection is incoming, and the `plain` setting decides whether it is allowed. Otherwise
+        // it is outgoing, and is allowed only if `connect_plain` is set.
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
                 Side::Client => self.files.plain == PlainRule::Accept,
@@ -167,8 +167,8 @@ impl Shared {
         is_unchanged
     }
 
-    /// Revokes the connections that match `needs_check` and are no longer authorized. This blocks,
-    /// so it must be called on a worker thread.
+    /// Checks each connection for which `needs_check` returns `true`, and revokes it if it is no
+    /// longer authorized. This function blocks, so it must be called on a worker thread.
     fn recheck_peers(&self, needs_check: impl Fn(&PeerCredentials) -> bool) {
         let current = self.active_config();
         let peers: Vec<_> = self.peers.lock().iter().filter_map(Weak::upgrade).collect();

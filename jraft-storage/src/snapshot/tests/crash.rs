@@ -47,8 +47,8 @@ fn crash_at_each_operation(
     }
 }
 
-/// Runs `workload`, crashes after `op_count` disk operations, and recovers. Returns the arguments
-/// for the `check` of [`crash_at_each_operation`].
+/// Runs `workload`, crashes after `op_count` disk operations, and recovers. Returns the recovered
+/// snapshot, and whether `workload` completed before the crash.
 fn crash_at(
     disk: &SimDisk,
     max_snapshots: usize,

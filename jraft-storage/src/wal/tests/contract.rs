@@ -229,7 +229,7 @@ fn read_respects_limits(backend: &mut dyn Backend) {
             (7, 1000, 7),
             (90, 1000, 10),
         ] {
-            // `read` must append to `out`, so it starts with an unrelated entry.
+            // Start with an unrelated entry in `out`, to check that `read` appends to it.
             let mut out = vec![entry(7, 7)];
             test_log
                 .log

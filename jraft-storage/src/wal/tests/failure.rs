@@ -88,7 +88,8 @@ fn segment_cleanup_failure_fails_only_later_calls() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     log.storage.truncate_prefix(LogIndex(8)).unwrap();
-    // After the fsync, the sync recycles or deletes the compacted segments. Make that step fail.
+    // After its fsync, `log.sync()` recycles or deletes the compacted segments. Make that step
+    // fail.
     disk.fail_after(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
     log.sync().unwrap();
     assert_all_calls_fail(&mut log);

@@ -3,9 +3,10 @@
 //!
 //! Such an operation never returns, so it is concurrent with everything after it, and a hundred of
 //! them make any search infeasible. However, each value in a history is written by only one
-//! operation, so observing a value proves that its writer took effect. A value is *observed* when a
-//! read returns it or a successful compare-and-set expects it. With this knowledge, most operations
-//! with unknown outcome can be completed, dropped or made interchangeable.
+//! operation. If a value is observed, that operation must therefore have taken effect. A value is
+//! *observed* when a read returns it or a successful compare-and-set expects it. With this
+//! knowledge, most operations with unknown outcome can be completed, dropped or made
+//! interchangeable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +22,9 @@ type Writers<'a> = BTreeMap<u64, &'a Op>;
 /// Maps each observed value to a time by which it had been written.
 type Observed = BTreeMap<u64, u64>;
 
-/// For each value, the latest time at which a compare-and-set that expected that value returned
-/// failure. The key `None` stands for the empty register.
+/// Maps the expected value of each failed compare-and-set to the time at which it returned. If
+/// several expect the same value, the latest time is kept. The key `None` stands for the empty
+/// register.
 type CasFailures = BTreeMap<Option<u64>, u64>;
 
 /// Returns an equivalent history with few unknown outcomes, or an explanation of a violation.
@@ -49,8 +51,8 @@ type CasFailures = BTreeMap<Option<u64>, u64>;
 /// - `next` expects `e`, because otherwise it would also fail if it were moved before the run.
 /// - The run has only one operation, because one suffices to make `next` fail.
 ///
-/// Hence each unobserved operation is directly followed by a failed compare-and-set that expects
-/// the value that the operation overwrote.
+/// Hence each unobserved operation is directly followed by a failed compare-and-set, whose expected
+/// value is the one that the unobserved operation overwrote.
 pub(super) fn resolve_unknown(history: &[Op]) -> Result<Vec<Op>, Vec<String>> {
     let observed = observed(history, &writers(history))?;
     let cas_failures = cas_failures(history);
@@ -117,9 +119,9 @@ fn check_replaced_once(resolved: &[Op]) -> Result<(), Vec<String>> {
     Ok(())
 }
 
-/// Makes the remaining operations with unknown outcome write one shared value, which occurs nowhere
-/// else in the history. An operation keeps its own value if a later failed compare-and-set expects
-/// that value.
+/// Rewrites the remaining operations with unknown outcome to write one shared value, which occurs
+/// nowhere else in the history. An operation keeps its own value if a later failed compare-and-set
+/// expects that value.
 fn merge_unobserved(resolved: &mut [Op], cas_failures: &CasFailures) {
     let used_values: BTreeSet<u64> = resolved
         .iter()

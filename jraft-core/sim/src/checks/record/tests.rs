@@ -2,10 +2,10 @@
 //! durable. It reports a violation of invariant I-15 if a node restarts in a state that no crash
 //! could produce.
 //!
-//! Disk operations are numbered. The number passed to `on_log_flushed`, `on_log_synced`,
-//! `on_log_opened` and the corresponding snapshot and metadata methods is that of the last disk
-//! operation so far. `make_durable_below(n)` makes exactly the operations below `n` durable;
-//! initially, all are. The `on_*_opened` methods receive what a restarted node recovered.
+//! Disk operations are numbered. `on_log_flushed`, `on_log_synced`, `on_log_opened` and the
+//! corresponding snapshot and metadata methods take the number of the latest disk operation.
+//! Initially, every operation counts as durable; after `make_durable_below(n)`, only those numbered
+//! below `n` do. The `on_*_opened` methods receive what a restarted node recovered.
 //!
 //! `entries(n, terms)` returns entries with these terms that follow index `n`.
 //! `fingerprint(index, term, data)` identifies one entry. The data of all entries is "x".

@@ -36,8 +36,8 @@ impl World {
     /// Deletes all files of `part`. Does nothing if the node is running.
     pub(crate) fn delete_part(&self, node: usize, part: &str) {
         // A node has no cluster ID until the group is bootstrapped. If it loses `raft_meta` before
-        // then, it cannot detect the loss and starts as a new node, so that case is skipped. The
-        // undetected loss would be safe, because the first leader needs the votes of all members.
+        // then, it cannot detect the loss and starts as a new node, so that case is skipped. Such a
+        // loss would not violate safety, because the first leader needs the votes of all members.
         let is_detectable = part != "raft_meta" || self.has_cluster_id(node);
         let files = self.part_files(node, part);
         if self.executor.pid(node).is_some() || !is_detectable || files.is_empty() {

@@ -1,5 +1,6 @@
-//! Leadership transfers. A transfer that a plan requests during the fault phase may fail. The
-//! transfer that [`check_transfer`] requests at the end, when the group is healthy, must succeed.
+//! Leadership transfers. While faults are being injected, a transfer is allowed to fail. At the end
+//! of a run, the group is healthy and [`check_transfer`] requests one more transfer, which must
+//! succeed.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! and leader changes are frequent. These plans omit the faults that would exercise only the
 //! library and not the application; `swarm.rs` generates those.
 //!
-//! The names of the random streams are arbitrary, and must not change (see `rng.rs`). Probabilities
-//! passed to `chance` are per mille, and event times are in microseconds.
+//! The names of the random streams are arbitrary, and must not change (see `rng.rs`). The argument
+//! of `chance` is a probability per mille, and event times are in microseconds.
 
 use super::{Action, CrashMode, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
@@ -41,8 +41,8 @@ pub fn app_plan(seed: u64) -> Plan {
         add_fault(&mut plan, &mut rng, at, kills_only);
         at += rng.within(50_000, 800_000);
     }
-    // Up to three times, advance the wall clocks to the next time at which the application has
-    // asked to be woken.
+    // Schedule up to three forward jumps of the wall clocks. Each jumps to the next wakeup time
+    // that the application has requested.
     let mut rng = SimRng::new(seed, "time");
     for _ in 0..rng.below(4) {
         let at = rng.within(200_000, fault_phase_ms * 1000);
@@ -66,8 +66,8 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan
 }
 
-/// Returns options with frequent snapshots and no log retention, so that a restarted or lagging
-/// member installs a snapshot.
+/// Returns options with frequent snapshots and no log retention. A restarted or lagging member
+/// therefore has to install a snapshot.
 fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
     let options = [
         ("election_timeout_ms", 200),

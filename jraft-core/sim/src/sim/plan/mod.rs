@@ -88,9 +88,9 @@ pub enum Action {
     ForeignGroup(usize),
     /// Erases the disk and restarts the node.
     ///
-    /// The action is skipped unless every other voter has persisted the ID of the node's data
-    /// directory, because the voters need that ID to detect the data loss. It is also skipped while
-    /// a previously erased node does not yet count towards the quorum again.
+    /// The other voters detect the data loss by a change in the ID of the node's data directory.
+    /// The action is therefore skipped unless all of them have persisted the current ID. It is also
+    /// skipped while an earlier wiped node is still excluded from the quorum.
     Wipe(usize),
     /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
     /// to its backup.
@@ -178,8 +178,8 @@ pub struct Plan {
     pub load: Workload,
     /// The duration of the fault phase in milliseconds.
     pub fault_ms: u64,
-    /// Whether the fault phase is followed by a phase in which the faults end for only a quorum of
-    /// the nodes. That quorum must then commit entries.
+    /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
+    /// while the other nodes stay faulty. That quorum must commit entries.
     pub healthy_quorum: bool,
     /// The number of members that survive in the final phase, in which the quorum is lost
     /// permanently. 0 skips that phase.

@@ -1,7 +1,7 @@
 //! Executes a plan in up to three phases. The first injects the plan's faults. In the second, which
-//! is optional, the faults end only for a quorum of the nodes. In the third, all faults end.
-//! Afterwards, all nodes must have the same log and state, and the client history must be
-//! linearizable. See `tests/sim/SIMULATOR.md`.
+//! is optional, a quorum of the nodes is healthy while the others stay faulty. In the third, all
+//! faults end. Afterwards, all nodes must have the same log and state, and the client history must
+//! be linearizable. See `tests/sim/SIMULATOR.md`.
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
@@ -224,9 +224,9 @@ fn recovery_phase(world: &Arc<World>) {
         should_stop
     });
     world.history.stop_clients();
-    // Once the group is marked healthy, members must determine the outcome of every new request. Do
-    // not mark it healthy if the phase was shortened for an application, because a member may then
-    // still be waiting for a message that was lost during the faults.
+    // Once the group is marked healthy, the checks no longer allow a new request to end with an
+    // unknown outcome. A run that tests an application is not marked, because its recovery phase is
+    // so short that a member may still be waiting for a message that was lost during the faults.
     if let Some(requests) = world.observer.request_tracker.as_ref().filter(|_| !has_app) {
         requests.mark_healthy(world.executor.now());
     }
@@ -267,7 +267,8 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.add_to_digest(byte.into()));
     }
-    // Check for leaked task callbacks before the shutdown, which would run them and hide the leak.
+    // Check that no proposal still waits for its completion callback. This must precede the
+    // shutdown, which would run such a callback and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
     if let Some(operation) = world.history.first_with_pending_callback(is_alive) {
         world
@@ -286,8 +287,8 @@ pub(crate) fn restart_down_nodes(world: &Arc<World>) {
     nodes_with_intact_disks(world).for_each(|node| world.ensure_running(node));
 }
 
-/// Runs until the group has converged. Returns `false` after a violation, or if no node applies an
-/// entry for `timeout` nanoseconds.
+/// Runs until the group has converged. Returns `false` after a violation, or if `timeout`
+/// nanoseconds elapse without any node applying an entry.
 pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     let applied_sum = |world: &World| {
         let nodes = (0..world.nodes.len()).filter_map(|node| world.observer.node(node));
@@ -296,8 +297,8 @@ pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     loop {
         let applied_before = applied_sum(world);
         let deadline = world.executor.now() + timeout;
-        // A node can apply entries that a quorum has persisted before its own disk has them, so
-        // also wait until the logs on disk are equal.
+        // A node can apply committed entries before it has persisted them itself. Therefore, also
+        // wait until the logs on disk are equal.
         let is_idle = |world: &World| {
             let are_clients_done =
                 world.history.all_clients_finished() && !has_requests_in_flight(world);
@@ -443,7 +444,8 @@ fn check_same_state(world: &World) -> Result<(), String> {
     Ok(())
 }
 
-/// Shuts all nodes down, and checks that the callback of every accepted task has run (I-29).
+/// Shuts all nodes down, and checks that the completion callback of every accepted proposal has run
+/// (I-29).
 fn shut_down_all(world: &Arc<World>) {
     (0..world.nodes.len()).for_each(|node| world.stop(node));
     let deadline = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;

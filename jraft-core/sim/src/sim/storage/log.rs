@@ -73,7 +73,8 @@ pub struct StorageContext {
 
 impl StorageContext {
     /// Sleeps for a random time within `latency`. The delay is deterministic: it depends only on
-    /// the seed, the process, `purpose` and the operation's sequence `number`.
+    /// the seed, the process, `purpose` and `number`, which is the sequence number of the
+    /// operation.
     fn simulate_latency(&self, purpose: u64, number: u64, latency: (u64, u64)) -> Sleep {
         let key = KeyedRng::new(self.executor.seed, purpose).with(self.pid.node as u64);
         let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
@@ -130,7 +131,8 @@ pub struct SimLogEngine {
     wal: Arc<Mutex<DataDirEngine>>,
     /// Whether the disk thread has been started. The first `open` starts it.
     has_thread: bool,
-    /// The completion tokens of the fsync requests that wait for the disk thread.
+    /// The fsync requests that are queued for the disk thread. Each is a `Durable`, the token that
+    /// reports the result to the node.
     syncs: Arc<JobQueue<Durable>>,
     /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
@@ -185,10 +187,12 @@ async fn run_syncs(
     }
 }
 
-/// Runs a storage operation by calling `start` with a completion token, which the real storage
-/// always completes before `start` returns. Returns the result, and the number of the last disk
-/// operation before the token was completed. That number is read in the token's callback, because
-/// the log may write more between completing the token and returning.
+/// Runs a storage operation by calling `start` with a completion token. The real storage always
+/// completes the token before `start` returns.
+///
+/// Returns the result, and the number of the latest disk operation at the moment of completion.
+/// That number is read in the token's callback, because the log may write more between completing
+/// the token and returning.
 fn run_to_completion(
     disk: &SimDisk,
     start: impl FnOnce(Durable),

@@ -53,7 +53,7 @@ fn plan() -> Plan {
     PLAN.parse().unwrap()
 }
 
-/// Returns the trace of `PLAN` and the digest (a hash of all events) of its run. The plan runs only
+/// Returns the trace of `PLAN` and the digest of its run (a hash of all events). The plan runs only
 /// once for all tests.
 fn trace() -> &'static (Vec<Line>, u64) {
     static ONCE: OnceLock<(Vec<Line>, u64)> = OnceLock::new();

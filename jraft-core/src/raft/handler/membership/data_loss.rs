@@ -1,17 +1,17 @@
 //! Excludes voters that lost their data from the quorum, and readmits them once they catch up.
 //!
 //! Each data directory has a random ID, called its incarnation. A node sends its incarnation with
-//! every response, and configuration entries record the incarnation of each voter
-//! (`ConfigurationEntry::incarnations`). Once a voter's incarnation is recorded, its votes and
-//! acknowledgements count only if they carry that incarnation. A leader's first entry records the
+//! every response, and each configuration entry stores the incarnations of the voters
+//! (`ConfigurationEntry::incarnations`). Once a voter's incarnation is stored there, its votes and
+//! acknowledgements count only if they carry that incarnation. A leader's first entry stores the
 //! incarnations of the voters that elected it. When the remaining voters have responded, the leader
-//! appends another entry that includes theirs.
+//! appends another entry that includes their incarnations too.
 //!
 //! When a voter responds with a new incarnation, the leader resets that voter's replication
 //! progress and sends it a recent snapshot, or the log if the leader cannot save snapshots. A
-//! snapshot is preferred because the directory may have been wiped after an entry halted the
-//! voter's state machine or made it diverge, and replaying that entry could do so again
-//! (`Sender::min_snapshot_index_for`).
+//! snapshot is preferred because an entry may have halted the voter's state machine or made it
+//! diverge, which is one reason for an operator to wipe a directory. Replaying that entry could
+//! have the same effect again (see `Sender::min_snapshot_index_for`).
 //!
 //! Once the voter has caught up, a joint configuration readmits it: the old voter set omits the
 //! voter, and the new set contains it with its new incarnation. Committing that entry requires a
@@ -34,10 +34,11 @@ impl NodeState {
     /// quorum. It does not count if the voter lost its data; the leader then treats that voter like
     /// a learner.
     ///
-    /// Returns `None` if the response must be ignored. That applies to the first response with a
-    /// new incarnation, which resets the voter's replication progress, and to responses to requests
-    /// that were sent before that reset. The request's `version` identifies the latter: a
-    /// replicator gets a new version whenever its progress is reset.
+    /// Returns `None` if the response must be ignored, which happens in two cases:
+    ///
+    /// - It is the first response with a new incarnation. This resets the voter's replication
+    ///   progress, and gives its replicator a new version number.
+    /// - Its request was sent before such a reset, and therefore has an older `version`.
     pub(in crate::raft::handler) fn check_incarnation(
         &mut self,
         sent: &SentRequest,
@@ -173,9 +174,9 @@ impl NodeState {
         }
     }
 
-    /// Appends a copy of the current configuration if the leader has learned incarnations that the
-    /// log does not record yet. This is needed because a leader's first entry covers only the
-    /// voters that elected it.
+    /// Appends a copy of the current configuration if the leader has learned incarnations that are
+    /// not in the log yet. This is needed because a leader's first entry covers only the voters
+    /// that elected it.
     pub(in crate::raft::handler) fn append_conf_if_incarnations_changed(
         &mut self,
         step: &mut Step,
@@ -192,9 +193,9 @@ impl NodeState {
         }
     }
 
-    /// Returns whether the active configuration is not joint and was committed in the current term.
-    /// A later, uncommitted configuration entry is tolerated if it has the same members, since it
-    /// only records more incarnations.
+    /// Returns whether the active configuration is not joint, and was committed in the current
+    /// term. The result is still `true` if a later, uncommitted configuration entry has the same
+    /// members, because such an entry only adds incarnations.
     pub(super) fn is_stable_conf_committed_in_term(&self) -> bool {
         let committed_conf = self.log.conf_at(self.committed());
         committed_conf.id.term == self.term

@@ -13,8 +13,8 @@
 //! 3. The read completes when the read index is applied on the reader's node.
 //!
 //! A follower requests the read index from the leader (module `read_index`), with at most four
-//! requests in flight. Reads can share a request, but only one that has not been sent yet: the
-//! result of an earlier request could be stale.
+//! requests in flight. Several reads can share one request. A read never joins a request that has
+//! already been sent, because that request's result could be stale.
 //!
 //! # Leases
 //!

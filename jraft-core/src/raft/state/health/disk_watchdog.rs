@@ -47,8 +47,8 @@ struct DiskLag {
 pub(crate) struct FullDisk {
     /// The condition ends when this write is durable.
     pub(crate) blocked_write: WriteId,
-    /// The error with which this node rejects proposals, or as a follower the leader's entries,
-    /// while the disk is full.
+    /// The error that this node returns while the disk is full. A leader rejects proposals with it,
+    /// and a follower rejects the leader's entries with it.
     pub(crate) reason: Status,
 }
 
