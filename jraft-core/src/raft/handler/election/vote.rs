@@ -128,7 +128,6 @@ impl NodeState {
     /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
     /// voter with data would reject that candidate, so a unanimous vote proves that the new group
     /// discards no data.
-    /// discards no data.
     fn check_candidate_log(
         &self,
         request: &RequestVoteRequest,
