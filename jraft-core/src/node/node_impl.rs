@@ -155,8 +155,8 @@ impl NodeImpl {
         Ok(())
     }
 
-    /// Rejects a raw proposal (one without an envelope) if this group requires envelopes. If it were
-    /// accepted, it would be committed and then halt the state machine of every member.
+    /// Rejects a raw proposal (one without an envelope) if this group requires envelopes. If it
+    /// were accepted, it would be committed and then halt the state machine of every member.
     pub(super) fn check_raw_proposal_allowed(&self) -> Result<(), Rejection> {
         if self.extract_command.is_none() {
             return Ok(());
