@@ -22,7 +22,7 @@ impl Admin {
         let versions: BTreeSet<u32> = rows.iter().filter_map(|row| row.app_version).collect();
         let mut json = json!(overview);
         for (position, row) in rows.iter().enumerate() {
-            let message = describe_member(row, versions.len() > 1);
+            let message = describe_member(row, /* show_version */ versions.len() > 1);
             text += &format!("\n{}  {message}", row.peer);
             json["members"][position]["message"] = json!(message);
         }

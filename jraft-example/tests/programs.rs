@@ -52,6 +52,8 @@ fn peers(cluster: &Cluster) -> String {
 
 #[tokio::test]
 async fn usage_error_exits_with_2() {
+    // The server's arguments are its data directory, the group, its own address, and the initial
+    // members (`-` for none).
     for (program, arguments) in [
         (CLIENT, &["counter", "a:1", "add"][..]),
         (CLIENT, &["counter", "a:0", "get"]),
@@ -162,6 +164,7 @@ async fn three_servers_serve_all_client_commands() {
     // Repeat until a read completes, because an election can last for the whole one-second run.
     let (mut total, mut reads) = (0, 0);
     for _ in 0..60 {
+        // `--reads 50` makes 50% of the operations reads.
         let (status, out, err) =
             client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
         assert_eq!(status, 0, "{out}{err}");

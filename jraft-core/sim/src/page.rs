@@ -126,6 +126,7 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
         page,
         format_args!("<tr class=\"{class}\" id=\"{row_index}\"><td>{}</td>", format_millis(row.at)),
     );
+    // An event that concerns the whole group spans all columns.
     if let Some(text) = &row.global_text {
         let (columns, text) = (row.cells.len(), escape_html(text));
         return append(
@@ -139,7 +140,8 @@ fn append_row(page: &mut String, row_index: usize, row: &Row) {
             append(page, format_args!("<td class=\"{role}\"></td>"));
             continue;
         };
-        // Only the first node to apply a command shows its text. The others show their delay.
+        // A command's text appears only in the column of the node that applied it first. The other
+        // columns show how much later their node applied it.
         let shows_delay = row.kind == RowKind::Command && row.first_node != Some(node);
         let delay_class = if shows_delay { " late" } else { "" };
         append(

@@ -142,7 +142,8 @@ fn detects_panic() {
     );
 }
 
-/// Seat reservations that expire after two minutes, longer than any simulated run.
+/// Seat reservations that expire after two minutes. That is longer than any simulated run, so a
+/// reservation expires only if the simulator makes the clocks skip ahead.
 #[derive(Default, Serialize, Deserialize)]
 struct Seats {
     now: GroupTime,

@@ -26,7 +26,8 @@ pub(super) enum CodecError {
     Body(#[from] rmp_serde::decode::Error),
 }
 
-/// Decodes a command or a reply. Rejects trailing bytes and values that are nested too deeply.
+/// Decodes a command or a reply. Fails if the value is nested too deeply or is followed by extra
+/// bytes.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_depth_and_length(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)

@@ -213,9 +213,9 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
 /// for the [group time](GroupTime).
 ///
-/// Only groups whose members forward proposals to the leader record the time in their log, so a
-/// node started with [`start`](crate::RaftGroupBuilder::start) never calls these hooks. If the
-/// state does not depend on time, an empty `impl` is enough.
+/// The log contains timestamps only if the group forwards proposals to its leader. A node started
+/// with [`start`](crate::RaftGroupBuilder::start) does not forward them, and therefore never calls
+/// these hooks. If the state does not depend on time, an empty `impl` is enough.
 ///
 /// The state machine must [reply](crate::Entry::reply) with [`Bytes`](bytes::Bytes), or not at all.
 ///

@@ -40,8 +40,8 @@ pub fn reserve_ports(count: usize) -> io::Result<Vec<u16>> {
     Ok(ports)
 }
 
-/// Reserves a port that an earlier process got from [`reserve_ports`]. If another process has
-/// locked the port's block since, only checks that the port is unused.
+/// Reserves a port that an earlier process got from [`reserve_ports`]. If another process now holds
+/// the lock on the port's block, this function only checks that the port is unused.
 ///
 /// # Errors
 /// Returns an error if the port is in use.

@@ -86,8 +86,9 @@ pub(super) struct PendingCalls {
     /// call may take arbitrarily long. Only Raft calls are therefore used to detect an unresponsive
     /// peer.
     raft_calls: usize,
-    /// The time since which this side has awaited a Raft response without receiving any data. The
-    /// session uses it to detect an unresponsive peer, so the expiry of a call does not reset it.
+    /// The start of the current wait for a Raft response. Any received data ends or restarts the
+    /// wait. The expiry of a call does not, because the wait's length is used to detect an
+    /// unresponsive peer.
     awaiting_response_since: Option<MonoTime>,
 }
 
@@ -172,6 +173,8 @@ mod tests {
             let waiter = Waiter::User(tokio::sync::oneshot::channel().0);
             pending.insert(id, at(0), Duration::from_secs(secs), waiter)
         };
+        // The arguments are the call's ID and its timeout in seconds. The result is `true` if the
+        // timer must be rescheduled.
         assert!(insert(&mut pending, 1, 5));
         assert!(!insert(&mut pending, 2, 7));
         assert!(insert(&mut pending, -3, 2));
@@ -192,6 +195,7 @@ mod tests {
             let waiter = Waiter::Raft(Expected::Ping, tokio::sync::oneshot::channel().0);
             pending.insert(id, at(secs), Duration::from_secs(timeout), waiter)
         };
+        // The arguments are the call's ID, its send time in seconds, and its timeout in seconds.
         assert!(send(&mut pending, 1, 1, 5));
         assert!(!send(&mut pending, 2, 2, 60));
         assert_eq!(pending.next_deadline_and_awaiting_since().1, Some(at(1)));

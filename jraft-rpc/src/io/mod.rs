@@ -157,8 +157,8 @@ pub struct Authenticated {
 pub struct PeerIdentity {
     /// The names in the client's certificate, and the roles that they grant.
     pub identity: Arc<Identity>,
-    /// Checks that a request's claimed sender has a host name for which the client's certificate is
-    /// valid. `None` disables the check.
+    /// Verifies the sender that a request names: the client's certificate must be valid for that
+    /// sender's host name. `None` disables the check.
     pub host_check: Option<HostCheck>,
     /// Whether the certificate has a name from the configured list of members. Such a connection
     /// does not count towards `max_connections`, so a member can connect even if clients have

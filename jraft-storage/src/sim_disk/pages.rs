@@ -7,7 +7,8 @@ const PAGE_SIZE: usize = 4096;
 const PAGE_SIZE_U64: u64 = PAGE_SIZE as u64;
 static ZEROS: [u8; PAGE_SIZE] = [0; PAGE_SIZE];
 
-/// A file's content. Cloning copies one pointer per page, and zero pages are not allocated.
+/// A file's content. Cloning copies one pointer per page. A page that is `None` uses no memory and
+/// reads as zeros.
 #[derive(Clone, Default)]
 pub(super) struct Pages {
     pages: Vec<Option<Arc<[u8; PAGE_SIZE]>>>,

@@ -1,6 +1,7 @@
-//! Encodes and decodes records. A record consists of a header, extra fields, a payload and a
-//! checksum. The extra fields of an entry record hold the entry's own checksum and its
-//! configuration, if it has them.
+//! Encodes and decodes the records of the write-ahead log. A record consists of a header,
+//! variable-length metadata (the *extra fields*), a payload and a checksum. For a record that
+//! stores a log entry, the extra fields hold the entry's own checksum and its configuration, if it
+//! has them.
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ pub(super) const RECORD_TRAILER_BYTES: usize = 4;
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
 const VERSION: u8 = 1;
+// Bits of the header's `flags`, which show what the extra fields of an entry record contain.
 const HAS_CHECKSUM: u8 = 1;
 const HAS_PEERS: u8 = 2;
 
@@ -225,7 +227,7 @@ pub(super) fn encode_control(
 ) -> u32 {
     let start = out.len();
     let length = control_length(extra.len(), payload.len());
-    out.extend_from_slice(&header(kind, 0, group, (index, term), length, extra.len()));
+    out.extend_from_slice(&header(kind, /* flags */ 0, group, (index, term), length, extra.len()));
     out.extend_from_slice(extra);
     out.extend_from_slice(payload);
     append_checksum(out, start, previous_crc)

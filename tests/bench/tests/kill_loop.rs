@@ -21,8 +21,9 @@ fn run_kill_loop(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value)
 /// Arguments that raise the failover time limits to one minute, for tests that do not check them.
 const RELAXED_LIMITS: [&str; 6] = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
 
-/// With this seed, the run with membership changes ends with five members. The next run on the same
-/// data directory, in the default mode, must reduce the group to three.
+/// With the fixed seed that `run_kill_loop` uses, the first run, which changes the membership, ends
+/// with five members. The next run on the same data directory, in the default mode, must reduce the
+/// group to three.
 #[test]
 #[ignore = "takes half a minute"]
 fn next_run_shrinks_back_to_three_members() {
@@ -46,6 +47,7 @@ fn next_run_shrinks_back_to_three_members() {
 #[test]
 #[ignore = "takes half a minute"]
 fn prints_histogram_and_json_report() {
+    // `--leader` kills the leader in each round, and `--random` kills a random node.
     for mode in [&["--leader"][..], &["--random"], &["--mode", "stop"], &["--mode", "transfer"]] {
         let (status, stdout, report) =
             run_kill_loop(&[&["--rounds", "2"], mode, &RELAXED_LIMITS].concat());

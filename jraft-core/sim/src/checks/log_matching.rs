@@ -1,5 +1,5 @@
-//! Invariant I-3 (log matching): entries with the same index and term are identical, and so are all
-//! entries before them.
+//! Invariant I-3 of `tests/sim/INVARIANTS.md` (log matching): entries with the same index and term
+//! are identical, and so are all entries before them.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::{LogEntry, Term};
@@ -95,6 +95,8 @@ mod tests {
     // The tests use these helpers:
     // - `append(leader, term, (prev_index, prev_term), entry_terms)` builds a request.
     // - `entries(prev_index, entry_terms)` builds the entries that follow `prev_index`.
+    // - `entry(index, term, payload)` builds one entry.
+    // - `world.sends(node, request)` reports to the check that `node` sends `request`.
 
     fn observe_append(
         world: &mut World<LogMatching>,

@@ -49,7 +49,8 @@ use self::facts::Facts;
 use self::node_view::NodeView;
 use self::record::Fingerprint;
 
-/// An event passed to the checks. The [`Facts`] still describe the state before it.
+/// An event that the simulator reports to the checks. While they examine it, the [`Facts`] (their
+/// shared knowledge about the group) still describe the state before the event.
 pub enum Observation<'a> {
     /// A node's process starts.
     Started {

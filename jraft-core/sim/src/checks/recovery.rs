@@ -1,5 +1,5 @@
-//! Invariants I-15 and I-16: after a crash, a node must recover one of the states that the crash
-//! could have left on its disk.
+//! Invariants I-15 and I-16 of `tests/sim/INVARIANTS.md`: after a crash, a node must recover one of
+//! the states that the crash could have left on its disk.
 //!
 //! [`DurabilityTracker`](super::record::DurabilityTracker) compares the recovered state with the
 //! earlier writes. This check only reports the violations that the tracker finds.

@@ -93,6 +93,7 @@ fn check_against_disk(
         ));
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
+    // Durability is not guaranteed if fsync is disabled and power can fail.
     if installed || !facts.guarantees_durability() || log_id == Some(id) {
         return Ok(());
     }
@@ -210,6 +211,7 @@ mod tests {
     fn compaction_requires_durable_snapshot() {
         let mut world = world();
         let mut disk = world.facts.nodes[0].durability.lock();
+        // A snapshot is "sealed" once it is completely written.
         disk.on_snapshot_sealed(id(2, 1));
         let last_disk_op = 5;
         disk.on_snapshot_published(last_disk_op);
@@ -223,6 +225,7 @@ mod tests {
             "I-11",
         );
         let follower = FakeNode::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
+        // `first` is the first index that remains in the log after compaction.
         world.inspect(0, &FakeNode { first: 3, snapshot: id(2, 1), ..follower.clone() }).unwrap();
         assert_violates(
             &world.inspect(0, &FakeNode { first: 4, snapshot: id(2, 1), ..follower.clone() }),

@@ -6,8 +6,8 @@ use super::{
     value::{Limit, OptionValue},
 };
 
-/// Access by name to the options of one struct, excluding its nested sections. Implemented by
-/// [`options!`].
+/// Access by name to the options of one struct, excluding those of its nested option structs.
+/// Implemented by [`options!`].
 pub(super) trait Table: Default {
     /// The option names, in `snake_case`.
     const NAMES: &'static [&'static str];

@@ -77,8 +77,8 @@ impl Node {
     ///
     /// Other rejections, such as [`Rejection::NotLeader`], are passed to the callback.
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
-        // A raw proposal lacks the envelope in which `start_app` and `start_forwarding` groups wrap
-        // every command.
+        // In a group started with `start_app` or `start_forwarding`, every command must have a
+        // header. A task passed to this method is "raw": it has no such header.
         match self.inner.check_raw_proposal_allowed() {
             Ok(()) => self.enqueue(task),
             Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
@@ -323,10 +323,11 @@ impl Node {
     /// Transfers leadership to `to`, and returns the new leader. If `to` is `None`, the target is
     /// the most up-to-date follower.
     ///
-    /// This node keeps serving while the target catches up. This node then rejects proposals with
-    /// [`Rejection::Busy`], for at most one election timeout, until the target has the last entries
-    /// and is elected. If this node is still the leader after `timeout`, it resumes serving. If it
-    /// steps down, it waits up to another `timeout` to learn the new leader.
+    /// The transfer has two phases. First, this node keeps serving while the target catches up.
+    /// Second, it rejects proposals with [`Rejection::Busy`] while the target receives the
+    /// remaining entries and campaigns; this phase lasts at most one election timeout. If this node
+    /// is still the leader after `timeout`, it resumes serving. If it steps down, it waits up to
+    /// another `timeout` to learn the new leader.
     ///
     /// # Examples
     /// ```

@@ -2,7 +2,8 @@
 //! restart.
 //!
 //! `group.propose(node, count)` proposes `count` tasks. `group.act(node, handler)` runs `handler`
-//! in one event loop iteration of that node. `group.net` holds the undelivered messages.
+//! in one event loop iteration of that node, and `group.fire(node, timer)` fires one of its timers.
+//! `group.net` holds the undelivered messages, and `group.settle()` delivers them all.
 
 use jraft_spi::{RaftError, Status};
 
@@ -93,7 +94,7 @@ fn follower_rejects_entries_but_serves_other_requests() {
     // - `vote_result`, which returns `(term, granted)`
     assert_eq!(group.heartbeat(0, 1, 1).append_result(), Some((1, true, Some(0))));
     group.pause_disk(1);
-    let entry = |index| data(index, 1);
+    let entry = |index| data(index, /* term */ 1);
     let mut earlier_response = group.append(append((0, 1), 1, at(0, 0), &[entry(1)], 0));
     let blocked_write = fill_disk(&mut group, 1);
     let rejection = group.append(append((0, 1), 1, at(1, 1), &[entry(2)], 0)).get();

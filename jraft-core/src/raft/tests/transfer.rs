@@ -1,7 +1,12 @@
 //! Leadership transfer, on request and when the leader shuts down or fails.
 //!
-//! `group.propose(i, count)` proposes `count` tasks on node `i`, `group.act(i, ..)` runs an event
-//! handler on node `i`, and `group.settle()` delivers packets until none is in flight.
+//! The tests use these helpers:
+//!
+//! - `group.propose(i, count)` proposes `count` tasks on node `i`.
+//! - `group.act(i, ..)` runs an event handler on node `i`.
+//! - `group.fire(i, timer)` fires a timer of node `i`.
+//! - `group.settle()` delivers packets until none is in flight.
+//! - `group.take(predicate)` removes the matching packets from the network and returns them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The FSM worker's commands and queue.
+//! The commands and the queue of the FSM worker, which runs the application's state machine.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -29,6 +29,7 @@ pub(crate) type WhenApplied = Box<dyn FnOnce(Result<(), Status>) + Send>;
 /// A command for the FSM worker.
 pub(crate) enum FsmCommand {
     Apply(ApplyRange),
+    /// Notify the state machine of an event, such as a change of leadership.
     Notice(FsmNotice),
     /// Report the outcome of a task that was not applied: run its callback, `done`, and then drop
     /// the `context` that the application attached to it.

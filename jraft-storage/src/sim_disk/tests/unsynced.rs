@@ -87,6 +87,8 @@ fn dropped_pages_stay_unsynced_until_rewritten() {
     let handle = create_durable_file(&disk, "f", b"one");
     handle.write_at(0, b"two").unwrap();
     let lost_op = disk.last_op_number();
+    // The fsync fails, and its pages are never written to disk. They stay readable in the page
+    // cache.
     disk.fail_next_sync_and_drop_pages();
     assert!(handle.sync_data().unwrap_err().to_string().contains("pages dropped"));
     handle.write_at(3, b"...").unwrap();

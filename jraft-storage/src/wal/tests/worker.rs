@@ -17,6 +17,7 @@ const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
 fn open_with_large_segments(disk: &SimDisk) -> (Log, ManualExecutor) {
     let mut log = open_at(Arc::new(disk.clone()), &dir(), LARGE_SEGMENT_BYTES).unwrap();
     let executor = ManualExecutor::default();
+    // Run the file worker as a task of `executor`.
     log.engine.preallocate_on(executor.env());
     (log, executor)
 }

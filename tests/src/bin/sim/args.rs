@@ -75,7 +75,8 @@ pub(crate) enum Command {
     Replay(ReplayArgs),
     /// Minimize a failing plan
     Shrink(ShrinkArgs),
-    /// Depose leaders with known faults, and count how often the cause is diagnosed correctly
+    /// Inject faults that force leader changes, and count how often the cause is diagnosed
+    /// correctly
     Causes(CausesArgs),
     /// Print the plan of a seed
     Show {

@@ -41,7 +41,7 @@ pub(crate) fn run(world: &Arc<World>) {
     wait_election_timeouts(world, ELECTION_TIMEOUTS_TO_WAIT);
     world.observer.observe(&Observation::ForcedConfiguration);
     survivors.iter().for_each(|&node| world.force_configuration(node, survivors));
-    world.run_until(world.executor.now() + PERSIST_NANOS, |_| false);
+    world.run_until(world.executor.now() + PERSIST_NANOS, /* is_done */ |_| false);
     // The forced configuration must survive a restart.
     survivors.iter().for_each(|&node| world.crash(node, CrashMode::Kill));
     survivors.iter().for_each(|&node| world.ensure_running(node));
@@ -73,7 +73,7 @@ pub(crate) fn run(world: &Arc<World>) {
 
 fn wait_election_timeouts(world: &Arc<World>, timeouts: u64) {
     let nanos = timeouts * world.max_election_timeout().as_nanos() as u64;
-    world.run_until(world.executor.now() + nanos, |_| false);
+    world.run_until(world.executor.now() + nanos, /* is_done */ |_| false);
 }
 
 /// Returns the leader and its term if `nodes` are the only voters, and their logs are equal and

@@ -26,6 +26,7 @@ impl NodeState {
         step.update_timer(TimerKind::Vote, TimerAction::Stop);
         let candidacy = self.election.candidacy.take().expect("a candidate must have a candidacy");
         self.leader = Some(self.me().clone());
+        // Discard the diagnostics about the period without a leader.
         self.election.no_leader = NoLeader::default();
         self.change_role(Role::Leader, self.term, Reason::Elected, step);
         let last = self.log.last().index;
@@ -37,6 +38,7 @@ impl NodeState {
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
+        // `sender` builds the leader's requests, and holds the values that are common to all peers.
         leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
         // Use the reports to compute the cluster version (what all members support) and the group
@@ -79,6 +81,8 @@ impl NodeState {
         self.reject_reads(reason, step);
         self.end_transfer(step);
         self.abandon_conf_change(step);
+        // In some cases, such as a shutdown, the leader sends TimeoutNow to a follower so that
+        // the group need not wait for an election timeout.
         if reason.sends_timeout_now()
             && !is_successor_campaigning
             && let Some(successor) =

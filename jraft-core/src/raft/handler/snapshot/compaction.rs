@@ -43,10 +43,11 @@ impl NodeState {
         }
     }
 
-    /// Returns whether a peer is waiting for this leader to save a newer snapshot. That happens
-    /// when the peer may receive certain entries only as part of a snapshot (see
-    /// `Sender::min_snapshot_index_for`), and those entries are applied but not covered by the
-    /// latest snapshot.
+    /// Returns whether a peer is waiting for this leader to save a newer snapshot.
+    ///
+    /// In some cases, such as after data loss, a peer must receive the entries up to a certain
+    /// index as a snapshot instead of replaying them (see `Sender::min_snapshot_index_for`). The
+    /// peer waits if the leader has applied that index but has no snapshot that covers it.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting_peers = leadership
@@ -117,14 +118,15 @@ impl NodeState {
         100 + (position * 100 / members.len().max(1)) as u32
     }
 
-    /// Removes entries that the oldest retained snapshot covers.
+    /// Compacts the log, at most up to the last entry of the oldest snapshot that this node still
+    /// stores.
     ///
     /// Three kinds of entries are kept even if that snapshot covers them:
     /// - recent entries, up to the configured retention size and age;
     /// - entries that a lagging peer still needs, unless they exceed
     ///   `log_retention_for_peer_bytes`;
-    /// - entries that are not applied yet, which only a snapshot installed from the leader can
-    ///   cover.
+    /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
+    ///   entries.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
@@ -145,8 +147,8 @@ impl NodeState {
             self.log.compact(upto);
             self.snapshots.retention.compact(upto);
             if let Some(leadership) = &mut self.leadership {
-                // Abort the transfers of older snapshots to unresponsive peers, which would need
-                // another snapshot right afterwards.
+                // Stop sending a snapshot to an unresponsive peer if that snapshot ends before
+                // `upto`. After installing it, the peer would immediately need another one.
                 leadership.abort_stale_installs(upto, step.now);
             }
             step.push(Effect::Compact { first_kept: upto.next() });

@@ -17,7 +17,7 @@ use crate::worker::fsm::queue::ApplyRange;
 
 type OnApply = fn(&mut Entries<'_>, &Calls) -> Result<(), ApplyError>;
 
-/// Records calls to the state machine and to the node, in order.
+/// An ordered list of the calls that the worker makes to the state machine and to its host node.
 #[derive(Clone, Default)]
 struct Calls(Arc<Mutex<Vec<String>>>);
 
@@ -48,6 +48,7 @@ impl FsmHost for Calls {
     fn warn(&self, _: &str) {}
 }
 
+/// A state machine that adds its calls to `Calls`, and delegates `on_apply` to a test's function.
 struct Machine(Calls, OnApply);
 
 impl StateMachine for Machine {

@@ -1,5 +1,5 @@
-//! The load generator. One thread keeps up to `inflight` operations in flight, and their callbacks
-//! record the latency.
+//! The load generator. One thread keeps up to `inflight` operations in flight. Each operation's
+//! latency is measured in its completion callback.
 
 use std::io;
 use std::sync::Arc;
@@ -35,7 +35,8 @@ pub(crate) struct LoadReport {
     p50_us: u64,
     p99_us: u64,
     p999_us: u64,
-    /// p99 of proposals committed during a snapshot save, or `None` if there were none.
+    /// The p99 latency of the proposals that committed while a snapshot was being saved, or `None`
+    /// if there were none.
     p99_saving_us: Option<u64>,
     /// Number of failed operations. Includes the warm-up, as in the SOFAJRaft benchmark.
     failed: u64,
@@ -104,7 +105,8 @@ impl Load {
 }
 
 /// State that completion callbacks need. The fields are grouped so that each operation clones only
-/// one `Arc`: a reference count update costs as much as reading the clock.
+/// one `Arc`, which keeps the benchmark's own overhead low: each reference count update costs as
+/// much as reading the clock.
 struct SubmitContext {
     permits: Permits,
     measurements: Arc<Measurements>,

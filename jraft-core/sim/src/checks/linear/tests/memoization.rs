@@ -1,5 +1,5 @@
-//! Tests the search's memoization with a model that has only three states, so that many different
-//! orders of operations lead to the same state.
+//! Tests the memoization in the linearizability checker's search. The model has only three states,
+//! so many different orders of operations lead to the same state.
 
 use super::cross_check::{assert_mixed_verdicts, brute_force, mutate, random_load};
 use super::support::{ExecutableModel, Load, SimRng, generate_history};
@@ -55,10 +55,11 @@ fn search_matches_brute_force_with_recurring_states() {
     let (rounds, mut linearizable_count) = (20_000, 0);
     for seed in 0..rounds {
         let rng = &mut SimRng::new(seed);
+        // For 15% of the operations, the client does not learn the outcome.
         let mut history = dial_history(Load { unknown_percent: 15, ..random_load(rng) }, rng);
-        // Corrupt the history in three passes. One pass would often leave it linearizable, because
-        // a read whose result is replaced with a random value is still correct with probability
-        // 1/3.
+        // Corrupt the history three times. A single corruption would often leave it linearizable:
+        // it replaces the result of a read with a random value, which is still correct with
+        // probability 1/3.
         for _ in 0..3 {
             mutate(&mut history, rng, |rng, call| match call {
                 DialCall::Read => Some(rng.below(3)),
@@ -70,6 +71,7 @@ fn search_matches_brute_force_with_recurring_states() {
         let verdict = check(&Dial, &history, Budget::default());
         assert_eq!(verdict.is_linearizable(), expected, "{seed}: {verdict:?}\n{history:#?}");
     }
+    // Both verdicts must be frequent, or the comparison above would prove little.
     assert_mixed_verdicts(linearizable_count, rounds);
 }
 
