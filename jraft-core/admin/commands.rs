@@ -19,7 +19,7 @@ pub(crate) struct Admin {
     pub(crate) cli: CliService,
     pub(crate) runtime: Runtime,
     pub(crate) group: GroupId,
-    /// The peers from the command line, which may differ from the group's configuration.
+    /// The PEERS argument from the command line, which may differ from the group's configuration.
     pub(crate) peers: Configuration,
 }
 
@@ -85,7 +85,8 @@ impl Admin {
         }
     }
 
-    /// Waits for a leader if `command` needs one, and checks that the group is unambiguous.
+    /// Waits for a leader if `command` needs one. Unless `command` is only a query, also checks
+    /// that the nodes do not belong to different groups with the same name.
     async fn check_preconditions(&self, command: &Command) -> Result<(), Failure> {
         if let Some(timeout) = command.leader_wait_timeout() {
             self.wait_for_leader(timeout).await?;
@@ -94,8 +95,9 @@ impl Admin {
             return Ok(());
         }
         let mut statuses = self.cli.get_member_statuses(&self.group, &self.peers).await;
-        // A change depends only on the nodes in PEERS, so that a foreign member can be removed.
-        // A hash check needs a response from every member.
+        // For a change, check only the nodes in PEERS. The operator can then remove a member that
+        // belongs to another group, by omitting it from PEERS. A hash check involves every member,
+        // so for that command all members are checked.
         if !matches!(command, Command::CheckHash) {
             statuses.retain(|member| {
                 self.peers.contains(&member.peer) || self.peers.is_learner(&member.peer)
@@ -133,6 +135,8 @@ impl Admin {
         self.cli.get_members(&self.group, &self.peers).await.map_err(Failure::rejected)
     }
 
+    /// Replaces the voters with those of `new`. Asks for confirmation if the group would then
+    /// tolerate fewer failures.
     async fn change(
         &self,
         new: &Configuration,
@@ -174,9 +178,9 @@ impl Admin {
             cli.remove_learners(group, peers, learner).await.map_err(Failure::from_admin_error)?;
         }
         let mut voters = members.peers().to_vec();
-        // If `old` equals `new`, the voter list is submitted unchanged. The leader treats that as a
-        // request to readmit a voter that it excluded from the quorum after the voter lost its
-        // data, and responds once that voter has caught up.
+        // If `old` equals `new`, the voter list is submitted unchanged. The leader excludes a voter
+        // from the quorum when that voter loses its data, and treats an unchanged list as a request
+        // to readmit it. The leader responds once the voter has caught up.
         if old != new {
             voters.retain(|voter| voter != old && voter != new);
             voters.push(new.clone());
@@ -198,8 +202,9 @@ impl Admin {
         cli.remove_learners(group, peers, &[peer]).await.map_err(Failure::from_admin_error)
     }
 
-    /// Promotion takes two membership changes: the learner is removed, and then added as a voter.
-    /// If the learner were unreachable, only the removal would succeed.
+    /// Fails unless `learner` responds and knows a leader. This is checked before a promotion,
+    /// which takes two membership changes: the learner is removed, and then added as a voter. If
+    /// the learner were unreachable, only the removal would succeed.
     async fn check_learner_responds(&self, learner: &PeerId) -> Result<(), Failure> {
         self.cli.leader_known_to(&self.group, learner).await.map(drop).map_err(|error| {
             Failure::rejected(error).hint("The learner must be running and following the leader.")
@@ -291,8 +296,8 @@ impl Admin {
         let conf = survivor.map_or(&self.peers, |status| &status.conf);
         let statuses = self.cli.get_member_statuses(&self.group, conf).await;
         // An unrelated group may now run at the addresses of the lost members, and its leader must
-        // be ignored. A leader belongs to such a group if its cluster ID makes it reject RPCs from
-        // the survivor.
+        // be ignored. The cluster IDs, which distinguish groups with the same name, identify such a
+        // leader: it would reject RPCs from the survivor.
         let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
             (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
             _ => false,

@@ -13,8 +13,8 @@ use jraft_core::storage::{
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
-/// The number of entries to propose. It is enough to complete the first of the ranges of 4,096
-/// entries that the check hashes.
+/// The number of entries to propose. The check hashes ranges of 4,096 entries, and this number is
+/// enough to complete the first range.
 const ENTRY_COUNT: i64 = 5000;
 const ALTERED_INDEX: LogIndex = LogIndex(1234);
 

@@ -1,5 +1,5 @@
-//! Tests that deleting a snapshot does not damage files that the state machine still uses and has
-//! linked into the snapshot, as a database does when it creates a checkpoint.
+//! A state machine may link files that it still uses into a snapshot, as a database does when it
+//! creates a checkpoint. Tests that deleting the snapshot does not damage those files.
 #![cfg(feature = "wal")]
 
 use std::fs::{self, File};
@@ -81,7 +81,7 @@ fn removing_snapshot_keeps_linked_files() {
         let builder = builder.runtime(&runtime()).rpc(Arc::new(ScriptedTransport::new()));
         builder.data_dir(&data_dir).start(database.clone()).await.unwrap()
     };
-    // Simulates a crash while the first snapshot is saved.
+    // Create the partial snapshot that a crash during the first save would leave behind.
     let partial_snapshot = data_dir.join("snapshot/temp");
     fs::create_dir_all(&partial_snapshot).unwrap();
     database.link_into(&partial_snapshot);

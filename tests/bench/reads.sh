@@ -4,8 +4,9 @@
 #   tests/bench/reads.sh [MODE]      how the log is stored; default: true
 #       true: on disk with fsync      false: on disk without fsync      memory: in memory
 #
-# The leader's process generates the load. Runs alternate between ReadIndex and lease reads. Results
-# are medians, in microseconds and operations per second. Keep the machine idle.
+# The leader's process generates the load. Successive runs alternate between ReadIndex and lease
+# reads. Results are medians, in microseconds and operations per second. Run nothing else on the
+# machine meanwhile.
 #
 # Environment variables, with their defaults:
 #   ROUNDS (3)                runs for each combination of read mode and IN_FLIGHT value

@@ -11,8 +11,8 @@
 #   3. Kill the Rust process too.
 #   4. Restart both.
 #   5. Kill the Seata leader. The other server needs the Rust process's vote to become leader.
-# Every transaction of a Seata client must commit in steps 1, 2, 4 and 5, and none in step 3. Takes
-# about three minutes. Exit status: 0 PASS, 1 FAIL, 2 not tested.
+# A Seata client runs transactions after each step. All must commit, except after step 3, when none
+# may commit. Takes about three minutes. Exit status: 0 PASS, 1 FAIL, 2 not tested.
 #
 # Requires Linux, Rust, iproute2, a JDK (11 or newer) and Maven, which downloads Seata. Seata
 # rejects loopback addresses, so all processes run in a network namespace. Root is required only if

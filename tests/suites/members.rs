@@ -25,8 +25,8 @@ struct TestGroup<const N: usize> {
     options: NodeOptions,
     world: World,
     dir: tempfile::TempDir,
-    /// The numbers that `propose_numbers` has proposed, in order. All are acknowledged when it
-    /// returns.
+    /// The numbers that `propose_numbers` has proposed, in order. All of them are acknowledged by
+    /// the time that method returns.
     acknowledged: Vec<i64>,
 }
 
@@ -75,6 +75,7 @@ impl<const N: usize> TestGroup<N> {
         self.addresses[index].parse().unwrap()
     }
 
+    /// Returns a configuration whose voters are the nodes with these indexes.
     fn conf(&self, members: &[usize]) -> Configuration {
         Configuration::new(members.iter().map(|&index| self.peer(index)).collect(), Vec::new())
     }

@@ -1,5 +1,6 @@
 //! Sends malformed input to a running group, and checks that only the connection that sent it is
-//! affected. These tests run on virtual time.
+//! affected. These tests run on virtual time. Frames use Bolt, SOFAJRaft's RPC protocol, in which a
+//! Java class name identifies the message type.
 //!
 //! `jraft-rpc/tests/malformed_input.rs` tests the transport without a node, and also covers TCP.
 #![cfg(target_os = "linux")]
@@ -195,6 +196,7 @@ fn invalid_framing_closes_only_that_connection() {
     let mut rng = SeededRng::new(7).stream("garbage");
     let mut garbage: Vec<u8> = (0..8192).flat_map(|_| rng().to_be_bytes()).collect();
     garbage[0] = 0x80;
+    // A response frame, which a server never expects to receive.
     let response = [&[1, 0, 0, 2, 1, 0, 0, 0, 7, 1][..], &[0; 10]].concat();
     for (label, bytes) in [
         ("an HTTP request", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
@@ -301,7 +303,7 @@ fn invalid_requests_are_rejected_without_side_effects() {
     };
     // Like SOFAJRaft, a node drops an AppendEntries request whose bolt header is empty.
     fixture.assert_reaction("entries without a header", &without_header, &Expect::Ignored);
-    // 200,000 protobuf entries without data (field 7), followed by an empty data field (9).
+    // Protobuf for 200,000 entries without data (field 7), then an empty `data` (field 9).
     let oversized = [b"\x3a\x04\x08\x01\x10\x02".repeat(200_000), b"\x4a\x00".to_vec()].concat();
     let oversized = frame(class(Class::AppendEntriesRequest), b"h", &oversized);
     fixture.assert_reaction(
@@ -434,16 +436,16 @@ fn responses_match_sofajraft_recordings() {
         check_recorded(&mut connection, &format!("{version}/ping"));
         check_recorded(&mut connection, &format!("{version}/bolt.heartbeat"));
         check_recorded(&mut connection, &format!("{version}/error.unknown_group_vote"));
-        // SOFAJRaft would grant this pre-vote. This library rejects it, because it votes in the
-        // first election of a group only for a candidate that requires the votes of all members,
-        // which a SOFAJRaft candidate does not. The expected bytes encode
-        // `term = 0, granted = false`.
+        // SOFAJRaft would grant this pre-vote, but this library rejects it. In a group's first
+        // election, a node votes only for a candidate that promises to wait for the votes of all
+        // members (`needs_all_votes`), and a SOFAJRaft candidate makes no such promise. The
+        // expected bytes encode `term = 0, granted = false`.
         connection.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(connection.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.probe"));
-        // Send the recorded leader's first entry. The request is built here, because the recorded
-        // request with that entry is addressed to another follower. The expected bytes encode
-        // `term = 1, success = true`.
+        // Send the first entry of the leader in the recordings. The request is built here, because
+        // the recorded request with that entry is addressed to another follower. The expected bytes
+        // encode `term = 1, success = true`.
         connection.send(&request_frame(&append_first_entry(), 1));
         assert!(connection.response().content.starts_with(b"\x08\x01\x10\x01"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.heartbeat"));

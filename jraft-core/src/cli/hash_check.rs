@@ -3,8 +3,8 @@
 //! 1. The leader appends a hash check entry to the log ([`HashCheckRequest::Start`]).
 //! 2. On applying that entry, each member hashes the snapshot encoding of its state.
 //! 3. The checker polls every member for the hash at that index ([`HashCheckRequest::Poll`]).
-//! 4. On a mismatch, the checker notifies all members ([`HashCheckRequest::Diverged`]), so that the
-//!    divergence is still reported after a leader change.
+//! 4. On a mismatch, the checker notifies all members ([`HashCheckRequest::Diverged`]). A later
+//!    leader can then still report the divergence.
 //!
 //! Both [`CliService`] and the leader's periodic check use [`HashChecker`]. SOFAJRaft has no
 //! equivalent.
@@ -57,6 +57,7 @@ pub(crate) struct HashProgress {
     /// that is applied between the two reads would count as applied but have no hash, as if the
     /// member had skipped it.
     pub(crate) applied: LogIndex,
+    /// Set if the member's state machine has stopped applying entries because of an error.
     pub(crate) halted: Option<Halted>,
     pub(crate) hashes: StateHashes,
 }
@@ -116,8 +117,9 @@ impl CliService {
     /// Compares the state hashes of all members at one log index.
     ///
     /// Each member encodes its state as for a snapshot. The member applies no commands meanwhile,
-    /// unless the `App` implements `fork` to provide a copy of the state. A mismatch is reported
-    /// but not repaired, because the majority may hold the wrong state.
+    /// unless the `App` implements `fork` to provide a copy of the state. A mismatch is only
+    /// reported. It is not repaired automatically, since even the majority may hold the wrong
+    /// state.
     ///
     /// # Errors
     /// Returns `ENOENT` if the group was not started with `start_app` or `start_forwarding`,
@@ -333,8 +335,8 @@ fn format_peers(peers: &[&PeerId]) -> String {
 mod tests {
     use super::*;
 
-    /// Returns one member's `hashes`, placed at indexes 1, 2 and so on. The first argument is the
-    /// member's application version.
+    /// Returns a member's recent hashes: the given strings at log indexes 1, 2 and so on, all
+    /// computed by application version `app_version`.
     fn hashes(app_version: u32, hashes: &[&str]) -> StateHashes {
         let computed = |hash: &&str| StateHash::Computed { app_version, hash: (*hash).to_owned() };
         (1..).map(LogIndex).zip(hashes.iter().map(computed)).collect()

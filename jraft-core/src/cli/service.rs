@@ -373,7 +373,8 @@ impl CliService {
     /// Promotes a learner to voter and returns all voters.
     ///
     /// This takes two membership changes: the learner is removed, then added as a voter. If the
-    /// second one fails, even with a rejection, the node is no longer a member; retry the call.
+    /// second change fails, the node is left outside the group, even if the error is a rejection.
+    /// In that case, call this method again.
     ///
     /// # Errors
     /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for

@@ -1,9 +1,9 @@
 //! Rules that determine why a node lost leadership.
 //!
-//! Each rule examines a `TermEnd`: the events that the members recorded around the end of one
-//! leader's term. The rules are tried in order, and the first one whose evidence is complete
-//! determines the cause. What a member reports about itself takes precedence over what other
-//! members infer.
+//! Each rule examines a `TermEnd`: the events (called records) that the members logged around the
+//! end of one leader's term. The rules are tried in order, and the first one whose evidence is
+//! complete determines the cause. What a member reports about itself takes precedence over what
+//! other members infer. All times are in milliseconds.
 
 use jraft_spi::{Cause, PeerId};
 
@@ -34,7 +34,8 @@ pub(super) fn find_cause(term_end: &TermEnd<'_>) -> Finding {
 }
 
 /// Matches if the leader had an internal error, or its disk or state machine failed. The evidence
-/// is the leader's own records, or the cause that it sent to its successor in a TimeoutNow request.
+/// is in the leader's own records, or in the TimeoutNow request to its successor, which includes
+/// the cause of the transfer.
 fn local_failure(term_end: &TermEnd<'_>) -> Option<Finding> {
     const FAILURES: [Cause; 5] = [
         Cause::InternalError,
@@ -81,8 +82,9 @@ fn state_machine_error(term_end: &TermEnd<'_>) -> Option<String> {
 }
 
 /// Matches if the leader's timers fired late: its process was paused, its machine was suspended, or
-/// its clock jumped. A paused leader sends nothing, so if a follower received a message from it
-/// shortly before the timers fired, the cause is a clock jump.
+/// its clock jumped. A pause and a clock jump are distinguished by the followers' records. A paused
+/// leader sends nothing, so a message from the leader shortly before its timers fired indicates a
+/// clock jump.
 fn process_stall(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down_record()?;
     let silence_ms = longest_silence(step_down);
@@ -186,9 +188,10 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down_record()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
     let duration = Millis(longest_silence(step_down));
-    // A leader that gets no responses retries infrequently, so even a reachable peer may have
-    // received nothing just before the step-down. It is therefore enough that the peer received a
-    // message at least half a timeout after the leader's longest wait for a response began.
+    // Decide whether a peer kept receiving from the leader after the responses had stopped. A
+    // leader that gets no responses retries infrequently, so even a reachable peer may have
+    // received nothing just before the step-down. Any message therefore counts if it arrived more
+    // than half a timeout after the start of the longest silence (see `longest_silence`).
     let received_from_leader = |peer: &&PeerId| {
         let mut follower_views =
             term_end.follower_views().filter(|follower| follower.member == *peer);
@@ -215,9 +218,10 @@ fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     Some((Cause::AsymmetricPartition, text))
 }
 
-/// Returns whether the old leader received a message from `peer` during a period in which `peer`
-/// received nothing from the old leader. That period is either just before the step-down, or later,
-/// when `peer` was leader and reported the old leader as unresponsive.
+/// Returns whether the link to `peer` worked in one direction only: the old leader received a
+/// message from `peer` while `peer` received nothing from the old leader. Two kinds of period are
+/// examined: the silence just before the step-down, and any later silence that `peer` reported
+/// after becoming leader itself.
 fn is_link_one_way_from_peer(
     term_end: &TermEnd<'_>,
     peer: &PeerId,
@@ -228,9 +232,9 @@ fn is_link_one_way_from_peer(
         RecordKind::PeerUnresponsive { peer, last_contact_ms }
             if *peer == term_end.old_term.leader && record.at > step_down_at =>
         {
-            // The reported silence may begin at the new leader's election. At about the same time,
-            // the old leader records that it follows the new one. Start the period earlier by the
-            // clock tolerance, so that it includes that record.
+            // The reported silence may begin when `peer` is elected. At about the same time, the
+            // old leader logs a `StartedFollowing` record. Start the period earlier by the clock
+            // tolerance, to include that record.
             Some(
                 record.at.saturating_sub(last_contact_ms + CLOCK_TOLERANCE_MS)
                     ..record.at.saturating_sub(CLOCK_TOLERANCE_MS),

@@ -79,9 +79,9 @@ impl WorkloadStats {
         self.last_acked_write_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
     }
 
-    /// Returns how often a worker received a counter value below the previous value that it
-    /// received (plus the delta, for a write). If all deltas are positive, any such response is a
-    /// consistency violation.
+    /// Returns how many responses contained a counter value that was too low. A read must return at
+    /// least the last value that the same worker received, and a write at least that value plus its
+    /// delta. If all deltas are positive, a lower value is a consistency violation.
     pub fn non_monotonic_responses(&self) -> u64 {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }

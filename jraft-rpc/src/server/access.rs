@@ -51,8 +51,8 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
     }
 }
 
-/// Returns the reason for denying a request if the client lacks `access`. On a connection without
-/// TLS, `peer` is `None` and the client has full access.
+/// Returns the reason to deny a request, or `None` if the client has `access`. On a connection
+/// without TLS, `peer` is `None` and the client has full access.
 pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Option<String> {
     let identity = &peer?.identity;
     let hint = "see `members` and `admins` in the server's TLS settings";
@@ -61,8 +61,8 @@ pub(super) fn denial_reason(peer: Option<&PeerIdentity>, access: Access) -> Opti
     (!identity.has_access(access)).then(reason)
 }
 
-/// Returns the reason for denying a request if the client's certificate is not valid for the sender
-/// that the request names.
+/// Returns the reason to deny a request that claims to come from a host for which the client has no
+/// certificate. Returns `None` if the claim is valid or is not checked.
 pub(super) fn impersonation_reason(
     peer: Option<&PeerIdentity>,
     request: &RaftRequest,

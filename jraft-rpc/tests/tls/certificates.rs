@@ -1,8 +1,9 @@
 //! Certificate verification, and the error message for each kind of invalid certificate.
 //!
-//! `issue_certificate(names)` takes the subject names and returns the `TlsFiles`.
-//! `sign` returns a `[certificate, key]` pair in PEM format, which `write_tls_files` stores as
-//! `own.pem` and `own.key`, with the trusted CAs in `ca.pem`.
+//! `issue_certificate(names)` creates a certificate with these subject names, and returns the
+//! `TlsFiles` (TLS settings) that use it. `sign` returns a `[certificate, key]` pair in PEM format,
+//! which `write_tls_files` stores as `own.pem` and `own.key`, with the trusted CAs in `ca.pem`.
+//! `start_server` returns a listening server, called `port` in the tests.
 
 use rcgen::{BasicConstraints, ExtendedKeyUsagePurpose, IsCa, date_time_ymd};
 use tokio::io::AsyncReadExt;
@@ -133,8 +134,8 @@ fn both_sides_report_untrusted_client() {
     });
 }
 
-/// An operator who runs the documented commands for creating certificates twice ends up with two
-/// different CAs of the same name.
+/// An operator may run the documented commands for creating certificates twice. The result is two
+/// different CAs with the same name.
 #[test]
 fn reports_recreated_ca_with_same_name() {
     run(async {
@@ -252,8 +253,8 @@ fn reports_name_missing_from_own_certificate() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_certificate(&["node1", "group"]);
         let net = fixture.net(&env(), files.clone());
-        // `missing_name` returns the name that clients expect for a host, if the certificate lacks
-        // that name.
+        // `missing_name(host)` returns `None` if our certificate has the name that clients expect
+        // when they connect to `host`. Otherwise it returns the expected name.
         assert_eq!(net.missing_name("node1"), None);
         assert_eq!(net.missing_name("127.0.0.1").as_deref(), Some("127.0.0.1"));
         net.change(files.server_name("group")).unwrap();

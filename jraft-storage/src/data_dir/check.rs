@@ -15,7 +15,8 @@ impl DataDir {
         }
         check_exists(&*self.disk, &self.path.join(FORMAT))?;
         let meta = FileMetaStorage::new(self.disk.clone(), self.path.join(META));
-        // A new node has no `raft_meta` yet, so it is required only once a check has seen it.
+        // A new node has no `raft_meta` yet. The file is therefore required only if an earlier call
+        // found it.
         if self.has_seen_meta {
             return check_exists(&*self.disk, meta.path());
         }

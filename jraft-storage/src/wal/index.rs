@@ -50,8 +50,8 @@ impl GroupIndex {
         self.generation
     }
 
-    /// Returns the first log index with a known file position. If it is above `first` after
-    /// recovery, the entries in between are missing from the segment files.
+    /// Returns the first log index with a known file position. If that index is above `self.first`
+    /// after recovery, the entries in between are missing from the segment files.
     pub(super) fn first_index_on_disk(&self) -> u64 {
         self.runs.front().map_or(self.next, |run| run.first)
     }

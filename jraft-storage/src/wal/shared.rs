@@ -18,7 +18,7 @@ pub(super) struct Shared {
 }
 
 pub(super) struct State {
-    /// For each group number, the index that maps the group's entries to their locations.
+    /// The entry locations of each Raft group, by the number that identifies the group in this log.
     pub(super) groups: BTreeMap<u32, GroupIndex>,
     pub(super) tail: Tail,
     /// The first failure, or a "closed" error. Once it is set, all operations return it. Nothing is
@@ -149,8 +149,8 @@ impl Tail {
     }
 
     /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
-    /// readable from memory while the write is in flight. `durable`, which is stored in the batch's
-    /// header, is the position up to which the log has been fsynced.
+    /// readable from memory while the write is in flight. `durable` is the position up to which the
+    /// log has been fsynced; it is stored in the batch's header.
     pub(super) fn seal(&mut self, durable: Position) -> Option<(u64, Arc<Vec<u8>>)> {
         if self.bytes.is_empty() {
             return None;

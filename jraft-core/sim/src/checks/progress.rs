@@ -1,17 +1,19 @@
-//! Invariants I-27 and I-28: after faults end, entries are committed again and elections terminate.
+//! Invariants I-27 and I-28 of `tests/sim/INVARIANTS.md`: after faults end, entries are committed
+//! again and elections terminate.
 //!
-//! Faults end in two phases. In the first, they end only for a quorum of the nodes. Clients keep
-//! submitting commands, and the check ignores the terms of the nodes outside that quorum. Once the
-//! quorum has a stable leader, no other node may depose that leader. In the second phase, faults
-//! end for all nodes.
+//! Faults end in two phases. In the first, they end only for a quorum of the nodes, called the
+//! healthy quorum. Clients keep submitting commands, and the check ignores the terms of the nodes
+//! outside that quorum. Once the quorum has a stable leader, no other node may depose that leader.
+//! In the second phase, faults end for all nodes.
 //!
-//! No commit is required while fewer than a quorum of voters are running, or, for the first entry
-//! (bootstrap), fewer than all voters. In the second phase, clients may be idle, so no commit is
-//! required either while the leader has committed its whole log.
+//! No commit is required while fewer than a quorum of voters are running. The first commit
+//! (bootstrap) is required only while all voters are running. In the second phase, clients may be
+//! idle, so no commit is required either while the leader has committed its whole log.
 //!
-//! The limit on the number of new terms applies only once the last message sent during the faults
-//! has arrived. Until then, that message can delay later ones on its connection, so a node may miss
-//! the leader's heartbeats and start legitimate elections.
+//! To check that elections terminate, the number of new terms is limited. Counting starts only once
+//! the last message sent during the faults has arrived. Until then, that message can delay later
+//! ones on its connection, so a node may miss the leader's heartbeats and start legitimate
+//! elections.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -25,9 +27,8 @@ const MAX_NEW_TERMS: u64 = 10;
 /// Maximum number of election timeouts until the next commit, if all members have the same
 /// priority.
 const MAX_TIMEOUTS: u64 = 10;
-/// The number of additional election rounds for which a member with priority 0 waits before it
-/// campaigns, after all other members have had their chance. This check allows two election
-/// timeouts per round.
+/// A member with priority 0 campaigns only after all other members have had their turn and this
+/// many additional election rounds have passed. This check allows two election timeouts per round.
 const PRIORITY_0_EXTRA_ROUNDS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the
@@ -40,10 +41,11 @@ struct Window {
     started_at: u64,
     /// The number of committed entries at the start of the period.
     initial_commit_count: usize,
-    /// The highest term when the last message sent during the faults arrived.
+    /// The term from which new terms are counted: the highest term at the time when the last
+    /// message sent during the faults arrived.
     baseline_term: Term,
-    /// The nodes for which faults have ended in the first phase. Empty in the second phase, in
-    /// which all nodes are healthy.
+    /// In the first phase, the nodes of the healthy quorum. Empty in the second phase, in which all
+    /// nodes are healthy.
     quorum: Vec<usize>,
     /// The highest term in the healthy quorum at the time when its leader became stable.
     stable_term: Option<Term>,
@@ -126,8 +128,8 @@ impl Check for Progress {
         let has_quorum = is_quorum(conf, is_up) && !is_bootstrap_blocked;
         let is_fully_committed =
             view.role().is_leader_like() && view.committed() == view.last_log().index;
-        // A leader with nothing left to commit is excused only in the second phase, in which
-        // `window.quorum` is empty.
+        // In the first phase, clients keep submitting commands, so even a leader that has committed
+        // its whole log must commit more. `window.quorum` is empty only in the second phase.
         let is_commit_optional = !has_quorum || is_fully_committed && window.quorum.is_empty();
         if is_commit_optional || facts.committed.len() > window.initial_commit_count {
             (window.started_at, window.initial_commit_count) = (facts.now, facts.committed.len());
@@ -299,6 +301,7 @@ mod tests {
 
     #[test]
     fn healthy_quorum_must_commit_despite_idle_leader() {
+        // In the first phase, the deadline applies even if the leader has committed its whole log.
         let mut world = healthy_quorum_world();
         world.advance_ms(16_999);
         (0..2).for_each(|_| world.inspect(0, &leader(9)).unwrap());

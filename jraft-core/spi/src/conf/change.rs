@@ -110,7 +110,8 @@ impl ConfigurationChange {
     /// - Any error of [`Configuration::check`] for the result.
     pub fn apply(&self, current: &Configuration) -> Result<Configuration, ConfigurationError> {
         let new = self.apply_edit(current)?;
-        // Check only new members, so that an existing member with an invalid port can be removed.
+        // Validate the ports of new members only. An existing member with an invalid port must not
+        // block changes, such as its own removal.
         let is_member = |peer: &&PeerId| current.contains(peer) || current.is_learner(peer);
         for peer in new.peers().iter().chain(new.learners()).filter(|peer| !is_member(peer)) {
             peer.clone().validate_port().map_err(ConfigurationError::InvalidPort)?;

@@ -9,6 +9,9 @@ use super::{
     value::{Any, JAVA_INT_MAX, OrMinusOne},
 };
 
+// Each option is written as `name: type = default, valid values`. A `because` clause gives the
+// reason for the valid range, `no_effect` gives the reason why an option is ignored, and `parts`
+// lists the nested sections.
 options! {
     /// All options of a node, including the [`raft`](Self::raft) and [`rpc`](Self::rpc) sections.
     ///
@@ -34,8 +37,8 @@ options! {
         /// use the priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft:
         /// -1).
         election_priority: i32 = -1, OrMinusOne(0..=JAVA_INT_MAX);
-        /// Ignored. In SOFAJRaft, this is the minimum amount by which a failed election lowers the
-        /// target priority, which is the priority that a node needs to campaign (SOFAJRaft: 10).
+        /// Ignored. In SOFAJRaft, a node campaigns only if its priority reaches a target priority.
+        /// Each failed election lowers that target by at least this amount (SOFAJRaft: 10).
         decay_priority_gap: u32 = 10, 0..=JAVA_INT_MAX, no_effect "the target priority always drops to the next lower priority among the members";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
@@ -57,9 +60,9 @@ options! {
         /// The maximum lag at which a new peer counts as caught up and joins the configuration
         /// (entries; SOFAJRaft: 1000).
         catchup_margin: u64 = 1000, 0..=JAVA_INT_MAX;
-        /// Skips fetching snapshot files that this node already has, in its last snapshot or from
-        /// an interrupted fetch. Must also be set on the leader, which then computes the SHA-256
-        /// hashes by which the files are compared (SOFAJRaft: false).
+        /// When downloading a snapshot, skips the files that this node already has from its last
+        /// snapshot or from an interrupted download. Must also be set on the leader, which then
+        /// computes the SHA-256 hashes by which the files are compared (SOFAJRaft: false).
         filter_before_copy_remote: bool = false, Any;
         /// Rejects admin requests, such as membership changes and leadership transfers (SOFAJRaft:
         /// false).
@@ -72,10 +75,10 @@ options! {
         /// Where the state machine runs: `thread` for a dedicated worker thread, or `inline` for
         /// the node's event loop (not in SOFAJRaft).
         apply_mode: ApplyMode = ApplyMode::Thread, Any;
-        /// How long a node keeps applying accepted tasks during shutdown. The remaining tasks get
-        /// an unknown outcome, and are applied after the next start if they commit. A leader first
-        /// transfers leadership, which may take up to 2 more seconds (milliseconds; not in
-        /// SOFAJRaft).
+        /// How long a node keeps applying accepted tasks (proposals) during shutdown. The remaining
+        /// tasks get an unknown outcome, and are applied after the next start if they commit. A
+        /// leader first transfers leadership, which may take up to 2 more seconds (milliseconds;
+        /// not in SOFAJRaft).
         shutdown_timeout_ms: u64 = 5000, 0..=JAVA_INT_MAX;
         parts {
             /// Replication, log and snapshot options.
@@ -114,8 +117,8 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Returns warnings for valid options that weaken a guarantee, conflict with each other, or
-    /// differ from their default but have no effect.
+    /// Returns a warning for each valid option that weakens a guarantee, conflicts with another
+    /// option, or was changed from its default although it has no effect.
     pub fn warnings(&self) -> Vec<OptionWarning> {
         let mut warnings = Vec::new();
         self.warn_about_risks(&mut warnings);

@@ -49,8 +49,8 @@ impl ReadIndex {
             return Self { state: ReadState::Ready(index), node: Arc::clone(node) };
         }
         let (sender, receiver) = oneshot::channel();
-        // `Reader::new` counts the read as pending. If the maximum number of reads is already
-        // pending, it fails and returns the sender.
+        // `Reader::new` increments the number of pending reads. If that number is already at its
+        // maximum, the call fails and gives `sender` back.
         match Reader::new(sender, option, &node.readers.pending, node.readers.max_pending) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
@@ -105,7 +105,8 @@ impl NodeImpl {
         (index <= self.view.applied()).then_some(index)
     }
 
-    /// Delivers a read index or an error. Local readers first wait until the index is applied.
+    /// Delivers a read index or an error to local readers and to the followers that requested it.
+    /// Local readers first wait until the index is applied.
     pub(in crate::node) fn respond_to_reads(
         self: &Arc<Self>,
         responders: Vec<ReadResponder>,
@@ -155,7 +156,8 @@ impl NodeImpl {
         parked.push_back(parked_batch);
         let is_first = parked.len() == 1;
         drop(parked);
-        // The task that expires parked reads exits when none remain, so start a new one.
+        // The task that expires parked reads exits when none remain, so the first parked batch must
+        // start a new task.
         if is_first {
             let node = Arc::downgrade(self);
             let env = self.env.clone();
@@ -175,7 +177,8 @@ impl NodeImpl {
         let now = self.env.clock.now();
         let mut expired = Vec::new();
         let mut parked = self.readers.parked.lock();
-        // A batch without strong references is finished: its `on_applied` callback is gone.
+        // Also remove finished batches. Such a batch has no strong references, because its
+        // `on_applied` callback has been dropped.
         while let Some((_, read_index, batch)) = parked
             .pop_front_if(|(deadline, _, batch)| *deadline <= now || batch.strong_count() == 0)
         {

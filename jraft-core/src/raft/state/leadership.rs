@@ -1,8 +1,8 @@
 //! The state that exists only while a node is the leader.
 //!
-//! In SOFAJRaft a replicator has its own lock, can outlive its term, and must check for that before
-//! each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped as
-//! soon as the node steps down.
+//! In SOFAJRaft, a replicator has its own lock and can outlive its term, so it must check its term
+//! before each send. Here `Leadership` owns the replicators and the ballot box, so they are dropped
+//! as soon as the node steps down.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -51,12 +51,13 @@ pub(crate) struct Leadership {
     pub(crate) change: Option<Box<Change>>,
     /// The incarnations (data directory IDs) that peers reported in this term.
     pub(crate) incarnations: Incarnations,
-    /// Voters that lost their data. They do not count toward a quorum until the leader readmits
-    /// them, that is, records their new incarnation in a configuration entry.
+    /// Voters that lost their data. Such a voter does not count toward a quorum until it is
+    /// readmitted: the leader must first write the voter's new incarnation to a configuration
+    /// entry.
     pub(crate) awaiting_readmission: Vec<PeerId>,
-    /// Callers that requested a membership change whose target equals the current configuration,
-    /// for example by replacing a member with itself after it lost its data. They receive a
-    /// response once `awaiting_readmission` is empty.
+    /// Callers that wait for a readmission. A caller requests one with a membership change that
+    /// leaves the configuration unchanged, for example by replacing a member with itself. They
+    /// receive a response once `awaiting_readmission` is empty.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) earliest_readmission_at: MonoTime,
@@ -172,8 +173,8 @@ impl Leadership {
         smallest_limit.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
     }
 
-    /// Returns the index of this leader's first entry when `committed` first reaches it, and `None`
-    /// otherwise.
+    /// Returns the index of this leader's first entry if `committed` has reached it. The index is
+    /// returned only once; all other calls return `None`.
     pub(crate) fn take_first_own_index_if_committed(
         &mut self,
         committed: LogIndex,
@@ -253,8 +254,8 @@ pub(crate) struct Transfer {
 /// The stage of a [`Transfer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TransferStage {
-    /// The target has not reached `catch_up_index`, or later entries have not been sent to it. The
-    /// leader serves normally.
+    /// The target has not yet reached `catch_up_index`, or the entries after that index have not
+    /// all been sent to it. The leader still accepts proposals.
     CatchingUp,
     /// The leader rejects new proposals, and waits until the pending entries are committed and have
     /// reached the target. This stage and the next are limited to one election timeout in total.

@@ -1,7 +1,8 @@
 //! Stalled disks and state machines, busy peers, and commit broadcasts in an idle group.
 //!
-//! `group.propose(node, count)` proposes `count` tasks on a node, and `group.settle()` delivers
-//! messages until none is in flight.
+//! `Group::new(n)` creates `n` nodes, numbered from 0. `group.propose(node, count)` proposes
+//! `count` tasks on a node, `group.fire(node, timer)` expires one of a node's timers, and
+//! `group.settle()` delivers messages until none is in flight.
 
 use std::time::Duration;
 
@@ -245,8 +246,8 @@ fn commit_broadcast_skips_followers_receiving_entries() {
 }
 
 /// Simulates a stuck state machine call on node `i`. For each value in `seconds`, runs the group
-/// for one second, and then reports to the node that the call has been running for that many
-/// seconds. Returns the values at which the node logs a warning.
+/// for one second, and then reports that value to the node as the duration of the call so far.
+/// Returns the values at which the node logs a warning.
 fn report_stuck_call(group: &mut Group, i: usize, seconds: std::ops::Range<u64>) -> Vec<u64> {
     let mut logged_at = Vec::new();
     for second in seconds {

@@ -1,8 +1,9 @@
 //! A group of `NodeState`s with a network, disks and a clock that the test controls.
 //!
-//! [`Group`] executes effects as the node driver does, one node at a time, and checks the
-//! invariants after every step. By default each write is durable when the call returns; see
-//! [`Group::pause_disk`].
+//! A *step* is one call of a `NodeState` handler. It produces *effects*, such as disk writes and
+//! messages. [`Group`] executes the effects as a real node's event loop does, one node at a time,
+//! and checks the invariants after every step. By default each write is durable when the call
+//! returns; see [`Group::pause_disk`].
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -43,7 +44,8 @@ pub(super) struct Call {
 /// A pending log read for a lagging peer.
 pub(super) struct LogRead {
     pub(super) peer: PeerId,
-    /// The version of the peer's replicator, which is used to detect a stale read.
+    /// The version of the peer's replicator when the read started. If the replicator has been reset
+    /// since then, the read is stale.
     pub(super) version: Version,
     pub(super) from: LogIndex,
     pub(super) limit: ReadLimit,
@@ -238,8 +240,9 @@ impl Group {
         self.crash(i);
         self.members[i].disk = Disk::default();
         self.members[i].has_lost_data = true;
-        // A node that has a directory ID gets a new one; 0 stays 0. Multiplying keeps the IDs of
-        // different nodes distinct. A large ID is increased by addition instead, to avoid overflow.
+        // Give the empty disk a new directory ID. Multiplying keeps the IDs of different nodes
+        // distinct, and leaves 0 (no ID) unchanged. A large ID is increased by addition instead, to
+        // avoid overflow.
         let directory_id = self.members[i].directory_id;
         self.members[i].directory_id =
             if directory_id < 1 << 40 { directory_id * 10 } else { directory_id + 7 };
@@ -450,6 +453,7 @@ impl Group {
         self.net.push_back(Packet { from, to, payload: Payload::Response(response), ..packet });
     }
 
+    /// Applies the entries up to `upto`: first the index range `from_disk`, and then `slices`.
     fn apply(
         &mut self,
         i: usize,

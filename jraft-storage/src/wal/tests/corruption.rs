@@ -1,9 +1,9 @@
 //! Tests that corrupt bytes are either rejected or discarded as a torn tail, and never returned as
 //! an entry.
 //!
-//! A *watermark* is the position, stored in each batch header, up to which the log had been fsynced
-//! when that batch was written. Damage before a watermark is corruption, and damage after all
-//! watermarks is a torn tail.
+//! Each batch header stores a *watermark*: the position up to which the log had been fsynced when
+//! that batch was written. Damage before a watermark is corruption, and damage after all watermarks
+//! is a torn tail.
 //!
 //! The tests edit raw bytes (see `FORMAT.md`). A segment has a 64-byte header, and its first batch
 //! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTGRP`, and holds the
@@ -40,14 +40,15 @@ fn offsets_to_corrupt(disk: &SimDisk, path: &Path) -> Vec<usize> {
         .collect()
 }
 
-/// Returns the disk of a log that has three segments and was not closed, the log's entries, and the
-/// last index covered by a watermark. The last batch is fsynced, but no later batch exists whose
-/// watermark would cover it.
+/// Writes a log with three segments, and does not close it. Returns the disk, the entries, and the
+/// last index covered by a watermark. The last batch is fsynced, but no watermark covers it,
+/// because no batch follows it.
 fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     let mut written = entries(1..=3, 1);
     written.push(configuration(4, 1));
+    // The arguments of `sized_entry` are the index, the term and the payload size.
     written.push(sized_entry(5, 1, 3000));
     written.push(sized_entry(6, 2, 3000));
     written.push(sized_entry(7, 2, 800));
@@ -131,7 +132,7 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
     let (disk, written) = closed_log();
     for path in segments(&disk) {
         for offset in offsets_to_corrupt(&disk, &path) {
-            // The number is `min_entries`: all 9 entries must be recovered if the log opens.
+            // If the log opens, it must have all 9 entries.
             opens_after_change(&disk, &path, &written, 9, &|bytes| bytes[offset] ^= 0x80);
         }
     }
@@ -139,8 +140,8 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
 
 #[test]
 pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
-    // Zeroing can erase the watermarks that would reveal the damage, so the log may open with
-    // entries missing. Even then, all recovered entries must be correct.
+    // Zeroing can erase the watermarks that would reveal the damage, so the log may open with as
+    // few as 4 entries. Even then, all recovered entries must be correct.
     let (crashed, written, _) = crashed_log();
     let (closed, closed_entries) = closed_log();
     for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
@@ -197,7 +198,7 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     for path in segments(&disk) {
         for offset in (0..disk.bytes(&path).len() - 512).step_by(512) {
             // One sector can hold two batches. Damage to it then also destroys the second batch's
-            // watermark, so both batches are discarded as a torn tail.
+            // watermark, so both batches are discarded as a torn tail, and only 6 entries remain.
             opens_after_change(&disk, &path, &written, 6, &|bytes| {
                 bytes[offset..offset + 512].fill(0)
             });
@@ -281,8 +282,9 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // Zeroing erases all watermarks. The segment's first batch is nevertheless known to have been
-    // durable, because otherwise compaction would not have removed the earlier segments.
+    // Zeroing erases all watermarks. Recovery can still tell that the segment's first batch was
+    // durable: compaction removed the earlier segments, which it does only after that batch is
+    // durable.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
     let error = open(&disk).err().unwrap();
     assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");

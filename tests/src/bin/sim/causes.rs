@@ -58,8 +58,8 @@ pub(crate) fn run(args: &CausesArgs, threads: usize) -> Result<bool, String> {
 }
 
 fn print_result(seed: u64, result: &CauseResult) {
-    // The expected and the reported reason why the group had no leader during the fault. `None`
-    // means that it had a leader.
+    // Why the group had no leader during the fault: the expected cause and the reported cause.
+    // `None` means that the group had a leader.
     let [expected, reported] = result.no_leader_causes;
     if reported != expected {
         outln!(

@@ -67,9 +67,9 @@ struct Transition<'a> {
 /// its operation.
 ///
 /// If every addition is 1, this function finds all violations, so it can be used to cross-check the
-/// search. In that case, the returned totals determine the order of the completed operations, and
-/// each gap between them must be filled by additions with unknown outcome, earliest invocation
-/// first.
+/// search. In that case, the returned totals determine the order of the completed operations. Any
+/// totals that those operations skip must come from additions with unknown outcome, taken in the
+/// order of their invocation.
 pub(super) fn check_totals(history: &[Op]) -> Result<(), Vec<String>> {
     let mut transitions = Vec::new();
     for operation in history {

@@ -71,6 +71,7 @@ impl Wake for TaskWaker {
 /// The execution state of a node.
 #[derive(Clone, Debug, Default)]
 struct NodeRunState {
+    /// The [`ProcessId::epoch`] of the node's latest process, or 0 if the node never started.
     epoch: u64,
     is_up: bool,
     is_paused: bool,
@@ -111,6 +112,7 @@ const DISK_TASKS: [&str; 6] =
     ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
 
 impl NodeRunState {
+    /// Returns whether a pause or a disk stall prevents the task with the given name from running.
     fn blocks(&self, task: &str) -> bool {
         self.is_paused || self.stalled_since.is_some() && DISK_TASKS.contains(&task)
     }
@@ -379,7 +381,8 @@ impl Executor {
         self.polls.load(Ordering::Relaxed)
     }
 
-    /// Runs one event, polls one task, or advances the time, but not past `limit`.
+    /// Runs one event, polls one task, or advances the time. When nothing is ready, the time
+    /// advances at most to `limit`, in nanoseconds since the start of the run.
     pub fn step(self: &Arc<Self>, limit: u64) -> StepOutcome {
         if let Some(callback) = self.take_due_event() {
             callback();

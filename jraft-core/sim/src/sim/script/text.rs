@@ -1,4 +1,4 @@
-//! Parses and prints the script format.
+//! Parses and prints simulator scripts: text files that contain commands and their expected output.
 
 use std::fmt;
 

@@ -26,6 +26,8 @@ fn state_at_term(term: u64) -> NodeState {
     NodeState::new(setup, recovered_state, MonoTime::ZERO)
 }
 
+/// Creates the shared cell that holds a node's published status. `ViewCell::publish` updates the
+/// status and returns the watchers to wake.
 fn new_view() -> Arc<ViewCell> {
     Arc::new(ViewCell::new(NodeStatus::new(id().group, id().peer), Arc::default()))
 }

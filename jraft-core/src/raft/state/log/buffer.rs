@@ -104,10 +104,9 @@ impl BatchSizer {
 struct BufferedSlice {
     slice: EntrySlice,
     bytes: usize,
-    /// The wire encoding of this slice, shared by the requests that carry it. The encoding contains
-    /// a copy of the payloads, and the `bytes` field does not count that copy. `SharedEncoding` is
-    /// therefore a weak reference, so that the copy is freed when the last of those requests is
-    /// dropped.
+    /// The wire encoding of this slice, shared by the requests that carry the slice. The encoding
+    /// contains a copy of the payloads, which the `bytes` field does not count. `SharedEncoding` is
+    /// therefore a weak reference: the copy is freed when the last of those requests is dropped.
     encoding: SharedEncoding,
 }
 
@@ -116,7 +115,8 @@ struct BufferedSlice {
 pub(crate) struct LogBuffer {
     slices: VecDeque<BufferedSlice>,
     bytes: usize,
-    /// The last batch that was built by copying, cached for the next peer.
+    /// The last batch that `batch` had to build from copies of the entries. It is cached because
+    /// the next peer usually needs the same batch.
     last_built: Option<EntryBatch>,
 }
 

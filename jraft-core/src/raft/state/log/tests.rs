@@ -8,6 +8,7 @@ fn entry(index: u64, term: u64) -> LogEntry {
     LogEntry::data(LogId::new(LogIndex(index), Term(term)), vec![1].into())
 }
 
+/// Returns a configuration entry with the given log ID and comma-separated voters.
 fn conf((index, term): (u64, u64), peers: &str) -> ConfigurationEntry {
     let id = LogId::new(LogIndex(index), Term(term));
     ConfigurationEntry::new(id, peers.parse().unwrap(), Default::default())

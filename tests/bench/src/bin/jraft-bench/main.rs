@@ -1,8 +1,8 @@
 //! `jraft-bench`: one member of a benchmark group.
 //!
-//! It starts, generates load, writes sequence numbers into its payloads and exits in the same way
-//! as the SOFAJRaft program in `tests/interop/java`, so the two programs can be members of one
-//! group.
+//! It behaves like the SOFAJRaft program in `tests/interop/java`: startup, load generation, the
+//! sequence numbers in the payloads and shutdown are the same. The two programs can therefore be
+//! members of one group.
 
 mod args;
 mod load;
