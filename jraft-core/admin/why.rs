@@ -112,6 +112,8 @@ impl Evidence {
         };
         let json = json!({ "no_leader": no_leader, "changes": changes, "missing": self.missing });
         let output = Output::new(text + &self.missing_lines(), json);
+        // The exit code shows whether a cause could not be determined, or else whether records are
+        // missing.
         if diagnoses().any(|diagnosis| diagnosis.code == Cause::Unknown) {
             return Output { exit_code: EXIT_UNKNOWN, ..output };
         }

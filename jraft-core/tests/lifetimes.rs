@@ -41,6 +41,7 @@ impl StateMachine for SlowShutdown {
 
     fn on_shutdown(&mut self) {
         self.stopping_tx.try_send(()).expect("the test must be receiving");
+        // `block` simulates a blocking wait on virtual time. It requires `blocking_runtime`.
         block(self.release_rx.recv()).expect("the test must release the shutdown");
     }
 }
@@ -72,7 +73,8 @@ fn cancelled_start_leaks_no_node() {
     in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
         let (node_tx, node_rx) = oneshot::channel();
-        // The processor factory is only a way to obtain the `Node` before `start` returns.
+        // The test needs the `Node` before `start` returns, and obtains it from the closure passed
+        // to `user_processor`. The processor itself is not used.
         let starting_builder = builder(&runtime, &network).user_processor(move |node: &Node| {
             node_tx.send(node.clone()).unwrap();
             UnusedProcessor

@@ -50,6 +50,7 @@ async fn call(raw_client: &mut RawClient, request: &[u8]) -> Option<String> {
     }
 }
 
+/// Sends a ping, and returns whether the server responded instead of closing the connection.
 async fn is_open(raw_client: &mut RawClient) -> bool {
     call(raw_client, &ping()).await.is_some()
 }
@@ -107,6 +108,7 @@ fn new_client_waits_while_all_slots_are_busy() {
         let mut waiting_client = server.connect_raw().await;
         waiting_client.send(&ping()).await;
         let waiting_client = spawn(async move {
+            // `frame` waits for the next frame, and returns `None` if the connection is closed.
             assert!(waiting_client.frame().await.is_some());
         });
         wait_ms(30_000).await;

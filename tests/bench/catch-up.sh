@@ -14,7 +14,9 @@
 #                      default sets a limit because the members share a disk and CPUs.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
-. tests/interop/lib.sh # defines `stop SIGNAL`, which kills $pids and removes $data
+# The library defines $programs (the directory of the binaries), `stop SIGNAL` (kills $pids and
+# removes $data), and `median_field NAME JSON` (for a single result, prints the field NAME).
+. tests/interop/lib.sh
 case ${1:-} in
   -h | --help) print_help tests/bench/catch-up.sh; exit ;;
 esac
@@ -45,18 +47,18 @@ echo "| three processes, 16 bytes, $in_flight in flight | ops/s | p50 us | p99 u
 echo "| - | -: | -: | -: | -: |"
 data=$(new_dir catch-up)
 for port in "${ports[@]}"; do start "$port" --warmup 2 --seconds 10; done
-line=$(wait_for_result 60); stop -TERM
-print_row "maximum load" "$line"
-rate=$(($(median_field ops_per_s "$line") / 2))
+result=$(wait_for_result 60); stop -TERM
+print_row "maximum load" "$result"
+half_load_ops_per_s=$(($(median_field ops_per_s "$result") / 2))
 
 data=$(new_dir catch-up)
-for port in "${ports[@]}"; do start "$port" --warmup 2 --seconds 40 --rate "$rate"; done
-line=$(wait_for_result 80); stop -TERM
-print_row "half load" "$line"
+for port in "${ports[@]}"; do start "$port" --warmup 2 --seconds 40 --rate "$half_load_ops_per_s"; done
+result=$(wait_for_result 80); stop -TERM
+print_row "half load" "$result"
 
 log "running two members until a snapshot of $mib MiB has compacted the log"
 data=$(new_dir catch-up)
-args=(--warmup 60 --seconds 40 --rate "$rate" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
+args=(--warmup 60 --seconds 40 --rate "$half_load_ops_per_s" --snapshot-secs 25 --state-mib "$mib" --set log_retention_bytes=0
   --set "snapshot_bytes_per_sec=$snapshot_rate_limit")
 for port in "${ports[@]:0:2}"; do start "$port" "${args[@]}"; done
 sleep 62 # the warmup takes 60 s, so the third member starts just after the measurement begins
@@ -64,8 +66,8 @@ late_port=${ports[2]} start_ns=$(date +%s%N)
 start "$late_port" "${args[@]}"
 until compgen -G "$data/$late_port/snapshot/snapshot_*" >/dev/null || [ $(($(date +%s%N) - start_ns)) -gt 120000000000 ]; do sleep 0.1; done
 install_ms=$((($(date +%s%N) - start_ns) / 1000000))
-line=$(wait_for_result 120)
-print_row "half load, while the third member installs $mib MiB" "$line"
+result=$(wait_for_result 120)
+print_row "half load, while the third member installs $mib MiB" "$result"
 echo
 echo "The third member received its first snapshot after $install_ms ms. Snapshots installed: $(grep -c 'installed snapshot; last' "$data/$late_port.err")."
 stop -TERM

@@ -40,7 +40,8 @@ fn read(file: &str) -> String {
     fs::read_to_string(root().join(DIR).join(file)).unwrap()
 }
 
-/// Reports the metric names in `text` that are not exported.
+/// Returns a finding for each metric name in `text` that is not exported. The tests use
+/// `assert_clean` to assert that there are no findings.
 fn unknown_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
     let is_known = |word: &str| {
         metrics.iter().any(|metric| match word.strip_prefix(metric.name.as_str()) {

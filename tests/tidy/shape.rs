@@ -1,7 +1,8 @@
 //! Checks file and function lengths, module docs and public signatures.
 //!
-//! Each test runs a check on the repository, and then tests the check itself:
-//! `assert_finds(n, path, text, check)` asserts that it reports `n` findings for a sample file.
+//! Each test runs a check on the repository, and asserts with `assert_clean` that there are no
+//! findings. It then tests the check itself: `assert_finds(n, path, text, check)` asserts that
+//! `check` reports `n` findings for a sample file.
 
 use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};

@@ -13,9 +13,9 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether the encoded state has been decoded successfully once, after which later snapshots
-    /// skip that check. Some types cannot deserialize their own output, which would otherwise go
-    /// unnoticed until a snapshot is loaded.
+    /// Whether a saved state has been decoded successfully. Some types cannot deserialize their own
+    /// output, which would go unnoticed until a snapshot is loaded. Each snapshot is therefore
+    /// decoded as a test, until this flag is set.
     is_decoding_verified: Arc<AtomicBool>,
 }
 
@@ -50,8 +50,8 @@ impl<A: App> StateMachine for AppMachine<A> {
         let save_with = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
-                // A hash check saves the state only to compare its hash with those of other
-                // members.
+                // In a hash check, the state is saved only so that the members can compare its
+                // hash. The comparison needs a deterministic encoding.
                 if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
                     return Err(ApplyError::new(UNSTABLE_ENCODING));
                 }

@@ -39,7 +39,8 @@ struct StopOnDrop(Arc<Member>);
 pub(super) struct Member {
     pub(super) node: Node,
     pub(super) runtime: Runtime,
-    /// Keeps the workers that write and read the log alive until this node has stopped.
+    /// The workers that write and read the log. This reference keeps them running until the node
+    /// has stopped.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
     pub(super) listener: Mutex<Option<ListenerRegistration>>,
     /// Whether the resources have been released. The lock is held throughout the release, so
@@ -73,8 +74,8 @@ impl<H> RaftGroupService<H> {
     /// Shuts the node down gracefully.
     ///
     /// Transfers leadership, rejects new tasks, completes pending ones, then fsyncs, closes and
-    /// unlocks the storage. Call it on a termination signal: the transfer saves the clients of
-    /// other members from waiting for an election timeout.
+    /// unlocks the storage. Call it on a termination signal: with the transfer, the clients of
+    /// other members do not have to wait for an election timeout.
     ///
     /// # Cancel safety
     /// If the future is dropped, the shutdown continues in the background.

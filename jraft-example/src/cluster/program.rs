@@ -76,6 +76,7 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     match result {
         None => Ok(ExitCode::from(INTERRUPTED)),
         Some(Ok(true)) => Ok(stopped.map(|()| ExitCode::SUCCESS)?),
+        // The checks failed, or the job returned an error.
         Some(failure) => {
             harness.cluster.keep_dir();
             let dir = harness.cluster.dir().display();

@@ -40,8 +40,9 @@ pub(crate) struct BoltClient {
 }
 
 impl BoltClient {
-    /// Creates a client. `observed_addrs` holds the source addresses of recent vote requests, which
-    /// the client tries before it tries a member's host name.
+    /// Creates a client. `observed_addrs` holds the IP addresses from which members recently sent
+    /// vote requests. To connect to such a member, the client tries its observed address before its
+    /// host name.
     pub(crate) fn new(
         env: Env,
         net: Arc<dyn Net>,

@@ -76,6 +76,8 @@ fn forward_to_node(connection: &Arc<Connection>, request: &RequestFrame, mut mes
     }
     if let RaftRequest::RequestVote(vote) = &message {
         let Context { env, observed_addrs, .. } = &*connection.context;
+        // Remember the candidate's IP address, in case its DNS record is stale. In Raft requests,
+        // the field `server` is the sender.
         observed_addrs.record(vote.server.endpoint(), &connection.client_addr, env.clock.now());
     }
     // Whether the response must follow the responses to earlier requests between the same peers.

@@ -79,6 +79,8 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
         if line.trim().is_empty() || line.starts_with('#') {
             continue;
         }
+        // The indentation determines the meaning of a line: 0 spaces start a mutant, 2 give a
+        // detector or the file of an edit, and 4 or more give the text of that edit.
         let depth = line.len() - line.trim_start().len();
         let parsed = match (depth, mutants.last_mut()) {
             (0, _) => line.split_once(": ").map(|(name, description)| {

@@ -52,9 +52,9 @@ impl TestHost {
         })
     }
 
-    /// Sends `payload` to `service` as a forwarded request, as any peer that can reach its port
-    /// could. A valid payload is a two-byte header (version 1, flags 0) followed by a MessagePack
-    /// command.
+    /// Sends `payload` to `service` as a forwarded request. Any peer that can reach the port could
+    /// send such a request. A valid payload is a two-byte header (version 1, flags 0) followed by a
+    /// MessagePack command.
     async fn forward_payload<A: App>(
         &self,
         service: &RaftGroupService<AppHandle<A>>,

@@ -1,8 +1,8 @@
 //! The public API of a node (SOFAJRaft's `Node` interface), and the entry point for its RPCs.
 //!
-//! Calls run on the caller's thread, and never modify the Raft state themselves. A call either
-//! reads (the Raft state, or the status that the event loop publishes), or queues work for the
-//! event loop and waits for the result.
+//! Calls run on the caller's thread, and never modify the Raft state themselves. Some calls only
+//! read the Raft state or the status that the event loop publishes. The others queue work for the
+//! event loop and wait for the result.
 
 pub(crate) mod admin_error;
 pub(crate) mod cli;

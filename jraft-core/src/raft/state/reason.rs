@@ -15,8 +15,8 @@ use jraft_spi::{
 
 use crate::node_status::Role;
 
-/// The error code for a request with another cluster ID. No other rejection of a vote request uses
-/// it, so a candidate can recognize the mismatch.
+/// The error code for a request whose cluster ID differs from the receiver's. No other rejection of
+/// a vote request uses this code, so a candidate can recognize the mismatch.
 pub(in crate::raft) const CLUSTER_ID_MISMATCH: RaftError = RaftError::ESTALE;
 
 /// Why a role changed, or why an operation failed.
@@ -296,8 +296,8 @@ impl Reason {
     }
 
     /// Returns whether a leader that steps down for this reason sends TimeoutNow to the most
-    /// suitable follower. Without it, no follower would campaign until an election timeout has
-    /// passed.
+    /// suitable follower. Without TimeoutNow, the followers would wait for an election timeout
+    /// before they campaign.
     pub(crate) const fn sends_timeout_now(&self) -> bool {
         matches!(self, Self::Shutdown | Self::Removed | Self::Failed(_) | Self::DiskStalled { .. })
     }

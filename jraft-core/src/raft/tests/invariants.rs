@@ -107,6 +107,7 @@ impl InvariantChecker {
         assert!(term >= before.term, "I-6: the term of {i} decreased");
         assert!(state.committed() >= before.committed, "I-6: the commit index of {i} decreased");
         assert!(state.committed() <= last, "I-6: {i} committed beyond its log");
+        // `is_leader_like` also covers a leader that is transferring leadership.
         let was_leader =
             before.role.is_leader_like() && term == before.term && role.is_leader_like();
         assert!(!was_leader || last >= before.last, "I-2: leader {i} shortened its log");
@@ -159,7 +160,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that no node in an older term than leader `i` holds a lease (I-25).
+    /// Checks that no node holds a lease in a term older than that of leader `i` (I-25).
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
@@ -225,8 +226,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that entries with the same index and term also have the same payload, and follow
-    /// entries of the same term (I-3).
+    /// Checks log matching (I-3): if two entries have the same index and term, their payloads are
+    /// equal, and so are the terms of their preceding entries.
     pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
         if self.has_several_groups {
             return;
@@ -322,8 +323,9 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that node `i` has persisted its vote for the candidate in `request` (I-13), and has
-    /// not voted for another one in that term (I-9). `kind` names the message in a failure.
+    /// Checks that node `i` has persisted its vote for the candidate `request.server` (I-13), and
+    /// has not voted for another candidate in that term (I-9). `kind` describes the outgoing
+    /// message, for the assertion text.
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let is_durable =

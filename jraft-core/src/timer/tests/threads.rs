@@ -167,6 +167,7 @@ fn concurrent_stop_counts_pending_jobs() {
             let (driver, dropped_jobs) = (driver.clone(), dropped_jobs.clone());
             let (runs_at_stop, runs) = (runs_at_stop.clone(), runs.clone());
             Box::new(move || {
+                // `stop` returns the number of pending jobs that it discarded.
                 dropped_jobs.add(driver.stop());
                 runs_at_stop.add(runs.get());
             })

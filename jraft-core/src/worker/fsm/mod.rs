@@ -59,6 +59,7 @@ pub(crate) trait FsmHost: Send + Sync {
 pub(crate) struct FsmWorker {
     pub(super) machine: Box<dyn StateMachine>,
     pub(super) host: Arc<dyn FsmHost>,
+    /// The queue of the node's event loop, to which this worker sends events.
     pub(super) inbox: Arc<Inbox>,
     /// The handle through which other threads queue commands for this worker.
     handle: Arc<FsmThread>,
@@ -163,6 +164,7 @@ impl FsmWorker {
 
     /// Completes a task: runs its closure `done`, and drops the application's `context` for it.
     pub(super) fn complete(&self, done: Option<Done>, context: Option<Context>, outcome: Outcome) {
+        // `sim_point!` marks a place at which the simulator can crash the node.
         sim_point!("before closure");
         if matches!(outcome, Outcome::Unknown(_)) {
             self.host.record_unknown_outcome();

@@ -64,8 +64,7 @@ impl TlsFiles {
         }
     }
 
-    /// Lists the certificates that count as members. Default: every certificate signed by a trusted
-    /// CA.
+    /// Sets which certificates count as members. Default: every certificate signed by a trusted CA.
     ///
     /// Each entry is a subject alternative name: a DNS name, an IP address or a URI. A URI that
     /// ends in `*`, such as `spiffe://prod/orders/*`, matches by prefix. DNS names are compared
@@ -79,8 +78,8 @@ impl TlsFiles {
         self
     }
 
-    /// Lists the certificates that may reconfigure groups, in the format of [`Self::members`].
-    /// Default: every member.
+    /// Sets which certificates may reconfigure groups, in the format of [`Self::members`]. Default:
+    /// every member.
     pub fn admins<N: Into<String>>(mut self, names: impl IntoIterator<Item = N>) -> Self {
         self.admins = names.into_iter().map(Into::into).collect();
         self

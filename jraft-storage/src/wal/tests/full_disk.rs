@@ -100,7 +100,7 @@ fn script() -> Vec<Call> {
         TruncateSuffix(1),
         Append(9, 2000),
         Sync,
-        // This extra sync reports an error from any segment maintenance after the previous sync.
+        // Segment maintenance may fail after the previous sync. This extra sync reports that error.
         Sync,
     ]
 }
@@ -119,6 +119,7 @@ fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
             phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;
         if should_fail { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
+    // The model runs each call on the log, and tracks the states to which the log may recover.
     let mut model = Model::new();
     let result = script().iter().try_for_each(|call| model.run(&mut log, call));
     disk.set_hook(None);

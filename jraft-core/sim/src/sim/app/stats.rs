@@ -9,8 +9,8 @@ use std::fmt;
 pub struct AppStats {
     /// The number of simulated groups.
     pub groups: u64,
-    /// The number of times that the application was woken because the time that it requested with
-    /// `wake_at` had come.
+    /// The number of timer wakeups. An application requests a wakeup by returning a time from
+    /// `wake_at`.
     pub wakeups: u64,
     /// The number of completed client sessions. `None` unless the test supplies its own client
     /// code.

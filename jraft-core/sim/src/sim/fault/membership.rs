@@ -63,9 +63,10 @@ impl World {
 }
 
 impl World {
-    /// Wipes the disk of a member and restarts it under the same ID. This is safe only if the other
-    /// voters can detect the data loss, so nothing happens unless each of them has persisted the
-    /// member's incarnation (the random ID of its data directory).
+    /// Wipes the disk of a member and restarts the member under the same ID. This is safe only if
+    /// the other voters can detect the data loss. The call therefore does nothing unless each of
+    /// them has persisted the member's incarnation (the random ID of its data directory). It also
+    /// does nothing while an earlier wiped member does not count towards the quorum yet.
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
         let mut others = (0..self.voter_count()).filter(|&other| other != node);
         if !self.is_wiped_member_readmitted()

@@ -388,6 +388,7 @@ impl RaftClientService for Client {
         })
     }
 
+    /// Sends an application-defined request, whereas `call` sends a Raft request.
     fn invoke(
         &self,
         to: &Endpoint,
@@ -403,6 +404,7 @@ impl RaftClientService for Client {
         })
     }
 
+    /// Returns the time of the probe if `to` refuses connections, and `None` otherwise.
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let probed_at = self.env.clock.now();
         let is_refused =

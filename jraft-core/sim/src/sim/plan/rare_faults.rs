@@ -268,7 +268,8 @@ fn enable_leases(plan: &mut Plan) {
     }
 }
 
-/// Assigns election priorities. Some or all members may get priority 0.
+/// Assigns election priorities. Some or all members may get priority 0, with which a node becomes
+/// leader only as a last resort. The value -1 means that the node has no priority.
 fn assign_priorities(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "priorities");
     if plan.nodes < 2 || !rng.chance(300) {

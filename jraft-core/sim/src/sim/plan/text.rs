@@ -463,6 +463,8 @@ impl Words<'_> {
     fn net_profile(&mut self) -> Result<NetProfile, String> {
         self.expect_keyword("delay")?;
         let delay = self.range()?;
+        // `tail` is written like a range, but its two numbers are the probability of an extra delay
+        // and the maximum length of that delay.
         self.expect_keyword("tail")?;
         let tail = self.range()?;
         self.expect_keyword("loss")?;

@@ -17,7 +17,7 @@ use crate::worker::fsm::queue::FsmThread;
 /// A proposal queue and a stand-in for the node's inbox.
 struct Fixture {
     proposals: ProposalQueue,
-    /// Signals that tasks are queued.
+    /// Wakes the driver (the node's event loop, which takes the tasks) when tasks are queued.
     inbox: WorkQueue<()>,
 }
 
@@ -94,6 +94,7 @@ impl Fixture {
             (Vec::new(), Batching::default(), ManualClock::default());
         let mut events = Vec::new();
         loop {
+            // `take` waits for a wakeup, and returns `false` once the inbox is closed and empty.
             let is_closed = !block_on(self.inbox.take(&mut events));
             events.clear();
             // Wait until the queue stops growing, so that tasks are taken in batches.

@@ -51,6 +51,8 @@ impl NodeState {
         if self.leadership.is_none() {
             return Err(Reason::NotLeader);
         }
+        // `self.conf` is the active configuration entry. Its field `conf` holds the members, or the
+        // new members if the entry is joint.
         let conf = &self.conf.conf;
         let filter_peers = |peers: &[PeerId]| {
             let filtered = peers.iter().filter(|peer| !only_alive || self.is_alive(peer, now));
@@ -273,8 +275,9 @@ impl NodeState {
         }
     }
 
-    /// Fails the pending change, and returns an error to the callers that wait for a readmission,
-    /// because this node has stepped down.
+    /// Called when this node steps down. Returns an error to the caller of the pending change, and
+    /// to the callers that wait for a readmission. `ChangeError::Unknown` means that the operation
+    /// may still complete under the next leader.
     pub(in crate::raft::handler) fn abandon_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for responder in leadership.readmission_waiters.drain(..) {
@@ -333,8 +336,8 @@ impl NodeState {
             None => {}
         }
         // Forcing a configuration clears `divergence`, the record of a conflict between this node's
-        // committed log and a leader's log. With or without such a conflict, the node takes a new
-        // cluster ID, so that it rejects the former members.
+        // committed log and a leader's log. Whether or not there was a conflict, `fork_cluster_id`
+        // then gives the node a new cluster ID, which makes it reject the former members.
         self.membership.divergence = None;
         self.force_conf(conf, step);
         self.fork_cluster_id(step);

@@ -31,6 +31,8 @@ const NO_LEASE_WARNING_CHECKS: u32 = 3;
 impl Leadership {
     /// Starts requesting the lease, or releases it. Invalidates all earlier grants.
     fn set_lease_wanted(&mut self, is_wanted: bool) {
+        // `sender` builds the leader's messages, and `sender.lease` is the lease request that they
+        // include. `lease.ms` is the requested duration.
         let Some(lease) = &mut self.sender.lease else { return };
         lease.number += 1;
         lease.ms = if is_wanted { self.sender.setup.options.election_timeout_ms } else { 0 };

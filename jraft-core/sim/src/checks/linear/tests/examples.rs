@@ -112,6 +112,7 @@ fn detects_lost_and_duplicated_writes() {
 
 #[test]
 fn exactly_one_compare_and_set_succeeds() {
+    // `a` and `b` are whether each of two concurrent compare-and-sets reported success.
     let race = |a, b| {
         is_linearizable(&[
             write(1, 10, (1, 2)),
@@ -127,6 +128,7 @@ fn exactly_one_compare_and_set_succeeds() {
 
 #[test]
 fn unknown_write_takes_effect_at_most_once() {
+    // The history ends with three consecutive reads, which return `values`.
     let history = |values: [u64; 3]| {
         let reads = values.iter().zip(5..).map(|(value, at)| read(2, *value, (2 * at, 2 * at)));
         [vec![write(1, 10, (1, 2)), unknown_write(3, 99, 3), write(1, 11, (4, 5))], reads.collect()]
