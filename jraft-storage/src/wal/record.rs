@@ -227,7 +227,14 @@ pub(super) fn encode_control(
 ) -> u32 {
     let start = out.len();
     let length = control_length(extra.len(), payload.len());
-    out.extend_from_slice(&header(kind, /* flags */ 0, group, (index, term), length, extra.len()));
+    out.extend_from_slice(&header(
+        kind,
+        /* flags */ 0,
+        group,
+        (index, term),
+        length,
+        extra.len(),
+    ));
     out.extend_from_slice(extra);
     out.extend_from_slice(payload);
     append_checksum(out, start, previous_crc)

@@ -118,7 +118,10 @@ mod tests {
         let modified = VALID_SCRIPT.replace("1 committed", "2 committed");
         let error = run_script(&modified).unwrap_err();
         assert!(error.starts_with("line 3: actual output:\none leader\n1 committed\n"), "{error}");
-        assert!(error.contains("leader of term 1"), "the error must include the timeline: {error}");
+        assert!(
+            error.contains("to leader (term 1)"),
+            "the error must include the timeline: {error}"
+        );
         assert_eq!(rewrite(&modified).unwrap(), VALID_SCRIPT);
     }
 
