@@ -1,9 +1,13 @@
 //! InstallSnapshot on a follower: repeated, concurrent and superseded requests.
 //!
 //! The follower's state machine holds a string, which `follower.text()` returns. `follower.leader`
-//! is a scripted transport that acts as the leader. `RemoteSnapshot::new` takes the last index and
-//! the string, and the number passed to `request`, `install`, `install_success` and
-//! `install_response` is a term. The follower is `PEERS[1]`, and the first leader is `PEERS[0]`.
+//! is a scripted transport that acts as the leader. The follower is `PEERS[1]`, and the first
+//! leader is `PEERS[0]`.
+//!
+//! `RemoteSnapshot::new` takes the last index and the string. A snapshot's `table` is its metadata:
+//! `table.files` lists the files, and `table.last` holds the last included log ID and the
+//! configuration. The number passed to `request`, `install`, `install_success` and
+//! `install_response` is a term. The boolean passed to `install_response` is the `success` flag.
 #![cfg(feature = "wal")]
 
 use std::sync::atomic::{AtomicU32, Ordering};

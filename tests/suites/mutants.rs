@@ -173,8 +173,8 @@ fn detectors_pass_without_mutants() {
     assert_eq!(failures.collect::<Vec<_>>(), [""; 0]);
 }
 
-/// Makes a simulation fail, replays the plan that the simulator's output names, and shrinks that
-/// plan to a smaller one that still fails.
+/// Makes a simulation fail, reads the path of the failing plan from the output, and replays that
+/// plan. Then shrinks the plan to a smaller one that still fails.
 #[test]
 #[ignore = "rebuilds the workspace with mutants"]
 fn mutant_failure_is_replayed_and_shrunk() {

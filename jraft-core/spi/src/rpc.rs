@@ -190,7 +190,8 @@ pub trait RaftClientService: Send + Sync + 'static {
         ready(None)
     }
 
-    /// Returns statistics for each known endpoint. The default implementation returns none.
+    /// Returns statistics for each known endpoint. The default implementation returns an empty
+    /// list.
     fn stats(&self) -> Vec<PeerStats> {
         Vec::new()
     }

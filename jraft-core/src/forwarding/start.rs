@@ -30,8 +30,9 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // `required_version` validates a command and returns the application version that it
-        // requires. These commands are opaque bytes, so each is valid and requires version 1.
+        // `required_version` validates a command and returns the application version needed to
+        // apply that command. These commands are opaque bytes, so each is valid and requires
+        // version 1.
         let app_info =
             AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
         self.start_forwarding_node(Box::new(machine), app_info).await
@@ -48,6 +49,8 @@ impl RaftGroupBuilder {
         let forwarding = ForwardingState::new(app_info);
         let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
         let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
+        // Register the handlers for forwarded commands and for requests that compare the members'
+        // state hashes. Each closure runs at startup, before the node's listener opens.
         let state_for_forwarding = Arc::clone(&forwarding);
         let builder = self
             .app_version(app_info.version)

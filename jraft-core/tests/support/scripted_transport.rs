@@ -113,6 +113,7 @@ impl RaftClientService for ScriptedTransport {
 /// A leader's snapshot: its table of contents, and the bytes served for each file.
 #[derive(Clone, Default)]
 pub(crate) struct RemoteSnapshot {
+    /// Lists the files. `table.last` holds the last included log ID and the configuration.
     pub(crate) table: SnapshotTable,
     pub(crate) files: BTreeMap<String, Vec<u8>>,
 }

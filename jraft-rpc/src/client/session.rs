@@ -179,8 +179,8 @@ impl Connection {
                     }
                 }
             }
-            // If Raft calls are still pending now that the buffered responses are handled, restart
-            // the wait after which the endpoint is suspected.
+            // The buffered responses have been handled. If Raft calls are still pending, restart
+            // their `SUSPECT_TIMEOUT`.
             self.state.lock().calls.record_data_received(self.now());
             match read_some(&mut reader, &mut buffer).await {
                 Ok(bytes) => self.received_bytes.add(bytes as u64),
@@ -232,8 +232,9 @@ impl Connection {
             let expired_call = self.state.lock().calls.pop_expired(now);
             let Some(Call { sent_at, timeout, waiter }) = expired_call else { return };
             self.fail(waiter, RpcError::TimedOut { to: self.to.clone(), after: timeout });
-            // Suspect the endpoint if nothing has been read since the call was sent, nor recently.
-            // A read with the same timestamp as the call counts as earlier than the call.
+            // Suspect the endpoint if the last read was before the call was sent, and is also at
+            // least `SUSPECT_TIMEOUT` old. A read with the same timestamp as the call counts as
+            // earlier than the call.
             if self.last_read_at() <= sent_at && now.since(self.last_read_at()) >= SUSPECT_TIMEOUT {
                 self.mark_suspect();
             }

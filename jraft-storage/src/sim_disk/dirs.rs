@@ -103,9 +103,9 @@ impl Image {
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
             match change.old_path {
-                // The change is not undone if another directory now has the old name. A later
-                // change created that directory and survived, which is possible only if the name
-                // was free.
+                // If another directory now has the old name, this change is kept. The later change
+                // that created the other directory has survived, and it depends on this change
+                // having freed the name.
                 Some(old_path) if !change.survives && !self.dirs.contains(&old_path) => {
                     self.move_dir(&change.path, &old_path);
                     self.dirs.insert(old_path);
@@ -122,6 +122,7 @@ impl Image {
         self.dirs.retain(|dir| !dir.starts_with(root));
         self.dir_changes.retain(|change| !change.path.starts_with(root));
         self.durable_file_ids.retain(|name, _| !name.starts_with(root));
+        // `name_changes` holds the unsynced changes to file names.
         let changes = std::mem::take(&mut self.name_changes);
         let (lost_changes, rest) =
             changes.into_iter().partition(|(_, change)| change.dir().starts_with(root));

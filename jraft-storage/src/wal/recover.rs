@@ -225,13 +225,15 @@ impl Scan<'_> {
             ));
         }
         if position.offset == DATA_START && position.segment != 1 {
-            // No batch was replayed, yet older segments once existed. They are retired only after a
-            // record in this segment is durable, so that record must have been lost.
+            // No batch was replayed, yet older segments once existed. Older segments are removed
+            // only once this segment has a durable record. This segment has therefore lost a
+            // durable record.
             return Err(
                 self.corruption_error(self.offset, format!("{reason} in the oldest segment"))
             );
         }
         for group in self.replay.groups.values() {
+            // `group.index` maps the group's log indexes to positions on disk.
             let first = group.index.first();
             let first_index_on_disk = group.index.first_index_on_disk();
             if first < first_index_on_disk {
@@ -248,11 +250,12 @@ impl Scan<'_> {
     /// Overwrites the torn tail, if any, with zeros.
     fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
         let segment = self.segment();
-        // A recycled file contains stale bytes from its previous use. They can stay, because they
+        // A segment file was either zero-filled at creation (`header.zeroed`) or recycled. A
+        // recycled file contains stale bytes from its previous use. They can stay, because they
         // never pass verification. In such a file, only the batches written with this segment's
         // checksum seed must be erased.
-        let zeroed = segment.header.zeroed;
-        let end = if zeroed { tail.nonzero_bytes_end } else { tail.batches_end };
+        let is_recycled = !segment.header.zeroed;
+        let end = if is_recycled { tail.batches_end } else { tail.nonzero_bytes_end };
         if end <= self.offset {
             return Ok(());
         }

@@ -18,9 +18,10 @@ pub const MUTANT_ENV_VAR: &str = "JRAFT_MUTANT";
 /// file's crate, so mutated code can call the function anywhere.
 const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 
-/// The end of the header of each manifest's lint table. The copy disables warnings there, because
-/// mutated code causes many. The changed lints also give each package of the copy its own entry in
-/// the shared build directory. Otherwise Cargo would reuse the copy's build for the real sources.
+/// The common suffix of the `[lints.rust]` and `[workspace.lints.rust]` headers in `Cargo.toml`.
+/// The copy disables warnings in those tables, because mutated code causes many. The changed lints
+/// also give each package of the copy its own entry in the shared build directory. Otherwise Cargo
+/// would reuse the copy's build for the real sources.
 const LINTS_HEADER: &str = "lints.rust]\n";
 
 /// The programs built from the copy.

@@ -33,6 +33,8 @@ impl Learners {
     }
 }
 
+/// Returns whether `peer` is a learner in the node's configuration. In a joint configuration, it
+/// must not be a voter (listed in `peers()`) in either the new or the old part.
 fn is_learner(peer: &PeerId, view: &dyn NodeView) -> bool {
     let conf = view.conf();
     let member_sets = || [&conf.conf, &conf.old_conf].into_iter();

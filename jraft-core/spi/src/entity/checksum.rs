@@ -36,8 +36,8 @@ impl LogEntry {
     pub fn checksum_with(&self, data_checksum: u64) -> u64 {
         let mut sum = u64::from(self.kind as u8) ^ self.id.checksum() ^ data_checksum;
         if let Some(conf) = &self.conf {
-            // As in SOFAJRaft, the checksum ignores the order of the peers, and whether a peer is
-            // listed as a voter or a learner, in the new or the old configuration.
+            // As in SOFAJRaft, the checksum ignores the order of the peers. It also ignores which
+            // list a peer is in: voters, learners, old voters or old learners.
             sum = conf.iter().fold(sum, |sum, peer| sum ^ peer.checksum());
         }
         sum

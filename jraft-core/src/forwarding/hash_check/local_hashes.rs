@@ -32,9 +32,9 @@ impl LocalHashes {
     }
 }
 
-/// Hashes the application's state by saving a snapshot whose contents are discarded. The hash lists
-/// the name, size and CRC of each file. `metadata`, which is the library's part of the replicated
-/// state, is hashed as one more file.
+/// Hashes the application's state by saving a snapshot whose contents are discarded. The result is
+/// a string with the name, size and CRC of each snapshot file. `metadata`, which is the library's
+/// part of the replicated state, is hashed as one more file.
 pub(in crate::forwarding) fn compute_hash(
     save: SaveSnapshot,
     app_version: u32,

@@ -22,7 +22,7 @@ pub(super) struct Groups {
     cli: CliService,
     /// Groups to show even without a local node, each with some of its members to query.
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
-    /// The latest overview of each group, and when it was collected.
+    /// The latest overview (health summary) of each group, and when it was collected.
     overviews: tokio::sync::Mutex<BTreeMap<GroupId, (MonoTime, Overview)>>,
     history: Mutex<BTreeMap<GroupId, History>>,
     /// The latest diagnoses of each group, and when they were refreshed.

@@ -69,7 +69,7 @@ impl Node {
     ///
     /// The read is local and works on any member; await [`read_index`](Self::read_index) first to
     /// include everything that the group has committed. Entries that are no longer in memory are
-    /// read on a background thread, so the future never blocks and runs on any executor.
+    /// read on a background thread. The future therefore never blocks, and any executor can run it.
     ///
     /// In a group started with `start_app` or [`start_forwarding`], the header that the library
     /// adds to each command is removed, and the library's own control entries are skipped. The

@@ -357,6 +357,7 @@ impl LogWorker {
         let start = metrics.start_sync(&*clock);
         let fatal_error = Arc::clone(&self.fatal_error);
         let (sync_sender, sync_in_flight) = oneshot::channel();
+        // The callback that receives the result of the fsync or flush.
         let done = Durable::new(move |result| {
             metrics.end_sync(start, &*clock);
             let result = result.map_err(into_fatal);

@@ -38,7 +38,7 @@ impl World {
             Action::Backup(node) => self.back_up(*node),
             Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
-            // Sends the node requests from another group that has the same name.
+            // The node receives requests from a different group that has the same name.
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),
             Action::Snapshot(node) => self.request_snapshot(*node),
             Action::Transfer(node) => self.request_transfer(*node),
@@ -143,6 +143,7 @@ impl World {
                 return self.fault_counts.lock().increment("link cut");
             }
             Action::Isolate(node) => Box::new(move |from, to| from == *node || to == *node),
+            // Separates the nodes whose bit is set in `mask` from the other nodes.
             Action::Split(mask) => Box::new(move |from, to| (mask >> from ^ mask >> to) & 1 == 1),
             // Splits the group into two halves. Only `node` stays connected to both.
             Action::Bridge(node) => {
@@ -217,7 +218,7 @@ impl World {
         self.set_net_profile(NetProfile { uplink, shares_one_connection, ..NetProfile::default() });
     }
 
-    /// Ends all faults of a node and starts the node, unless an earlier start failed because its
+    /// Ends all faults of a node. Also starts the node, unless an earlier start failed because its
     /// disk is corrupt.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
         let sim_node = &self.nodes[node];

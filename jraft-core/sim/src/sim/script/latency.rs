@@ -36,8 +36,8 @@ impl Scenario {
     }
 
     /// `net delay=1ms..20ms loss=100 duplicate=50 tail=20/300ms order=any report-loss=no`: sets the
-    /// network behaviour. Probabilities are per mille, so `tail=20/300ms` adds up to 300 ms to the
-    /// delay of 2% of the messages.
+    /// network behaviour. Probabilities are per mille: with `tail=20/300ms`, 2% of the messages get
+    /// an extra delay of at most 300 ms.
     ///
     /// With `report-loss=yes`, the sender of a lost request gets an error instead of a timeout.
     /// `uplink` is each node's outgoing bandwidth in bytes per second. With `queues=one`,

@@ -2,8 +2,8 @@
 //!
 //! See Raft thesis 3.4 and 9.6. Corresponds to `NodeImpl#preVote` and `electSelf` in SOFAJRaft.
 //!
-//! The handlers record election timeouts and vote results in `election.no_leader`, a tracker that
-//! uses them to diagnose why the group has no leader.
+//! The handlers report each election timeout and vote result to `election.no_leader`, which uses
+//! this information to diagnose why the group has no leader.
 
 use std::sync::Arc;
 
@@ -89,6 +89,7 @@ impl NodeState {
     fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
         let conditions = [
             (!self.promotable(), CampaignBlocker::NotVoter),
+            // A leader has sent an entry that conflicts with one of this node's committed entries.
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
             // The configuration records a different incarnation (data directory ID) for this node,
             // so the other members would not count its votes or acknowledgements.
@@ -115,8 +116,8 @@ impl NodeState {
 
     /// Returns whether this node is a voter in the last committed configuration or any later one.
     ///
-    /// A voter whose removal is not committed must still campaign. It may be the only node that has
-    /// the entry that removes it, and then no other node can be elected (Raft thesis 4.2.2).
+    /// A voter must still campaign while its removal is uncommitted. If only this voter has the
+    /// removal entry, it may be the only node that can be elected (Raft thesis 4.2.2).
     fn promotable(&self) -> bool {
         let is_voter = |conf: &ConfigurationEntry| conf.contains(self.me());
         is_voter(&self.conf) || self.log.confs_since(self.committed()).any(is_voter)
@@ -132,7 +133,8 @@ impl NodeState {
         let mut ballot = self.new_election_ballot();
         let has_won = ballot.grant(self.me());
         self.election.pre_vote = Some(PreVoteRound { ballot, round });
-        // Until this grant to itself expires, the node rejects other candidates' pre-vote requests.
+        // The node grants its pre-vote to itself, and rejects other candidates' pre-vote requests
+        // until that grant expires.
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);
         if has_won {
             return self.elect_self(Reason::SingleVoter, step);

@@ -21,9 +21,9 @@
 //! the marker means that the log was lost, and the node fails to start.
 //!
 //! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
-//! followers, and the entries needed by a peer that is catching up or installing a snapshot. A peer
-//! therefore does not need a second snapshot right after the first. On a full disk, compaction does
-//! not wait for earlier log writes, because those writes need the space that it frees.
+//! followers. It also retains the entries needed by a peer that is catching up or installing a
+//! snapshot, so the peer does not need a second snapshot right after the first. On a full disk,
+//! compaction runs ahead of earlier log writes, because those writes need the space that it frees.
 
 mod compaction;
 pub(crate) mod job;

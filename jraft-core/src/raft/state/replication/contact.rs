@@ -88,7 +88,8 @@ impl Contact {
         self.last_error.clone()
     }
 
-    /// Records a response in this term to a request sent at `sent_at`.
+    /// Records a response in this term to a request sent at `sent_at`. `incarnation` is 0 if the
+    /// response carries none.
     pub(crate) fn record_leadership_confirmation(&mut self, sent_at: MonoTime, incarnation: u64) {
         self.leadership_confirmed_at = self.leadership_confirmed_at.max(Some(sent_at));
         self.supports_leases |= incarnation != 0;
