@@ -37,14 +37,14 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [_, me, peers, data] =
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
     let exporter = LogExporter::builder().with_http().build()?;
-    let collector = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
+    let log_provider = SdkLoggerProvider::builder().with_batch_exporter(exporter).build();
     // Nodes log to the target `jraft`, and this program logs to `otel`. Without a filter, the
     // exporter would also export the logs about its own HTTP requests.
     let filter = Targets::new().with_target("jraft", Level::INFO).with_target("otel", Level::INFO);
     tracing_subscriber::registry()
         .with(filter)
         .with(fmt::layer())
-        .with(OpenTelemetryTracingBridge::new(&collector))
+        .with(OpenTelemetryTracingBridge::new(&log_provider))
         .init();
 
     // These two lines connect the library to `tracing`. They need its `tracing` feature.
@@ -58,6 +58,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     runtime.shutdown().await;
     // Flushes the queued records.
-    collector.shutdown()?;
+    log_provider.shutdown()?;
     Ok(())
 }

@@ -50,7 +50,8 @@ fn raft_requests_round_trip() {
                 group: "counter".parse().unwrap(),
                 peer: Some("127.0.0.1:8082::7".parse().unwrap()),
             };
-            // The fake node responds with the request's `peer`. `::7` is an election priority.
+            // The fake node responds with the request's `peer`. `::7` is an election priority,
+            // which is ignored when peer IDs are compared.
             let result = call(RaftRequest::GetLeader(get_leader)).await;
             assert_eq!(result, Ok(RaftResponse::GetLeader("127.0.0.1:8082".parse().unwrap())));
             let requests = server.node.requests.lock();

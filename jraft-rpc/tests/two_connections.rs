@@ -206,8 +206,8 @@ fn response_on_one_connection_ends_backoff_of_sibling() {
     });
 }
 
-/// A leader sends TimeoutNow on the urgent connection as soon as a restarted member has
-/// acknowledged its entries on the bulk connection. That call must not fail just because the urgent
+/// A restarted member acknowledges entries on the bulk connection, and the leader immediately sends
+/// it TimeoutNow on the urgent connection. That call must not fail just because the urgent
 /// connection has not reconnected yet.
 #[test]
 fn calls_wait_for_reconnect_once_sibling_receives_response() {

@@ -172,6 +172,8 @@ impl<M: ForwardingStateMachine> AppUnderTest for MachineAdapter<M> {
 
     fn check_state(&mut self) -> Result<AppHash, String> {
         check_invariants(&self.invariants, &self.machine)?;
+        // `state_hash` returns `None` if the state machine does not support snapshots. All of its
+        // states then get the hash 0.
         let hash = match state_hash(&mut self.machine) {
             Some(StateHash::Computed { hash, .. }) => hash_bytes(hash.as_bytes()),
             Some(StateHash::Unavailable(error)) => {

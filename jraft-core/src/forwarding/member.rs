@@ -1,5 +1,6 @@
-//! The state that a member's FSM worker shares with the application's handles (`AppHandle` and
-//! `RawHandle`) and with the processors of incoming requests.
+//! The state that a member's FSM worker (which calls the state machine) shares with the
+//! application's handles (`AppHandle` and `RawHandle`) and with the processors of incoming
+//! requests.
 //!
 //! *Group time* is the wall-clock time that the leader writes into log entries, so every member
 //! sees the same time when it applies an entry. In a *hash check*, all members hash their state at
@@ -141,8 +142,8 @@ impl ForwardingState {
         })
     }
 
-    /// On a follower, clears the record that the previous hash check found this member's state to
-    /// differ. Called when a new check starts, because the leader will report the new result.
+    /// On a follower, forgets any divergence that the previous hash check found. Called when a new
+    /// check starts, because the leader will report the new result.
     pub(super) fn clear_state_divergence(&self) {
         let node = self.node.lock().clone();
         if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {

@@ -38,8 +38,8 @@ struct ViewData {
     status: NodeStatus,
     /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
-    /// The protocol and application versions that the cluster uses and, on a leader, the clock that
-    /// computes the median of the voters' wall clocks.
+    /// The protocol and application versions that the cluster uses. On a leader, it also holds the
+    /// group clock, whose time is the median of the voters' wall clocks.
     group_info: Arc<GroupInfo>,
     /// The most recent known leader, which is retained while the group has no leader.
     last_leader: Option<PeerId>,

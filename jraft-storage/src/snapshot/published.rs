@@ -24,7 +24,8 @@ pub(crate) struct FileSnapshot {
 
 /// The reason why a snapshot could not be loaded.
 pub(super) enum LoadError {
-    /// A file is missing, unreadable or corrupt. The message names the file and the problem.
+    /// A file is missing, has invalid content, or fails to read after it was opened. The message
+    /// names the file and the problem.
     Corrupt(String),
     /// A file cannot be opened, but its content may be intact.
     Inaccessible(StorageError),
@@ -139,8 +140,8 @@ fn open(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, LoadError> {
     })
 }
 
-/// Verifies a file's size and checksum. Skips the check if the snapshot's table does not record
-/// them, as in snapshots written by SOFAJRaft.
+/// Verifies a file's size and checksum. Skips the check if `expected` has no size and checksum, as
+/// in snapshots written by SOFAJRaft.
 pub(super) fn verify_file(file: Arc<dyn DiskFile>, expected: &SnapshotFile) -> Result<(), String> {
     let Some((size, crc)) = expected.size_and_crc else { return Ok(()) };
     let actual = file.size().map_err(|error| error.to_string())?;

@@ -36,7 +36,7 @@ impl FileCache {
     }
 
     /// Returns the file of a segment that is no longer among the newest, opening it if necessary.
-    /// `is_retired` is the segment's flag that is set when it is removed from the log.
+    /// `is_retired` is a flag of the segment. It is set when the segment is removed from the log.
     pub(super) fn reopen(
         &self,
         sequence: u64,

@@ -176,6 +176,7 @@ fn digest_resumes_from_snapshot() {
     assert_eq!(fs::metadata(latest_snapshot.join("state")).unwrap().len(), 3 << 20);
     let text = fs::read_to_string(latest_snapshot.join("digest")).unwrap();
     let (applied, digest) = text.split_once(' ').unwrap();
+    // The default payload size is 16 bytes.
     assert_eq!(digest, expected_digest(applied.parse().unwrap(), 16));
 
     let mut restarted = Process::start(dir.path(), &me, &me, &extra_args("0"));

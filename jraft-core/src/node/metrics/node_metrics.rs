@@ -111,7 +111,8 @@ impl ProposalTracker {
         self.batches.push_back(ProposedBatch { last, count, queued_at, appended_at });
     }
 
-    /// Records that all entries up to `last_index` are committed and passed to the state machine.
+    /// Records that all entries up to `last_index` are committed and have been queued for the state
+    /// machine.
     pub(in crate::node) fn record_committed(
         &mut self,
         last_index: LogIndex,

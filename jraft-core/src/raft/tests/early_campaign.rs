@@ -104,6 +104,7 @@ fn newer_heartbeat_overrides_exit_detection() {
     let (refused_at, endpoint) = (group.now, peer(0).endpoint().clone());
     group.advance_ms(1);
     group.heartbeat_round();
+    // `on_leader_exited` returns `None` if the leader may still be alive.
     assert_eq!(
         group.act(1, |state, step| state.on_leader_exited(&endpoint, refused_at, step)),
         None

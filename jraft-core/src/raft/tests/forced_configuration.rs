@@ -273,7 +273,7 @@ fn forcing_configuration_on_all_members_keeps_intact_log() {
         for &i in &all_nodes {
             group.ensure_running(i);
             group.advance_ms(2000);
-            // This fails if the other members have elected a leader in the meantime.
+            // Ignore a rejection: the other members may have elected a leader in the meantime.
             drop(group.try_force_conf(i, &all_nodes));
             let steps = [0, 5, 30][rng.below(3)];
             group.run_random_actions(&action_weights, &mut rng, steps, &[]);
@@ -415,8 +415,8 @@ fn survivors_and_returning_members_never_mix_logs() {
                 if mode == 1 {
                     group.assert_survivors_converge(seed, survivors, survivors);
                 } else {
-                    // The old and the new group both send entries to the other survivor, which may
-                    // fail as a result.
+                    // The old and the new group both send entries to the other survivor. That
+                    // survivor may stop with an error as a result.
                     group.run_random_actions(&action_weights, &mut rng, 400, &[]);
                     continue;
                 }

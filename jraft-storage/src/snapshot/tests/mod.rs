@@ -39,6 +39,8 @@ fn disk_with_snapshots(indexes: &[u64], max_snapshots: usize) -> SimDisk {
     disk
 }
 
+/// Each case of the contract is a test that every `SnapshotStorage` must pass. Its argument is a
+/// function that creates the storage, always on the same directory.
 #[test]
 fn satisfies_contract_on_real_disk() {
     for case in contract::CASES {

@@ -223,6 +223,7 @@ impl Shrinker<'_> {
                     break;
                 }
             }
+            // Round the event's time down to a whole second, or else to 100 ms, 10 ms or 1 ms.
             for granularity in [1_000_000, 100_000, 10_000, 1_000] {
                 // Preserve the order of events.
                 let round = |event: &mut Event, previous_at: u64| {

@@ -43,6 +43,8 @@ impl NodeState {
         // it has caught up and the leader has *readmitted* it.
         self.append_conf_if_incarnations_changed(step);
         self.readmit_voter(step);
+        // A leader stops requesting its lease during a leadership transfer, and resumes here if the
+        // transfer has failed.
         self.resume_lease_requests_and_warn_if_no_lease(step);
     }
 
@@ -88,6 +90,7 @@ impl NodeState {
         elapsed: Duration,
         step: &mut Step,
     ) -> bool {
+        // `observe` returns `n` if the `n`-th warning about this call is now due, and 0 otherwise.
         let warning_number = self.health.fsm.observe(elapsed);
         if warning_number > 1
             && let Ok(successor) = self.resolve_transfer_target(/* target */ None, step.now)

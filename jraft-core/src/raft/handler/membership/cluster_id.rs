@@ -25,10 +25,14 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
 impl NodeState {
-    /// Returns `reply` if the request may be processed. Rejects the request and returns `None` if
-    /// the cluster IDs differ, or if this node is inactive, has a log that diverges from a leader's
-    /// at a committed entry, or has not yet persisted the new incarnation (the ID of its data) that
-    /// it generated after a data loss.
+    /// Returns `reply` if the request may be processed. Rejects the request and returns `None` in
+    /// each of these cases:
+    ///
+    /// - This node is inactive.
+    /// - Its log diverges from a leader's log at a committed entry.
+    /// - It generated a new incarnation (the ID of its data) after a data loss, and has not
+    ///   persisted that incarnation yet.
+    /// - The cluster IDs differ.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
     pub(in crate::raft::handler) fn check_cluster_id(
@@ -75,8 +79,8 @@ impl NodeState {
     /// generated one.
     pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
         let known_ids = [self.conf.cluster_id, self.membership.cluster_id];
-        // Generate an ID only for a new group or a fork. Otherwise other members may already have
-        // an ID that a SOFAJRaft leader stripped from this node's entries.
+        // Generate an ID only for a new group or a fork. In any other case, the group may already
+        // have an ID, which a SOFAJRaft leader stripped from this node's entries.
         let may_generate_id = self.log.last() == LogId::NONE || self.is_forking();
         // Incarnation 0 means that there is no data directory. Such a group does not outlive its
         // processes, and needs no ID.
@@ -92,8 +96,8 @@ impl NodeState {
         known_ids.into_iter().find(is_usable).unwrap_or(new_id)
     }
 
-    /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration if
-    /// the committed configuration is from a later term than the one in which it was forced.
+    /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration once
+    /// a configuration from a later term is committed.
     pub(in crate::raft) fn adopt_committed_cluster_id(&mut self) {
         let committed_conf = self.log.conf_at(self.committed());
         let committed_id = committed_conf.cluster_id;

@@ -22,6 +22,8 @@ use crate::raft::state::snapshot::{Install, Job, Stage};
 /// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
 /// would fail to restart, because its log would be newer than its term.
 pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Result<(), Status> {
+    // `request.last` holds the ID of the snapshot's last entry, and the configuration at that
+    // entry.
     let last = request.last.id;
     let term = request.term;
     if last.term <= term {
@@ -237,6 +239,7 @@ impl NodeState {
             step.reject(reply, Reason::InstallingNewerSnapshot);
         } else {
             step.reject(reply, Reason::InstallingSnapshot);
+            // Cancel the download of the outdated snapshot, so that the leader's retry can succeed.
             if stage == Stage::WritingFiles {
                 step.push(Effect::CancelDownload(job_id));
             }

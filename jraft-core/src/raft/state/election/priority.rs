@@ -131,8 +131,8 @@ pub(crate) const fn priority_sort_key(priority: i32) -> (bool, i32) {
 mod tests {
     use super::*;
 
-    /// Returns the election timeout at which a member with `own_priority` first campaigns, after
-    /// the leader at position `lost_leader` has failed.
+    /// Returns how many election timeouts elapse until a member with `own_priority` first
+    /// campaigns. `lost_leader` is the position of the failed leader in `priorities`.
     fn timeouts_until_campaign(
         own_priority: i32,
         priorities: &[i32],

@@ -42,9 +42,9 @@ impl PeerReports {
         )
     }
 
-    /// Records the report in the response to a request sent at `sent_at`. Assumes that the member
-    /// read its clock halfway through the round trip, so the error of the clock offset is at most
-    /// half the round-trip time.
+    /// Stores a member's report, which arrived in the response to a request sent at `sent_at`.
+    /// Assumes that the member read its clock halfway through the round trip, so the error of the
+    /// clock offset is at most half the round-trip time.
     pub(crate) fn record(
         &mut self,
         peer: PeerId,
