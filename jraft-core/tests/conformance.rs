@@ -378,6 +378,7 @@ mod snapshot_download {
             let (response, requests) = download(&follower, |position| position == 1).await;
             assert_eq!((response, follower.text().len()), (install_success(/* term */ 1), 2500));
             let chunk = |offset, millis| ("state".to_owned(), offset, 1024, millis);
+            // The first request fetches the snapshot's table: its metadata and list of files.
             let table = (TABLE_NAME.to_owned(), 0, i32::MAX as u64, 0);
             let chunks = [chunk(0, 0), chunk(0, 1000), chunk(1024, 1000), chunk(2048, 1000)];
             assert_eq!((&requests[0], &requests[1..]), (&table, &chunks[..]));

@@ -104,8 +104,8 @@ fn corpus() -> Vec<PathBuf> {
     plans
 }
 
-/// The corpus contains plans that reproduced bugs that are now fixed, and plans that fail only when
-/// a deliberate bug is inserted (see `mutants.rs`).
+/// The corpus contains two kinds of plans: regression plans for fixed bugs, and plans that fail
+/// only when a deliberate bug is inserted (see `mutants.rs`).
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn corpus_replays_without_violation() {
@@ -127,8 +127,8 @@ fn excessive_clock_drift_breaks_lease_reads() {
     let plan_text =
         fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = plan_text.unwrap().parse().unwrap();
-    // Drifts are in parts per million. They stay below +30%, because a faster clock would violate
-    // other checks before the linearizability check (invariant I-22) fails.
+    // Drifts are in parts per million. They stay below +30%, because with a faster clock another
+    // check would fail before the linearizability check (invariant I-22) does.
     plan.drifts = vec![-500_000, 290_000, 290_000];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), plan.to_string()).unwrap();
@@ -258,7 +258,8 @@ fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
 fn crash_points_match_source() {
     let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = string_suffixes_in_source("sim_point!(\"");
-    // The points before and after each effect are named by `("before x", "after x")` pairs.
+    // The driver has a crash point before and after each effect (an action such as a write or a
+    // send). These points are named by `("before x", "after x")` pairs.
     named.extend(
         string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")),
     );

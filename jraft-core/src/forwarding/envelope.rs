@@ -4,8 +4,8 @@
 //! - An *envelope* is the header in front of each body.
 //! - The *group time* is the wall clock time that the leader writes to the log, so that all members
 //!   see the same value.
-//! - A *fence* is an entry that invalidates its sender's forwarded commands that are still in
-//!   flight.
+//! - A *fence* is an entry with which a member (the *sender*) invalidates the commands that it has
+//!   forwarded and that are still in flight.
 //! - A *control entry* is written by this library and holds no application command.
 //!
 //! ```text

@@ -26,8 +26,8 @@ use crate::sync::Mutex;
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
 
 /// A started member that the caller of `start` has not received yet. Dropping this value stops the
-/// member. Without that, the member would keep running without an owner if the caller cancelled
-/// `start`, which can happen even when the member is already in the result channel.
+/// member, which would otherwise keep running without an owner if the caller cancelled `start`. The
+/// caller can cancel even after the member was sent through the result channel.
 pub(super) struct UnclaimedMember(pub(super) Option<Arc<Member>>);
 
 impl UnclaimedMember {
@@ -52,7 +52,8 @@ pub(super) struct StartPlan {
     pub(super) listen: Option<Endpoint>,
     pub(super) options: NodeOptions,
     pub(super) app_version: u32,
-    /// Extracts the application's command from a log entry's payload, if the payload wraps it.
+    /// Extracts the application's command from a log entry's payload. Set only if the payload has a
+    /// header in front of the command.
     pub(super) extract_command: Option<ExtractCommand>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,

@@ -39,8 +39,8 @@ impl FileWorker {
 
     /// Starts the worker unless it is running. `on_error` is called if a step fails.
     ///
-    /// If the worker is just exiting, it does not see new work. That work is then done after the
-    /// next call of `start`.
+    /// A worker that is about to exit still counts as running, but does not see new work. That work
+    /// is then done after the next call of `start`.
     pub(super) fn start(
         &self,
         pool: &Arc<Pool>,

@@ -1,8 +1,8 @@
 //! Invariant I-7 of `tests/sim/INVARIANTS.md`: no node truncates a committed entry.
 //!
-//! The check applies when the node truncates its in-memory log, not when the truncation reaches the
-//! disk. By then, a heartbeat may have committed the new entry at the same index, so the removal of
-//! the old entry from a slow disk would look like a violation.
+//! The check applies when the node truncates its in-memory log. It cannot wait until the truncation
+//! reaches a slow disk: by then, a heartbeat may have committed the new entry at the same index,
+//! and the removal of the old entry would look like a violation.
 //!
 //! There is one exception: a node may truncate a committed entry at the request of a leader whose
 //! term is older than the term in which the entry was committed. Such a node was not part of the
@@ -78,7 +78,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates};
     use super::*;
 
-    /// Returns a group in which entry 2, of term 1, was committed in term 3.
+    /// Returns a group in which entry 2, of term 1, was committed in term 3. `FakeNode::new` takes
+    /// the node's role, its current term, and the term of each log entry.
     fn world() -> World<Truncation> {
         let mut world = World::new(Truncation::new(3));
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3]).committed(2)).unwrap();

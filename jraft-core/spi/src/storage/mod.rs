@@ -403,7 +403,8 @@ impl Recovered {
         }
     }
 
-    /// Builds the summary by reading the entries `first..=last`, for a storage that keeps no index.
+    /// Builds the summary by reading the entries `first..=last`. Use this in a storage that does
+    /// not keep such a summary itself.
     ///
     /// # Errors
     ///

@@ -19,7 +19,7 @@ use crate::sync::Mutex;
 
 /// Capacity of the event buffer.
 pub(in crate::node) const MAX_EVENTS: usize = 1024;
-/// Capacity of the load sample buffer, enough for one hour of samples.
+/// Capacity of the buffer of periodic load measurements (`LoadSample`), enough for one hour.
 const MAX_SAMPLES: usize = 360;
 /// Repeated vote rejections and slow operations are recorded only once in this window.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);

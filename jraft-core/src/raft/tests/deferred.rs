@@ -110,8 +110,8 @@ fn entries_are_written_only_after_term_is_durable() {
     group.finish_meta_save(0);
     assert!(group.write_next_log_change(0) && group.sync_log(0));
     // Wherever the node crashes, no entry on disk has a term above the persisted term, so the node
-    // can restart. The crash keeps the first `surviving_writes` unsynced log writes, and keeps the
-    // unfinished save of the term and vote if `keeps_meta` is set.
+    // can restart. The first `surviving_writes` unsynced log writes survive the crash. If
+    // `keeps_meta` is set, the pending write of the term and vote survives too.
     for (surviving_writes, keeps_meta) in [(0, false), (0, true), (1, true)] {
         let mut group = follower(&[1]);
         group.append(append((1, 0), 6, at(1, 1), &[data(2, 6)], 0));

@@ -40,6 +40,7 @@ fn three_node_group() -> Group {
 
 #[test]
 fn halted_leader_tries_each_transfer_target() {
+    // Node 0 is the leader. Each list gives the nodes that halt, in order.
     for halted in [&[0][..], &[2, 0], &[1, 0]] {
         let mut group = three_node_group();
         halted.iter().for_each(|&i| group.halt(i, 3));
@@ -105,7 +106,7 @@ fn transfer_skips_members_known_to_be_halted() {
         group.settle();
         group.transfer(0, /* target */ None);
         group.settle();
-        assert_eq!(group.leader(), Some(3 - halted));
+        assert_eq!(group.leader(), Some(3 - halted)); // The other one of nodes 1 and 2.
     }
     let mut group = three_node_group();
     [1, 2].into_iter().for_each(|i| group.halt(i, 3));
@@ -119,10 +120,10 @@ fn transfer_skips_members_known_to_be_halted() {
     assert_eq!(group.leader(), Some(0));
 }
 
-/// After the members' state machines diverge, the leader normally sends a snapshot to a member
-/// whose data was wiped, so that the member does not replay the commands that caused the
-/// divergence. The leader cannot provide that snapshot if the divergence is beyond its commit index
-/// (the first case), or if it has halted (the second case). It must then send the log.
+/// After the members' state machines diverge, the leader normally sends a snapshot instead of the
+/// log to a wiped member, because replaying the log could make that member diverge again. The
+/// leader cannot provide the snapshot if the divergence is beyond its commit index (the first
+/// case), or if its own state machine has halted (the second case). It must then send the log.
 #[test]
 fn unrepairable_divergence_does_not_block_replication() {
     for (index, is_halted) in [(99, false), (3, true)] {

@@ -22,7 +22,8 @@ type PendingTasks = Peekable<std::vec::IntoIter<AcceptedTask>>;
 
 impl FsmWorker {
     /// Applies a range of committed entries and completes their tasks. The range is skipped if the
-    /// worker has failed or halted, or if a snapshot from the leader has replaced these entries.
+    /// node has failed, if the state machine has halted after a failed apply, or if a snapshot from
+    /// the leader has replaced these entries.
     pub(super) async fn apply(&mut self, range: ApplyRange) {
         let mut tasks = range.tasks.into_iter().peekable();
         if self.stop_reason().is_none()
@@ -45,7 +46,7 @@ impl FsmWorker {
             assert_eq!(self.applied, range.upto, "all committed entries must be applied");
         }
         // Orphans are the tasks that were still uncommitted when this node stepped down as leader.
-        // The callbacks are those that wait for an index to be applied.
+        // An "applied callback" is a callback that waits until a given index is applied.
         self.resolve_orphans_and_applied_callbacks();
     }
 
@@ -110,8 +111,8 @@ impl FsmWorker {
             self.term = batch.last().map_or(self.term, |last| last.id.term);
             rest = remainder;
         }
-        // The node periodically receives a running hash of the applied entries, which the leader
-        // compares between members to detect diverging logs.
+        // Update the running hash of the applied entries, and periodically send it to the node. The
+        // leader compares the members' hashes to detect diverging logs.
         self.hasher.add(entries, |hash| self.inbox.send(Event::Applied(hash)));
         Ok(())
     }
@@ -126,6 +127,7 @@ impl FsmWorker {
     }
 
     pub(super) fn set_configuration(&mut self, conf: ConfigurationEntry) {
+        // A configuration is stable if it is not a joint configuration.
         if conf.is_stable() {
             let method = "on_configuration_committed";
             let result = self

@@ -1,5 +1,5 @@
-//! A reference model that records every state of the log since the last sync. Recovery must produce
-//! one of them.
+//! A reference model of the log. It keeps every state that the log has had since the last sync, and
+//! recovery must produce one of these states.
 
 use jraft_spi::conf::ConfigurationEntry;
 use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, Term};

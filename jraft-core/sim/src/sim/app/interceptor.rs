@@ -78,8 +78,8 @@ impl Interceptor {
             .executor
             .add_to_digest(outcome.as_ref().map_or(0, |(response, _)| hash_bytes(response)));
         callback(outcome);
-        // The checks do not apply to an error that the client caused. Only record that the attempt
-        // has ended (`request_tracker` is an `Option`).
+        // The checks do not apply to an error that the client caused, so only record that the
+        // attempt has ended. `request_tracker` is an `Option`, so the closure runs at most once.
         if has_request_id && result.as_ref().is_err_and(is_client_error) {
             return observer
                 .request_tracker

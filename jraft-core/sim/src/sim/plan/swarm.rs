@@ -209,7 +209,7 @@ impl FaultWeights {
 
     fn generate_events(&self, rng: &mut SimRng, end: u64) -> Vec<Event> {
         let mut events = Vec::new();
-        // Usually start the faults after the first election, since earlier ones might prevent any
+        // Usually start the faults after the first election, since earlier faults might prevent any
         // leader from being elected.
         let mut at = if rng.chance(800) { rng.within(500_000, 4_000_000) } else { 0 };
         while at < end {
@@ -277,6 +277,7 @@ impl FaultWeights {
                 add(0, Action::CrashAtOp(node, self.crash_mode(rng), rng.within(1, 30)));
                 add(outage_micros + 200_000, Action::Boot(node));
             }
+            // `Blackout` crashes all nodes at once.
             Some(3) => {
                 add(0, Action::Blackout(self.crash_mode(rng)));
                 (0..self.nodes).for_each(|node| {

@@ -1,6 +1,6 @@
-//! The second phase of a run: a quorum of the voters is healthy, and all other nodes, the
-//! *outsiders*, are down, partitioned or have a stalled disk. The quorum must serve clients
-//! (invariant I-27) and elect a stable leader (I-28).
+//! The second phase of a run, which follows the plan's faults. A quorum of the voters is healthy,
+//! and all other nodes, the *outsiders*, are down, are partitioned or have a stalled disk. The
+//! quorum must serve clients (invariant I-27) and elect a stable leader (I-28).
 //!
 //! The seed selects the quorum and the outage of each outsider. In some runs the clients are paused
 //! before and during this phase, so the log of an isolated node stays up to date. These runs test
@@ -323,8 +323,9 @@ impl HealthyQuorum {
         })
     }
 
-    /// Lets the group run for `OBSERVED_TIMEOUTS`, during which the progress check (I-28) verifies
-    /// that the leader does not change. Then checks that the leader serves clients.
+    /// Lets the group run for `OBSERVED_TIMEOUTS` election timeouts, during which the progress
+    /// check (I-28) verifies that the leader does not change. Then checks that the leader serves
+    /// clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
         let may_transfer =
             Self::leader(world).is_none_or(|(leader, _)| world.might_transfer_for_priority(leader));
@@ -333,9 +334,9 @@ impl HealthyQuorum {
         }
         let timeout = world.max_election_timeout().as_nanos() as u64;
         let observation_time = OBSERVED_TIMEOUTS * timeout;
-        // Allow time for two operations if clients read with ReadIndex, because the first may go to
-        // a partitioned follower. That follower rejects writes immediately, but forwards reads to
-        // its unreachable leader, so the reads time out.
+        // If clients read with ReadIndex, allow time for two operations, because the first
+        // operation may go to a partitioned follower. That follower rejects writes immediately, but
+        // forwards reads to its unreachable leader, so the reads time out.
         let attempts = if load.read_index { 2 } else { 1 };
         // If members forward proposals, writes time out on a partitioned member too. Clients try
         // each member in turn, so allow three attempts, plus one for each outsider.

@@ -90,8 +90,8 @@ impl NodeState {
         PeerReports::inherited(members, self.membership.announced_version.versions)
     }
 
-    /// Records the report in a heartbeat response, and compares the member's hash of its applied
-    /// entries with the leader's (the log hash check).
+    /// Stores the report that a member attached to its heartbeat response. Also runs the log hash
+    /// check, which compares the member's hash of its applied entries with the leader's.
     pub(in crate::raft::handler) fn record_heartbeat_report(
         &mut self,
         sent: &SentRequest,
@@ -113,8 +113,8 @@ impl NodeState {
         self.update_cluster_version_and_clock(step.now);
     }
 
-    /// Keeps the current cluster version when this leader steps down, until the next leader
-    /// announces one.
+    /// Called when this leader steps down. Keeps the current cluster version in effect until the
+    /// next leader announces one.
     pub(in crate::raft::handler) fn retain_cluster_version(&mut self, now: MonoTime) {
         self.membership.announced_version = AnnouncedVersion {
             versions: self.membership.group_info.cluster_version.versions(),

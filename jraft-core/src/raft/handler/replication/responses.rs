@@ -1,8 +1,9 @@
 //! Handles RPC responses, and advances the leader's commit index (Raft thesis 3.5 and 3.6.2).
 //!
-//! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. Each request records the current term
-//! and the version of the peer's replicator, which changes whenever the replicator is reset. A
-//! response is stale if either has changed since.
+//! Corresponds to `Replicator#onRpcReturned` in SOFAJRaft. With each request, the leader stores the
+//! current term and the version of the peer's replicator. That version changes whenever the
+//! replicator is reset. A response is stale if the term or the version has changed since the
+//! request was sent.
 
 use std::sync::Arc;
 
@@ -31,7 +32,6 @@ impl Leadership {
     /// Updates the peer's progress. Returns its new match index, if that has increased.
     ///
     /// A follower grants a lease by echoing the number of the lease request in `response.lease`.
-    /// `new_version` is reserved in advance, and is used only if the replicator has to be reset.
     fn on_response(
         &mut self,
         sent: &SentRequest,
@@ -39,7 +39,7 @@ impl Leadership {
         log: &Log,
         step: &mut Step,
     ) -> Option<LogIndex> {
-        let new_version = self.next_replicator_version();
+        let new_version = self.next_replicator_version(); // Used only if the replicator is reset.
         let replicator = self.replicators.get_mut(&sent.peer)?;
         let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
         let is_current_term = response.is_some();
@@ -74,10 +74,10 @@ impl Leadership {
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
-                            // The peer has lost acknowledged entries. Only a heartbeat that arrives
-                            // before replication restores them reveals the loss to the peer. So
-                            // pause replication and send a new heartbeat, since one that is already
-                            // in flight may predate the peer's restart.
+                            // The peer has lost acknowledged entries. It can detect the loss only
+                            // from a heartbeat, and only while the entries are still missing.
+                            // Therefore pause replication and send a new heartbeat, since one that
+                            // is already in flight may predate the peer's restart.
                             let interval = self.sender.setup.timing.heartbeat_interval;
                             replicator.pause(new_version, step.now + interval);
                             replicator.clear_heartbeat_in_flight();
@@ -212,7 +212,8 @@ impl NodeState {
                 self.on_read_index_response(number, result, step);
             }
             (RequestKind::TimeoutNow, result) => self.on_timeout_now_response(sent, result, step),
-            // A failed request counts as a vote that was not granted.
+            // A failed request counts as a vote that was not granted. `no_leader` keeps the cause,
+            // to explain why the group has no leader.
             (RequestKind::PreVote { .. } | RequestKind::Vote, other) => {
                 let result = match other {
                     Err(RpcError::Remote(status)) if status.is(RaftError::ENOENT) => {

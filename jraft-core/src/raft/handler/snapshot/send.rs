@@ -52,7 +52,7 @@ impl Leadership {
     }
 
     /// Returns the highest index that can be compacted without removing entries that a responsive
-    /// peer needs.
+    /// peer needs. Returns `None` if no peer limits compaction.
     pub(super) fn max_compaction_index_for_peers(&self, now: MonoTime) -> Option<LogIndex> {
         let is_responsive = self.responsive_filter(now);
         let responsive_peers =
@@ -66,9 +66,10 @@ impl Leadership {
         move |replicator| now.since(replicator.contact.last_response()) < timeout
     }
 
-    /// Aborts each snapshot install whose peer is unresponsive and whose snapshot ends before
-    /// `compacted_index`, up to which the log was just compacted. After such an install, the peer
-    /// would immediately need a second snapshot, so the leader sends it a newer snapshot instead.
+    /// Called after the log was compacted up to `compacted_index`. Aborts a snapshot install if the
+    /// peer is unresponsive and the snapshot ends before that index. After such an install, the
+    /// peer would immediately need a second snapshot, so the leader sends it a newer snapshot
+    /// instead.
     pub(super) fn abort_stale_installs(&mut self, compacted_index: LogIndex, now: MonoTime) {
         let is_responsive = self.responsive_filter(now);
         let new_version = self.next_replicator_version();

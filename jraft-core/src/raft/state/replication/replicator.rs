@@ -48,7 +48,8 @@ struct Inflight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Loss {
     None,
-    /// The leader detected the loss at this time. No heartbeat sent since then has had a response.
+    /// The leader detected the loss at this time. The peer has not yet responded to a heartbeat
+    /// that was sent after this time.
     Detected(MonoTime),
     /// A heartbeat has revealed the loss to the peer.
     Notified,
@@ -59,9 +60,9 @@ enum Loss {
 pub(crate) struct Replicator {
     pub(crate) peer: PeerId,
     state: ReplicatorState,
-    /// A generation number, which changes whenever the requests in flight are dropped. Each request
-    /// records the version, so that a stale response can be recognized. The methods that drop these
-    /// requests, such as `reset` and `pause`, take the new version as an argument.
+    /// A generation number, which changes whenever the requests in flight are dropped. The leader
+    /// stores the version with each request, in order to recognize stale responses. The methods
+    /// that drop these requests, such as `reset` and `pause`, take the new version as an argument.
     version: Version,
     next_seq: u64,
     next_index: LogIndex,
@@ -81,8 +82,8 @@ pub(crate) struct Replicator {
     flow_control: FlowControl,
     /// Failures since the peer last accepted entries.
     errors: u32,
-    /// A reduced limit on the requests in flight that applies after a failure. A failure sets it to
-    /// one, and it doubles whenever the peer accepts entries.
+    /// An additional limit on the number of requests in flight. A failure sets it to one, and it
+    /// doubles whenever the peer accepts entries.
     max_in_flight: usize,
     /// The number of entries by which the next mismatch decreases `next_index`.
     stride: u64,
@@ -147,9 +148,9 @@ impl Replicator {
     /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
     /// log. This covers peers whose incarnation is not recorded, such as learners.
     ///
-    /// The snapshot for such a peer must reach the commit index `committed`, rather than the end of
-    /// the leader's log. The peer may still count toward the quorum, so the uncommitted entries
-    /// might be unable to commit, and thus to enter a snapshot, until the peer has caught up.
+    /// The snapshot for such a peer must reach the commit index `committed`. Requiring it to reach
+    /// the end of the leader's log could deadlock: a snapshot includes only committed entries, and
+    /// the leader may need this peer in order to commit the remaining entries.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
             self.max_applied_before_loss = committed;
@@ -167,8 +168,8 @@ impl Replicator {
         self.pending_incarnation
     }
 
-    /// Counts the peer toward the quorum again, because the configuration records its new
-    /// incarnation.
+    /// Makes the peer count toward the quorum again. Called once the configuration contains the
+    /// peer's new incarnation.
     pub(crate) const fn readmit(&mut self) {
         self.pending_incarnation = 0;
     }
@@ -233,8 +234,8 @@ impl Replicator {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
-    /// Records that a snapshot ending at `last` was sent. The next index moves past `last`, so that
-    /// if the response is lost, the next probe shows whether the peer has installed the snapshot.
+    /// Records that a snapshot ending at `last` was sent, and moves the next index past `last`. If
+    /// the response is lost, the next probe then shows whether the peer has installed the snapshot.
     pub(crate) fn start_install(&mut self, last: LogIndex, version: Version) {
         self.reset(version);
         self.next_index = last.next().max(self.matched.next());
@@ -311,8 +312,8 @@ impl Replicator {
         self.paused_until.is_some_and(|until| now < until)
     }
 
-    /// Records a probe or entries as in flight, and advances the next index. Returns the request's
-    /// sequence number.
+    /// Records that a request with `count` entries (0 for a probe) is in flight, and advances the
+    /// next index. Returns the request's sequence number.
     pub(crate) fn record_sent(&mut self, count: u64, bytes: usize) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
