@@ -18,7 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
     pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
-        // A follower's commit index lags the leader's, so wait for the follower to catch up first.
+        // A follower's commit index lags behind the leader's. Before the snapshot is saved, wait
+        // until `peer` has applied everything that the leader has committed.
         let commit_index = self.leader_commit_index(peer).await;
         if let Some(commit_index) = commit_index {
             self.wait_until_applied(peer, commit_index).await;

@@ -426,6 +426,7 @@ fn halt_cancels_leader_only_task() {
             .options(short_timeout_options());
         let builder = builder.runtime(&runtime()).in_memory(&Network::new());
         let service = builder.start_app(AlwaysPanics).await.unwrap();
+        // The leader-only task holds a clone of `guard`, so the count shows whether the task runs.
         let guard = Arc::new(());
         let handle = service.handle().clone();
         let leader_task = handle.while_leading(|_| {
@@ -483,8 +484,8 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
         cluster.services.remove(leader).shutdown().await;
         cluster.events.remove(leader);
         // Halted members campaign only after ten election timeouts. The new leader is halted too,
-        // and may reject a task merely because it is trying to transfer leadership. Retry until the
-        // halt is given as the reason.
+        // so it tries to transfer leadership, and may give the transfer as its reason for rejecting
+        // a proposal. Retry until the halt is given as the reason.
         loop {
             let node = cluster.leader_node().await;
             let error = node.propose::<i64>(encode_number(1)).await.unwrap_err();
@@ -505,7 +506,8 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
     });
 }
 
-/// A command sets a deadline, and `on_time` panics when that deadline is reached.
+/// A command sets a deadline, which `wake_at` asks the library to wait for. When the deadline is
+/// reached, the library calls `on_time`, which panics.
 #[derive(Default, Serialize, Deserialize)]
 struct Timer {
     now: GroupTime,

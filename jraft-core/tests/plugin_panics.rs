@@ -1,5 +1,5 @@
-//! Panics in a user-supplied transport, log or processor factory stop the node, and no caller
-//! hangs.
+//! A panic in user-supplied code stops the node, and no caller hangs. The tests cover a transport,
+//! a log, and a factory of `UserProcessor`s (handlers of application requests).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;

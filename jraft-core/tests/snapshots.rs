@@ -104,8 +104,8 @@ impl Group {
         for &i in members {
             self.member(i).node().snapshot().await.unwrap();
         }
-        // A leader keeps the entries that a recently active member still needs. Wait until a
-        // stopped member no longer counts as active.
+        // A leader does not compact entries that a recently active member still needs. Wait until
+        // the stopped member no longer counts as active.
         sleep_ms(1000).await;
         self.add(members[0], 1).await;
     }
@@ -124,7 +124,9 @@ impl Group {
             group.add(0, 100).await;
             group.compact(&[0, 1]).await;
         }
-        // There are 222 commands: 20, and then twice 100 plus the one that `compact` adds.
+        // There are 222 commands: 20 at first, and 101 in each round, including the one that
+        // `compact` adds. The log also has other entries, so check only that its last index is in
+        // `200..300`.
         assert_eq!(group.member(0).node().status().last_log.index.0 / 100, 2);
         group.start_member(2).await;
         assert_eq!(group.read(2).await, (222, 222));

@@ -41,7 +41,8 @@ fn closes_idle_connection_after_missed_heartbeats() {
                 server.ack_heartbeat(id).await;
             }
         }
-        // Three unacknowledged heartbeats, 15 s apart, close the connection 1 s after the last one.
+        // If three heartbeats in a row are not acknowledged, the client closes the connection 1 s
+        // after the third. Heartbeats are 15 s apart.
         let started = Instant::test_now();
         for _ in 0..3 {
             assert!(matches!(server.frame().await, Some(Frame::Heartbeat { .. })));

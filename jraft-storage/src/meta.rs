@@ -46,7 +46,8 @@ impl FileMetaStorage {
         }
         let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;
         let result = decode(&bytes);
-        // An earlier version of this library had a command to skip an entry, and recorded it here.
+        // An earlier version of this library could skip a log entry on request, and stored the
+        // index of the skipped entry in this file.
         if let Err(DecodeMetaError::SkippedEntry(index)) = result {
             return Err(StorageError::Other(format!(
                 "{} lists entry {index} for `jraft-admin skip`, which this version does not \

@@ -319,7 +319,8 @@ fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
     let other_group = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
     let other_group: Vec<&str> = other_group.map(|row| row.peer.as_str()).collect();
     let reachable = reachability_summary(rows);
-    // The leader notices a failure only after a timeout, so its figure can be too high.
+    // The leader notices a failure only after a timeout, so the `failure_tolerance` that it reports
+    // can be too high. Cap it at the number of reachable voters beyond a quorum.
     let voters = || rows.iter().filter(|row| row.kind == Membership::Voter);
     let quorum = voters().count() / 2 + 1;
     let spare_voters = voters().filter(|row| row.reachable).count().saturating_sub(quorum);
@@ -370,8 +371,8 @@ pub(crate) fn leader_load(report: &NodeReport, baseline: Option<&NodeReport>) ->
         None => p99_us(histogram(report)),
     };
     LeaderLoad {
-        // The commit rate needs a baseline. It cannot be computed since startup, because the commit
-        // index does not start at 0 after a restart.
+        // The commit rate needs a baseline. Dividing the commit index by the uptime would be wrong,
+        // because the commit index does not start at 0 after a restart.
         commits_per_s: baseline.map(|baseline| {
             let commits = report.log.committed.saturating_sub(baseline.log.committed);
             commits as f64 * 1000.0 / (report.uptime_ms - baseline.uptime_ms) as f64
@@ -434,6 +435,7 @@ mod tests {
     fn detects_two_groups_with_same_name() {
         let mut statuses = healthy_statuses();
         assert!(unhealthy(&statuses).is_empty());
+        // `c:1` is the leader of another group, whose cluster ID is 2.
         statuses[2] = member("c:1", "c:1", 2);
         assert_eq!(unhealthy(&statuses), ["c:1"]);
         let overview = assess(&statuses);

@@ -68,8 +68,8 @@ pub fn explain(records: &[Record]) -> Vec<Diagnosis> {
 
 /// Merges the records of several members into one timeline.
 ///
-/// Timestamps are adjusted for clock skew, so that a campaign precedes the votes for it, and a
-/// leader's election precedes the records in which other members start to follow that leader.
+/// Timestamps are adjusted for clock skew. In the result, a campaign precedes the votes for it, and
+/// a leader is elected before any other member starts to follow it.
 pub fn timeline(records: &[Record]) -> Vec<Record> {
     order::causal_order(records)
 }

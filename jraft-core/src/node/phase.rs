@@ -13,7 +13,8 @@ use crate::sync::thread::ThreadId;
 pub(super) struct Lifecycle {
     /// Whether the node driver, the task that handles the node's events, has been started.
     pub(super) driver_started: AtomicBool,
-    /// Whether `prepare_shutdown` has run. That method holds this lock for its whole duration.
+    /// Whether `prepare_shutdown` has run, which may save a final snapshot and transfer leadership.
+    /// That method holds this lock for its whole duration.
     pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.

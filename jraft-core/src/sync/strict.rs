@@ -4,8 +4,8 @@
 //! that a lock was taken twice. Either can deadlock in production.
 //!
 //! The simulator marks its thread as *strict* ([`is_strict`]). On all other threads these locks
-//! block as usual, because Cargo's feature unification also enables the wrappers for tests that use
-//! real threads.
+//! block as usual. This is necessary because Cargo's feature unification also enables the wrappers
+//! for tests that use real threads.
 
 use std::any::type_name;
 use std::panic::Location;

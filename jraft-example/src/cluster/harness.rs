@@ -173,7 +173,7 @@ impl Harness {
     /// Returns an error if no transfer succeeds within 30 seconds.
     pub async fn transfer_leadership(&mut self) -> io::Result<Duration> {
         let deadline = real_time::now() + LEADER_TIMEOUT;
-        // Reset the measurement.
+        // Discard the longest gap between acknowledgements so far, to measure only from now on.
         self.workload_stats.take_longest_gap();
         // On a busy machine the transfer can time out, and the old leader keeps its role.
         while let Err(error) = self.cluster.transfer_leader().await {
@@ -190,7 +190,7 @@ impl Harness {
     /// # Errors
     /// Returns an error if the server cannot be stopped.
     pub async fn stop(&mut self, index: usize) -> io::Result<Duration> {
-        // Reset the measurement.
+        // Discard the longest gap between acknowledgements so far, to measure only from now on.
         self.workload_stats.take_longest_gap();
         self.cluster.stop_server(index).await?;
         self.run_for(SETTLE_TIME).await?;

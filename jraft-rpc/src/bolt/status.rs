@@ -1,4 +1,4 @@
-//! The transport-level status of a response (bolt's `ResponseStatus`).
+//! The transport-level status of a response (`ResponseStatus` in Bolt, SOFAJRaft's RPC protocol).
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResponseStatus(u16);
 
-/// The status codes that bolt defines.
+/// The status codes that Bolt defines.
 const STATUS_NAMES: [(u16, &str); 13] = [
     (0x00, "SUCCESS"),
     (0x01, "ERROR"),
@@ -37,7 +37,7 @@ impl ResponseStatus {
     /// The server could not deserialize the request.
     pub const SERVER_DESERIAL_EXCEPTION: Self = Self(0x12);
 
-    /// Returns the status with this code, or `None` if bolt does not define it.
+    /// Returns the status with this code, or `None` if Bolt does not define it.
     pub fn from_number(number: u16) -> Option<Self> {
         STATUS_NAMES.iter().any(|(code, _)| *code == number).then_some(Self(number))
     }

@@ -190,6 +190,7 @@ impl Shared {
 
     /// Waits for a free slot, and moves the connection from the pending pool to that slot.
     async fn admit(&self, connection: &Connection, pending_slot: &PendingSlot) {
+        // A *listed* member has a certificate whose name is in the configured list of members.
         let is_member = connection.client_identity.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
         let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };

@@ -18,7 +18,8 @@ fn both_sides_report_tls_mismatch() {
             "the call must fail as not sent: {call:?}"
         );
 
-        // Start a new server, because rate limiting would suppress a second warning on the first.
+        // Start a new server. The first server would suppress a second warning due to rate
+        // limiting.
         let fixture = TlsFixture::new();
         let mut port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let mut browser = RawClient::new(fixture.pipes.connect(&port.endpoint).await.unwrap());

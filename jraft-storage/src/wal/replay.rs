@@ -23,8 +23,9 @@ pub(super) struct Replay {
 pub(super) struct ReplayedGroup {
     pub(super) name: String,
     pub(super) index: GroupIndex,
-    /// The log's terms and configurations, so that the node need not read the log again. The first
-    /// and last log index are not maintained here, but in the field `index`.
+    /// The log's terms and configurations, which save the node from reading the log again. The
+    /// first and last log index in this summary are not updated; `ReplayedGroup::index` tracks
+    /// them.
     summary: Recovered,
 }
 

@@ -24,6 +24,7 @@ impl Check for Transfer {
         if leader.role != Role::Transferring {
             return Ok(());
         }
+        // `last` is the ID of the leader's last entry, and `request.peer` is the transfer target.
         let (last, committed) = (leader.last, leader.committed);
         if committed < last.index {
             return Err(format!("I-37: node {node} sent TimeoutNow before committing {last}"));
@@ -56,6 +57,7 @@ mod tests {
         let mut world = World::new(Transfer);
         world.start(0)?;
         world.persist_entries(1, target_log);
+        // Show the check the state of node 0: its role, its term and the terms of its entries.
         world.inspect(0, &FakeNode::new(role, 2, &[1, 2]).committed(committed))?;
         let (group, server, term) = ("g".parse().unwrap(), peer(0), Term(2));
         let (cluster_id, cause) = (Default::default(), Default::default());

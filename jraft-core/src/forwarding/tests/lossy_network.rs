@@ -17,8 +17,9 @@ use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::fences::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
-/// Creates clients that report a lost connection for two in seven application requests. One of the
-/// two is delivered immediately and loses its response; the other is delivered after a delay.
+/// Creates clients that report a lost connection for two of every seven application requests (calls
+/// of `invoke`). One of the two requests is delivered immediately, but its response is lost. The
+/// other is delivered after a delay.
 struct LossyFactory {
     inner: Arc<dyn RaftRpcFactory>,
     env: Env,
@@ -128,7 +129,8 @@ fn commands_apply_once_on_lossy_network() {
             .await;
             drop(done);
         });
-        // Transfer leadership repeatedly while the callers run.
+        // Transfer leadership repeatedly while the callers run. The target `None` lets the leader
+        // choose its successor.
         tokio::pin!(all_done);
         let mut transfers = 0;
         loop {

@@ -42,8 +42,9 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     summarize(checks)
 }
 
-/// Checks whether the local nodes are ready to serve clients, so that a rolling restart may move on
-/// to the next process. If `group` is given, only the nodes of that group are checked.
+/// Checks whether the local nodes are ready to serve clients. A rolling restart waits for this
+/// before it moves on to the next process. If `group` is given, only the nodes of that group are
+/// checked.
 pub(super) fn check_readiness(reports: &[NodeReport], group: Option<&str>) -> Health {
     let selected = reports
         .iter()

@@ -1,5 +1,5 @@
-//! Logs the cause of a leader change on the new leader, so that an operator can find the cause in
-//! the logs alone.
+//! A new leader logs why the leader changed. An operator can then find the cause from the logs
+//! alone.
 
 use jraft_spi::Term;
 

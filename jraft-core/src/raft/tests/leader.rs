@@ -71,6 +71,7 @@ fn older_term_entries_are_not_committed_by_counting() {
     // Figure 8 of the Raft paper: node 0 leads term 4 and replicates its entry of term 2 to a
     // majority, but not its entry of term 4.
     let mut options = NodeOptions::default();
+    // This option is the maximum number of entries in one request.
     options.raft.max_entries_size = 1;
     let images = vec![image(3, &[1, 2]), image(3, &[1]), image(3, &[1])];
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
@@ -129,8 +130,8 @@ fn responses_from_earlier_term_are_ignored() {
     group.propose(0, 1);
     let old_requests = group.take(|packet| packet.append_kind() == Some(AppendKind::Entries));
     assert_eq!(old_requests.len(), 2);
-    // The leader steps down, entry 2 is overwritten, and the node is elected again.
-    // Node 1 sends node 0 a heartbeat for term 2.
+    // The leader steps down, entry 2 is overwritten, and the node is elected again. First, node 1
+    // sends node 0 a heartbeat for term 2. (`append_result` only fetches the response.)
     group.heartbeat(1, 0, 2).append_result();
     let overwrite = super::messages::append((1, 0), 2, at(1, 1), &[data(2, 2)], 1);
     group.append(overwrite).append_result();
@@ -265,7 +266,8 @@ fn entries_kept_for_lagging_peer_use_at_most_quarter_of_memory_budget() {
     let budget = 4 * 3 * entry_bytes;
     assert_eq!((retained_bytes(0, budget), retained_bytes(2, budget)), (0, 2 * entry_bytes));
     // A quarter of the budget is exactly three entries. When the third entry reaches that limit,
-    // the two applied entries are evicted. With a limit that is one byte higher, all three remain.
+    // the two applied entries are evicted. Adding 4 bytes to the budget raises the limit by one
+    // byte, and then all three remain.
     assert_eq!(retained_bytes(3, budget), entry_bytes);
     assert_eq!(retained_bytes(3, budget + 4), 3 * entry_bytes);
 }
@@ -561,6 +563,8 @@ fn higher_term_in_unexpected_response_causes_step_down() {
 
 #[test]
 fn lag_of_unresponsive_peer_is_unknown() {
+    // Each node starts with one entry, so a majority can elect a leader. With empty logs, the first
+    // election would have to be unanimous.
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.isolate(2);
     group.elect(0);

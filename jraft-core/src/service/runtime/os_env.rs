@@ -64,8 +64,8 @@ fn entropy() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Returns a monotonic time that keeps advancing while the system is suspended. With a clock that
-/// paused, a leader could rely on an expired lease after the system resumes.
+/// Returns a monotonic time that keeps advancing while the system is suspended. If the clock
+/// stopped during a suspension, a leader could rely on an expired lease after the system resumes.
 #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
 fn uptime() -> Duration {
     #[cfg(not(target_vendor = "apple"))]

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 use crate::io::address_host;
 
-/// Schedules the handshake steps of one port.
+/// Schedules the handshake steps of one port. Each queue is a semaphore with a single permit.
 pub(super) struct HandshakeLimiter {
     env: Env,
     /// The permit to run a step, granted in FIFO order.

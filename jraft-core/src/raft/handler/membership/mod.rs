@@ -7,7 +7,7 @@
 //! | `data_loss` | excluding and readmitting voters that lost their data |
 //! | `incarnation` | detecting a data directory that is a stale copy or belongs to another member |
 //! | `divergence` | a leader whose log conflicts with an entry that is committed on this node |
-//! | `version` | the version that all members support, and the median of the voters' wall clocks |
+//! | `version` | the versions that all members support, and the median of the voters' wall clocks |
 
 mod change;
 mod cluster_id;

@@ -3,7 +3,7 @@
 //! Followers normally learn the commit index from the next AppendEntries request or heartbeat. In
 //! an idle group, that takes up to 100 ms by default, and reads on followers have to wait for it.
 //! The leader therefore broadcasts the commit index once all entries are committed and no new ones
-//! have arrived for a short time. It does not broadcast after every commit, because the extra
+//! have arrived for a short time. A broadcast after every commit would be too expensive: the extra
 //! messages would reduce the throughput of sequential writes by a third.
 
 use jraft_spi::LogIndex;
@@ -14,8 +14,9 @@ use crate::raft::state::log::Log;
 use crate::raft::state::node_state::NodeState;
 
 impl Leadership {
-    /// Returns the commit index if it has not been sent to every caught-up follower. Returns `None`
-    /// while entries are uncommitted, because later requests will carry the commit index.
+    /// Returns the commit index if some caught-up follower has not been sent it yet. While any
+    /// entry is uncommitted, returns `None`, and leaves it to later requests to carry the commit
+    /// index.
     fn commit_to_broadcast(&self, log: &Log) -> Option<LogIndex> {
         let committed = log.committed();
         let is_idle = committed == log.last().index;

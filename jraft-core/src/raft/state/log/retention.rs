@@ -26,8 +26,8 @@ struct Checkpoint {
     at: MonoTime,
 }
 
-/// How much log to retain before the snapshot index, so that a lagging follower can catch up
-/// without a snapshot.
+/// Limits the entries that are retained although a snapshot covers them. They let a lagging
+/// follower catch up without installing the snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetentionLimit {
     pub(crate) bytes: u64,
@@ -147,6 +147,7 @@ mod tests {
             log.compactable_index(RetentionLimit { bytes, age: Duration::from_secs(secs) }, at(now))
                 .0
         };
+        // The arguments are the size limit, the age limit and the current time.
         assert_eq!(compactable(160, 99, 20), 4);
         assert_eq!(compactable(999, 16, 20), 4);
         assert_eq!(compactable(999, 16, 99), 20, "old entries must expire");

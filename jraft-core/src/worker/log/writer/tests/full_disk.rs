@@ -47,6 +47,6 @@ fn reset_discards_appends_waiting_for_space() {
     execute(&mut worker, meta_command(0, 5));
     execute(&mut worker, reset_command(6, 200));
     assert_eq!(worker.deferred_writes.len(), 2);
-    // Only the first write that failed in each of the two phases was reported as `disk_full`.
+    // Before each of the two resets, only the first write that failed was reported as `disk_full`.
     assert_eq!(reported_events(&inbox).disk_full, [WriteId(1), WriteId(4)]);
 }
