@@ -112,9 +112,9 @@ fn requests_round_trip() {
     }
 }
 
-/// `read_size` must be set for SOFAJRaft followers. They add it to their file offset, so 0 would
-/// make them request the same chunk forever. In the last chunk of a file, they expect a `read_size`
-/// of -1.
+/// `read_size` must be set for SOFAJRaft followers. They add it to their file offset, so a value of
+/// 0 would make them request the same chunk forever. In the last chunk of a file, they expect a
+/// `read_size` of -1.
 #[test]
 fn responses_round_trip_and_set_read_size() {
     let chunk = |data: &'static [u8], eof| GetFileResponse { data: Bytes::from_static(data), eof };

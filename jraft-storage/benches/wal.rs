@@ -1,8 +1,8 @@
 //! Compares the WAL with a plain preallocated file that receives the same bytes, appending and
 //! syncing batches of 1, 32 and 256 entries.
 //!
-//! It measures writes to recycled segments, which a node uses once it has compacted its log, and
-//! then writes to new segments, which a new node uses.
+//! It first measures writes to recycled segment files, as on a node that has compacted its log. It
+//! then measures writes to newly created segment files, as on a new node.
 //!
 //! Run `cargo bench -p jraft-storage [-- DIR SECONDS]`, where `SECONDS` is the time per case.
 
@@ -78,8 +78,9 @@ fn bench_recycled_segments(dir: &Path, window: Duration) {
     }
 }
 
-/// Measures a new log without compaction. Rounds are not interleaved with those of the baseline:
-/// the WAL's background file worker would use that time to preallocate segments, hiding their cost.
+/// Measures a new log without compaction. Rounds are not interleaved with those of the baseline. If
+/// they were, the WAL's background file worker would preallocate segments during the baseline's
+/// rounds, which would hide the cost of preallocation.
 fn bench_new_segments(dir: &Path, window: Duration) {
     print_header("new segments");
     for bytes in [16, 256, 4096] {
@@ -290,6 +291,7 @@ impl Spawner for ThreadEnv {
 }
 
 struct Stats {
+    /// Entries per second.
     rate: f64,
     p50: f64,
     p99: f64,

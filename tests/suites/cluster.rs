@@ -46,6 +46,7 @@ fn overloaded_node_completes_every_task() {
     let dir = tempfile::tempdir().unwrap();
     let [me] = world.addresses();
     let mut options = test_options();
+    // The capacity of each of the node's queues.
     options.raft.disruptor_buffer_size = 2;
     // `me` is both the node's address and the whole initial configuration.
     let (service, history) = cluster::start(&world, GROUP, &me, &me, dir.path(), &options).unwrap();
@@ -261,8 +262,9 @@ fn group_stays_available_during_rolling_restart() {
     cluster.shutdown();
 }
 
-/// The leader has two connections to each member. The transfer must succeed when the one that
-/// carries entries has reconnected, but the one that carries TimeoutNow is still in its backoff.
+/// The leader has two connections to each member: one for entries, and one that carries TimeoutNow.
+/// The transfer must succeed even if the first has reconnected while the second is still in its
+/// reconnect backoff.
 #[test]
 fn leadership_transfers_to_just_restarted_member() {
     let world = World::with_virtual_time();
@@ -283,7 +285,7 @@ fn leadership_transfers_to_just_restarted_member() {
     cluster.shutdown();
 }
 
-/// A member is hung if the kernel accepts its connections but the member never responds. Hung
+/// A member is hung if the kernel accepts connections to it but the member never responds. Hung
 /// members must not delay an admin call by more than two seconds.
 #[test]
 fn hung_members_delay_admin_client_only_briefly() {

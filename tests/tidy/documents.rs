@@ -2,8 +2,8 @@
 //! Also checks that every option has an effect, and that the runbook covers every cause of a leader
 //! change.
 //!
-//! `assert_finds(count, path, text, check)` tests a check itself: `check` must report `count`
-//! findings for a sample file with that path and text.
+//! `assert_finds(count, path, text, check)` tests the check function itself: `check` must report
+//! `count` findings for a sample file with that path and text.
 
 use std::collections::BTreeSet;
 
@@ -205,8 +205,8 @@ fn every_option_is_read_or_marked_no_effect() {
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, unused_options);
 }
 
-/// Reports causes of leader changes that have no section in the runbook (`docs/operations.md`), and
-/// runbook sections that match no cause.
+/// Compares the causes of leader changes with the runbook (`docs/operations.md`). Reports each
+/// cause without a section, and each section without a cause.
 fn runbook_mismatches(files: &[Source]) -> Vec<String> {
     let causes: BTreeSet<&str> = Cause::ALL.iter().map(|cause| cause.as_str()).collect();
     // A heading that names a cause starts with a lowercase letter; all others are capitalized.

@@ -11,9 +11,9 @@ macro_rules! causes {
         /// The reason why a leader stepped down, or why a group has no leader.
         ///
         /// Logs, metrics, `jraft-admin why` and `docs/operations.md` all use the names returned by
-        /// [`as_str`](Self::as_str). The name is also sent in `TimeoutNow` requests, for
-        /// diagnostics only, and written to the flight recorder, a node's record of recent events.
-        /// It is not part of the persistent Raft state.
+        /// [`as_str`](Self::as_str). For diagnostics, the name is also sent in `TimeoutNow`
+        /// requests and written to the flight recorder (a buffer of a node's recent events). It is
+        /// not part of the persistent Raft state.
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "&'static str")]

@@ -21,9 +21,11 @@ pub enum Access {
 pub struct Identity {
     /// The certificate's URI and DNS names. May be empty.
     pub names: Vec<String>,
-    /// Whether the peer may act as a member of the groups served by the listener that accepted it.
+    /// Whether the peer may act as a member. This applies to all groups on the listener that
+    /// accepted the connection.
     pub is_member: bool,
-    /// Whether the peer may administer the groups served by the listener that accepted it.
+    /// Whether the peer may send admin requests. This applies to all groups on the listener that
+    /// accepted the connection.
     pub is_admin: bool,
 }
 

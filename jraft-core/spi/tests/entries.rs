@@ -1,5 +1,8 @@
 //! Tests that log entry encodings and checksums match SOFAJRaft's, and that the decoder never
-//! panics. `rows` reads a table of test vectors from `tests/vectors`.
+//! panics. SOFAJRaft has two entry formats, v1 and v2.
+//!
+//! `rows` reads a table of test vectors from `tests/vectors`, and `hex` decodes a hexadecimal
+//! string.
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;
@@ -125,8 +128,8 @@ fn truncation_never_changes_payload() {
         for column in ["v2_hex", "v2_with_checksum_hex"] {
             let bytes = hex(&row[column]);
             for len in 0..bytes.len() {
-                // A truncated entry may decode only if it lost nothing but the optional fields that
-                // follow the payload.
+                // Decoding may succeed only if the truncation removed just the optional fields
+                // after the payload.
                 if let Ok(entry) = LogEntry::decode(&bytes[..len]) {
                     assert_eq!(entry.data, data(&row), "{column} {len} {row:?}");
                 }

@@ -46,6 +46,7 @@ impl<A: App> AppHandle<A> {
                 f(app)
             }
         };
+        // Wait until this node has applied the log up to the read index.
         let index = self.raw.read_barrier().await?;
         self.read_current_state(index, f).await
     }

@@ -11,9 +11,9 @@ use crate::node_status::{NodeStatus, Role};
 impl<A: App> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
-    /// `f` runs once at the start and again after each batch of commands, which suits long polls
-    /// and watches. The state that `f` sees includes every command whose reply this node has
-    /// already returned. The wait continues across snapshot installation.
+    /// This suits long polls and watches: `f` runs once at the start and again after each batch of
+    /// commands. If this node has already returned the reply to a command, the state that `f` sees
+    /// includes that command. The wait continues across snapshot installation.
     ///
     /// Keep `f` short, because no command is applied while it runs. To serve thousands of watchers,
     /// use one `wait_for` and fan out the result.

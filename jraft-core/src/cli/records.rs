@@ -78,8 +78,7 @@ impl CliService {
         let mut best_sample = (Duration::MAX, 0);
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
-            // Take no further samples once half of the time for sampling has passed, which happens
-            // on a slow link.
+            // On a slow link, stop sampling once half of the time allowed for it has elapsed.
             if sample > 0 && start + DISCOVERY_TIMEOUT / 2 > deadline {
                 break;
             }

@@ -109,9 +109,9 @@ impl ForwardProcessor {
         })
     }
 
-    /// Rejects a request for any term but the current one. [`Fences`] rejects terms below the
-    /// highest one that it has admitted, so a single request for a future term would otherwise
-    /// block all forwarding in the current term.
+    /// Rejects a request for any term but the current one. Without this check, a single request for
+    /// a future term would block all forwarding in the current term: [`Fences`] remembers the
+    /// highest term that it has seen, and rejects lower ones.
     fn check_term(&self, term: Term) -> Result<(), Status> {
         let node = &self.member.node;
         let current_term = node.inner().view.term();
@@ -139,8 +139,8 @@ impl ForwardProcessor {
         let done =
             Done::new(move |outcome| respond(&name, reply, &CommandResult::from_outcome(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
-        // The permit holds a lock while the task is queued, so that no fence is admitted in
-        // between.
+        // The permit holds a lock until `enqueue` returns. A fence therefore cannot be admitted
+        // between the admission of this request and its insertion into the queue.
         if let Err(rejected) = permit.run(|| self.member.node.enqueue(task)) {
             rejected.run_callback();
         }
@@ -173,9 +173,9 @@ fn respond(name: &str, reply: Replier, result: &CommandResult) {
 /// Sends a command to the leader and returns its result. Retries a failed attempt only if that
 /// attempt is certain not to commit. Gives up after `rpc_default_timeout`.
 ///
-/// This function sets `may_commit` while an attempt might still commit. If the future is dropped
-/// before it completes, the caller reads the flag: the outcome is unknown if it is set, and the
-/// command was rejected otherwise.
+/// This function keeps `may_commit` set while an attempt might still commit. If the future is
+/// dropped before it completes, the caller reads the flag. If it is set, the outcome is unknown.
+/// Otherwise the command counts as rejected.
 pub(super) async fn forward_with_retry(
     member: Member,
     command: Bytes,
@@ -249,6 +249,7 @@ impl Forwarder<'_> {
         tokio::pin!(response);
         let result = tokio::select! {
             biased;
+            // `in_flight.resolution` completes if this member learns the result from its own log.
             resolution = &mut in_flight.resolution => return match resolution_to_result(resolution) {
                 Some(result) => result,
                 None => response.await,
@@ -265,9 +266,9 @@ impl Forwarder<'_> {
         result
     }
 
-    /// Sends a fence that invalidates the requests of `epoch`. Does nothing if such a fence was
-    /// already sent, or if the previous fence was sent too recently. The `number` in a fence's ID
-    /// is the new epoch.
+    /// Sends a fence that invalidates the requests that were sent in `epoch`. Does nothing if such
+    /// a fence was already sent, or if the previous fence was sent too recently. The `number` in a
+    /// fence's ID is the sender's new epoch.
     fn send_fence(&self, leader: &PeerId, term: Term, epoch: u64) {
         let Member { node, forwarding } = self.member;
         let env = &node.inner().env;
@@ -289,10 +290,9 @@ impl Forwarder<'_> {
 
     /// Determines the result of a command that got no definite response.
     ///
-    /// Waits until this member applies either the command, or an entry which proves that the
-    /// command will never commit. That proof is an entry of a later term, or a fence, which this
-    /// method sends while the leader is unchanged. At the deadline, returns an unknown outcome with
-    /// `error`.
+    /// Waits until this member applies either the command or an entry that rules out its commit: a
+    /// fence, or an entry of a later term. This method sends the fence itself, provided that the
+    /// leader has not changed. At the deadline, returns an unknown outcome with `error`.
     async fn await_resolution(
         &self,
         in_flight: &mut InFlight,

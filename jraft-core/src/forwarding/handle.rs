@@ -47,8 +47,8 @@ impl RawHandle {
         }
     }
 
-    /// Returns the underlying node. Its methods [`Node::apply`] and [`Node::propose`] reject all
-    /// tasks, so propose commands through this handle instead.
+    /// Returns the underlying node. In a group that forwards proposals, [`Node::apply`] and
+    /// [`Node::propose`] reject all tasks. Propose commands through this handle instead.
     pub const fn node(&self) -> &Node {
         &self.member.node
     }
@@ -108,8 +108,8 @@ impl RawHandle {
         self.member.new_request_id()
     }
 
-    /// Returns the highest log index of a command whose reply was returned to a caller on this
-    /// member. The member may not have applied that command yet.
+    /// Returns the highest log index among the commands for which this member has returned a reply.
+    /// The member may not have applied that entry yet.
     #[cfg(feature = "app")]
     pub(crate) fn last_replied_index(&self) -> LogIndex {
         self.member.forwarding.last_replied_index()

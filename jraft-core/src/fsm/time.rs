@@ -68,8 +68,9 @@ pub struct ApplyContext {
     pub time: GroupTime,
     /// The [`App::VERSION`](crate::App::VERSION) that all members support at this point in the log.
     ///
-    /// An upgraded binary replays older commands after its restart, so it must check this version
-    /// wherever its behaviour differs from that of the previous binary.
+    /// After an upgrade, the new binary replays commands that the old binary first applied.
+    /// Wherever the two behave differently, the new one must check this version to choose its
+    /// behaviour.
     pub version: u32,
 }
 

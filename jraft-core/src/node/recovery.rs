@@ -1,8 +1,9 @@
 //! Checks at startup that the metadata, log and snapshot are consistent with each other.
 //!
 //! A crash cannot make them inconsistent. The log worker never writes an entry whose term is higher
-//! than the persisted term. A snapshot is published either after the log is durable up to the
-//! snapshot's last entry, or together with a marker that its installation is in progress.
+//! than the persisted term. A snapshot becomes the latest one only after the log is durable up to
+//! the snapshot's last entry, or after a marker is written to show that its installation is in
+//! progress.
 //!
 //! An inconsistency therefore means that data was lost. The node could then vote twice or lack
 //! committed entries, so it refuses to start.

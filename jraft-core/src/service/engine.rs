@@ -39,8 +39,8 @@ impl SharedLogEngine {
         Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
     }
 
-    /// Returns the workers. The first call starts them on `env`, which must be the environment of
-    /// one of `runtime`'s event loops.
+    /// Returns the workers. The first call starts them on `env`, which must belong to an event loop
+    /// of `runtime`.
     pub(super) fn workers<R>(&self, env: &Env, name: &str, runtime: &R) -> Workers
     where
         R: Clone + Send + 'static,

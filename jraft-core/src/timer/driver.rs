@@ -142,8 +142,8 @@ pub(super) fn catch_callback_panic<R>(
         .ok()
 }
 
-/// Stops the timer when dropped. The `Timer` clones share it and the driver does not, so dropping
-/// the last clone stops the timer.
+/// Stops the timer when dropped. Only the `Timer` clones hold a reference to it, not the driver
+/// task. Dropping the last clone therefore stops the timer.
 struct Owner(Arc<Shared>);
 
 impl Drop for Owner {

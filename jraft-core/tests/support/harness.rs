@@ -1,4 +1,5 @@
-//! Runs tests of complete nodes, on virtual time by default. The unit tests also include this file.
+//! Runs tests that use whole nodes, on virtual time by default. The unit tests also include this
+//! file.
 //!
 //! See "Whole-node tests" in `tests/README.md`.
 #![allow(dead_code, reason = "not every test binary uses every helper")]
@@ -89,8 +90,8 @@ pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
     let builder = CLOCK.with_borrow_mut(|clock| {
         match clock.as_mut().expect("must be called inside `in_virtual_time` or `in_real_time`") {
             TestClock::Virtual(env, seeds) => {
-                // Give each runtime its own seed, so that runtimes generate different random
-                // numbers, as separate processes would.
+                // Give each runtime its own seed. Runtimes then generate different random numbers,
+                // as separate processes would.
                 let rng = Arc::new(SeededRng::new(seeds()));
                 Runtime::builder().env(Env::new(env.clock.clone(), rng, env.spawn.clone(), log))
             }

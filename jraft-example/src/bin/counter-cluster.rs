@@ -1,7 +1,8 @@
 //! `counter-cluster`: a fault tolerance demo with three server processes.
 //!
-//! Under load, it transfers leadership, kills and restarts the leader, and replaces a follower. It
-//! then verifies the counter, kills all servers at once, and verifies it again.
+//! While clients generate load, the demo transfers leadership, kills and restarts the leader, and
+//! replaces a follower. It then verifies the counter, kills all servers at once, restarts them, and
+//! verifies the counter again.
 
 use std::env::args;
 use std::io;
@@ -64,7 +65,7 @@ async fn main() -> ExitCode {
     cluster::run(run_demo).await
 }
 
-/// Runs the demo. Returns whether verification passed.
+/// Runs the demo. Returns whether verification succeeded.
 async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let dir = harness.cluster.dir().display().to_string();
     harness.report(&format!("starting three server processes, data in {dir}"));
@@ -109,6 +110,7 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.run_until(started + duration).await?;
 
     let elapsed = started.elapsed();
+    // Writes whose outcome is unknown may or may not have been applied.
     let unresolved_writes = workload.stop().await;
     harness.report("workload finished; verifying the counter against the acknowledged writes");
     let verdict = harness.verify(initial_value, &unresolved_writes).await?;
@@ -211,7 +213,7 @@ async fn report_stats(harness: &mut Harness, elapsed: Duration, durations: [Dura
     ));
 }
 
-/// Prints the result and returns whether verification passed. The second verdict was taken after
+/// Prints the result and returns whether verification succeeded. The second verdict was taken after
 /// all servers were killed and restarted.
 fn report_verdict(
     harness: &mut Harness,

@@ -71,6 +71,7 @@ impl Cluster {
         fs::remove_dir_all(members::node_dir(&self.dir, peer))
     }
 
+    /// Saves the list of servers in the data directory, for the next run.
     fn save_members(&self) -> io::Result<()> {
         let peers: Vec<PeerId> = self.servers.iter().map(|server| server.peer().clone()).collect();
         members::save(&self.dir, &peers)

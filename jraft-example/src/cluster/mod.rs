@@ -40,8 +40,8 @@ pub use verify::{Verdict, verify};
 pub struct Cluster {
     group: GroupId,
     servers: Vec<Server>,
-    /// For each server: its last reported statistics, and the total fsync count of its earlier
-    /// processes, which have exited.
+    /// For each server: its last reported statistics, and the number of fsyncs that it performed in
+    /// earlier processes, before its last restart.
     last_stats: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
     transport: Arc<dyn Transport>,

@@ -62,7 +62,7 @@ pub(super) fn encode_get_file(message: &GetFileRequest) -> EncodedRequest {
             filename: Some(message.name.clone()),
             count: Some(message.count.cast_signed()),
             offset: Some(message.offset.cast_signed()),
-            // Accept a chunk that is shorter than `count`, as a throttled leader sends.
+            // Accept a chunk that is shorter than `count`. A throttled leader sends such chunks.
             read_partly: Some(true),
         },
     )

@@ -33,8 +33,8 @@ impl<'a> Reader<'a> {
         Self { bytes, offset: 0, end: bytes.len() }
     }
 
-    /// Returns a reader for the nested message at `range`. The ranges that the new reader returns
-    /// are still offsets into the outermost message.
+    /// Returns a reader for the nested message at `range`. Its ranges remain relative to the start
+    /// of the outermost message.
     pub(crate) const fn nested(&self, range: &Range<usize>) -> Self {
         Self { bytes: self.bytes, offset: range.start, end: range.end }
     }

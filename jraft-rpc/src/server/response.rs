@@ -34,7 +34,7 @@ pub(super) enum Content {
     Raft(RaftResponse),
     User(UserMessage),
     Error(Status),
-    /// A response that consists only of a status code of the bolt protocol.
+    /// A response that consists only of a status code of Bolt, SOFAJRaft's RPC protocol.
     BoltStatus(ResponseStatus),
     /// The request timed out, so nothing is sent.
     Expired,

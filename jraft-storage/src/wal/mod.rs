@@ -13,8 +13,8 @@
 //!
 //! Each batch header carries a *durable watermark*: the position up to which the log had been
 //! fsynced when the batch was written. Recovery replays batches until one fails verification. If a
-//! later batch has a watermark beyond the failed position, the damaged data had been fsynced, so
-//! the log is corrupt and does not open. Otherwise, recovery treats the rest of the log as an
+//! later batch has a watermark beyond the failed position, the damaged data had been fsynced. The
+//! log is then corrupt, and opening it fails. Otherwise, recovery treats the rest of the log as an
 //! incomplete write from a crash, and discards it.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
@@ -46,8 +46,8 @@ pub struct WalOptions {
     /// An entry that is larger than this gets a segment of its own. Default: 64 MiB.
     pub segment_bytes: u64,
     /// Expected size of the log in bytes before compaction. The engine keeps spare segment files
-    /// only while all files together stay within this size plus three segments. This does not limit
-    /// the log itself, which can grow larger. Default: 576 MiB.
+    /// for reuse only while the total size of all its files is at most this size plus three
+    /// segments. This does not limit the log itself, which can grow larger. Default: 576 MiB.
     pub target_bytes: u64,
     /// ID written to each segment header, to detect segments from another data directory.
     /// [`DataDirEngine`](crate::DataDirEngine) overrides it with its directory's ID. Default: 0.
@@ -61,9 +61,9 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Returns the size limit for keeping spare segments, which applies to all files together. The
-    /// limit is three segments above the target size, because some segments are only partly filled
-    /// with live entries.
+    /// Returns the total size of all files above which no spare segments are kept. It is three
+    /// segments more than the target size, because some segments are only partly filled with live
+    /// entries.
     const fn max_total_bytes(&self) -> u64 {
         self.target_bytes.saturating_add(3 * self.segment_bytes)
     }

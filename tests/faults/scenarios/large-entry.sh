@@ -1,4 +1,4 @@
-# Replicates maximum-size entries over a link so slow that each entry takes seconds to transfer.
+# Replicates maximum-size entries over a slow link, on which each entry takes seconds to transfer.
 #
 #   large-entry [RATE BYTES]      default: 100mbit 33554432 (half of max_frame_bytes)
 #

@@ -1,4 +1,4 @@
-//! The parse error, and string conversions for the types that have a string form.
+//! `ParseError`, and a macro that implements string conversions for parsable types.
 
 use std::borrow::Cow;
 use std::convert::Infallible;

@@ -1,4 +1,7 @@
 //! Transport options. Corresponds to SOFAJRaft's `RpcOptions`, the superclass of its `NodeOptions`.
+//!
+//! Each option is declared as `name: type = default, valid values`. Bolt is SOFAJRaft's RPC
+//! protocol.
 
 use super::{
     table::options,
@@ -14,8 +17,9 @@ options! {
         /// SOFAJRaft: 5000).
         rpc_default_timeout: u64 = 5000, 1..=JAVA_INT_MAX;
         /// How long a leader waits for the next chunk request from a follower that is downloading a
-        /// snapshot. SOFAJRaft applies this timeout to the entire installation instead, so increase
-        /// it on SOFAJRaft members if snapshots are large (milliseconds; SOFAJRaft: 300000).
+        /// snapshot. SOFAJRaft applies this timeout to the entire installation instead. If
+        /// snapshots are large, increase it on members that run SOFAJRaft (milliseconds; SOFAJRaft:
+        /// 300000).
         rpc_install_snapshot_timeout: u64 = 300_000, 1..=JAVA_INT_MAX;
         /// In SOFAJRaft, adds a checksum to each outgoing frame. This library ignores the option,
         /// and always verifies the checksums of incoming frames (SOFAJRaft: false).

@@ -1,4 +1,4 @@
-//! Effects: the actions that handlers request, and that the node driver executes in order.
+//! Effects: actions requested by the Raft handlers. The node driver executes them in order.
 
 use std::time::Duration;
 
@@ -92,12 +92,13 @@ pub(crate) enum Effect {
     Reply { to: ReplyTo, result: Result<RaftResponse, Reason> },
     /// Responds to a heartbeat, adding the wall clock time, which handlers cannot read.
     ReplyHeartbeat { to: ReplyTo, response: AppendEntriesResponse },
-    /// Applies committed entries: first the range `from_disk`, then the in-memory `slices`.
+    /// Applies the committed entries up to index `upto`: first the range `from_disk`, then the
+    /// in-memory `slices`.
     Commit { from_disk: Option<(LogIndex, LogIndex)>, slices: Vec<EntrySlice>, upto: LogIndex },
     /// Invokes a state machine callback.
     Fsm(FsmNotice),
-    /// Registers tasks (proposals) that were appended to the log, so that each is completed when
-    /// its entry is applied.
+    /// Registers tasks (proposals) that were appended to the log. Each is completed when its entry
+    /// is applied.
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
@@ -195,10 +196,10 @@ pub(crate) enum LogChange {
 }
 
 impl Write {
-    /// Returns whether this write supersedes `previous`, which directly precedes it.
+    /// Returns whether `previous`, the write directly before this one, can be skipped.
     ///
-    /// Only the last of consecutive metadata writes matters, so the queue does not grow if the term
-    /// keeps rising while the disk is stalled or full.
+    /// Only the last of consecutive metadata writes matters. Skipping the others keeps the queue
+    /// from growing if the term keeps rising while the disk is stalled or full.
     pub(crate) const fn makes_obsolete(&self, previous: &Self) -> bool {
         matches!((previous, self), (Self::Meta(_), Self::Meta(_)))
     }
@@ -223,8 +224,8 @@ pub(crate) enum SnapshotWork {
     /// snapshot's last entry and the configuration at that entry.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
     /// Publishes the draft as the latest snapshot. `installed` means that the draft came from the
-    /// leader. In that case the worker first writes the install marker, a file from which crash
-    /// recovery learns that the snapshot may be ahead of the local log.
+    /// leader. In that case the worker first writes a file, the *install marker*. If crash recovery
+    /// finds the marker, it accepts that the snapshot may be ahead of the local log.
     Publish { installed: bool },
     /// Deletes the draft.
     Discard,
@@ -299,9 +300,12 @@ pub(crate) struct SentRequest {
     pub(crate) kind: RequestKind,
 }
 
-/// The type of a [`SentRequest`]. `round`, `seq` and `number` are sequence numbers of pre-vote
-/// rounds, AppendEntries requests and ReadIndex requests. `version` is the generation of the peer's
-/// replicator when the request was sent.
+/// The type of a [`SentRequest`].
+///
+/// - `round` numbers the pre-vote rounds.
+/// - `seq` numbers the AppendEntries requests.
+/// - `number` numbers the ReadIndex requests.
+/// - `version` is the generation of the peer's replicator when the request was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestKind {
     PreVote {

@@ -27,7 +27,8 @@ pub(crate) enum Event {
     Failed(Status),
     /// The state machine has halted.
     Halted(Halted),
-    /// The state machine reports the hash of the entries that it has applied.
+    /// The state machine worker reports a running hash of the applied entries. The leader compares
+    /// the members' hashes to detect diverging logs.
     Applied(AppliedHash),
     /// A timer has fired.
     Timer(TimerKind),
@@ -39,8 +40,8 @@ pub(crate) enum Event {
     Request { request: RaftRequest, reply: ReplyTo, arrived_at: MonoTime },
     /// The response to a request from this node, or its failure.
     Response(SentRequest, Result<RaftResponse, RpcError>),
-    /// The leader's endpoint refused a connection at the given time, which means that the leader's
-    /// process has exited.
+    /// A connection to the leader's endpoint was refused at the given time. This means that the
+    /// leader's process has exited.
     LeaderExited(Endpoint, MonoTime),
     /// Starts an election before the election timeout, after `LeaderExited`. Ignored if a request
     /// from a leader has arrived since the given time.
@@ -52,7 +53,7 @@ pub(crate) enum Event {
     /// message.
     DiskFull(WriteId, String),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the
-    /// replicator that requested them, and identifies a stale result.
+    /// replicator that requested them, and is used to detect a stale result.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),

@@ -1,5 +1,8 @@
 //! Tests of priority election: the order in which members campaign, which one wins, and how
 //! leadership returns to a preferred member.
+//!
+//! `group.settle()` delivers packets until none is left. Nodes 0, 1 and 2 have the addresses `a:1`,
+//! `b:1` and `c:1`.
 
 use std::time::Duration;
 
@@ -94,8 +97,9 @@ fn next_highest_priority_replaces_crashed_leader() {
     assert_eq!(group.kill_leader().0, 1);
 }
 
-/// Checks that failover is fast and elects no member of priority 0. Each run crashes the leader at
-/// a different time, from 10 to 40 seconds after the start, in steps of `step_secs` seconds.
+/// Checks that failover is fast and never elects a member with priority 0. Each run crashes the
+/// leader at a different time, from 10 to 40 seconds after the start, in steps of `step_secs`
+/// seconds.
 fn check_failover_times(step_secs: usize) {
     for priorities in [[100, 50, 0], [100, 10, 10], [-1, -1, -1]] {
         for secs in (10..40).step_by(step_secs) {

@@ -35,6 +35,7 @@ fn group_with_probes_in_flight(size: usize) -> Group {
     let image = DiskImage { meta: meta_with_vote(/* term */ 1, None), log: log(&[1; 10]) };
     let conf = super::support::NAMES[..size].join(",");
     let mut group = Group::from_images(NodeOptions::default(), vec![image; size], &conf);
+    // `elect_self` starts an election.
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));
     group.settle_except(|packet| packet.kind() == "Append");
     assert_eq!(group.state(0).role(), Role::Leader);
@@ -223,8 +224,8 @@ impl CompactedLeader {
         Self { state: NodeState::new(setup, opened, now), now }
     }
 
-    /// Returns a leader that has found that the peer's log ends at index 5, and the InstallSnapshot
-    /// request that it has sent to that peer.
+    /// Returns a leader and the InstallSnapshot request that it has just sent. The peer needs the
+    /// snapshot because its log ends at index 5.
     fn with_install_in_flight() -> (Self, SentRequest) {
         let mut node = Self::open();
         node.run_iteration(NodeState::on_start);

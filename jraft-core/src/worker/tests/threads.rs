@@ -25,6 +25,7 @@ impl StateMachine for NoopMachine {
     }
 }
 
+// `FsmHost` is the worker's interface to its node.
 impl FsmHost for NoopMachine {
     fn set_applied(&self, _: LogIndex) {}
 

@@ -34,8 +34,8 @@ fn durable_content(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
     disk.exists(&path(name)).unwrap().then(|| disk.bytes(&path(name)))
 }
 
-/// Returns the number of the oldest operation under `/d` that a power loss could undo, or
-/// `u64::MAX` if all are durable.
+/// Operations on the disk are numbered in sequence. Returns the number of the oldest one under `/d`
+/// that a power loss could undo, or `u64::MAX` if all are durable.
 fn oldest_unsynced_op(disk: &SimDisk) -> u64 {
     disk.oldest_unsynced_op_under(Path::new("/d"))
 }

@@ -40,6 +40,7 @@ impl Scenario {
         let timeout = words.timeout_or(DEFAULT_TIMEOUT)?;
         let is_reached = |scenario: &Self| {
             let Some(handle) = scenario.node(node) else {
+                // The node is down only once its process has exited.
                 return condition == "down" && scenario.world.executor.pid(node).is_none();
             };
             let status = handle.status();

@@ -19,9 +19,10 @@ use crate::sim::observer::Observer;
 use crate::sim::plan::Workload;
 use crate::sim::rng::SimRng;
 
-/// Lower bounds on the two ends of the think time range after the fault phase, in microseconds. The
-/// think time is a client's pause between operations. Most of the simulated time comes after the
-/// fault phase, and frequent operations would then only slow down the run.
+/// The think time is a client's pause between operations, and is drawn from a range. After the
+/// phase in which faults are injected, the start and end of that range are raised to at least these
+/// values, in microseconds. Most of the simulated time comes after that phase, and frequent
+/// operations would then only slow down the run.
 const THROTTLED_THINK_MICROS: (u64, u64) = (10_000, 40_000);
 
 /// Starts the clients of a run.
@@ -87,8 +88,8 @@ pub fn submit(
     number
 }
 
-/// Builds a task to propose to process `pid`. The task's callback checks the outcome and passes it
-/// to `on_outcome`.
+/// Builds a task to be proposed on the process `pid`. The task's callback checks the outcome and
+/// then calls `on_outcome` with it.
 ///
 /// A simulated crash drops the task, which can still run the callback. That call is ignored,
 /// because a real crashed process would report nothing.
@@ -151,6 +152,7 @@ fn outcome_to_completion(observer: &Observer, number: u64, outcome: Outcome) -> 
 pub(crate) struct Client {
     pub(crate) observer: Arc<Observer>,
     pub(crate) history: Arc<History>,
+    /// The workload parameters.
     pub(crate) load: Workload,
     pub(crate) client_id: u32,
     pub(crate) rng: SimRng,
@@ -235,10 +237,11 @@ impl Client {
     }
 
     /// Reads with ReadIndex, and returns whether the read succeeded. Half of the reads go to a
-    /// random node, and the others to the presumed leader. A read after a failed call always goes
-    /// to the presumed leader, since other nodes may be partitioned.
+    /// random node, and the others to the presumed leader. After a failed call, the next read
+    /// always goes to the presumed leader, since other nodes may be partitioned.
     async fn read(&mut self, key: u64, call: Call) -> bool {
         let nodes = self.observer.checker.lock().facts.peers.len();
+        // Probabilities are given in thousandths.
         let uses_any_node = !self.last_call_failed && self.rng.chance(500);
         let node = if uses_any_node { self.rng.index(nodes) } else { self.target };
         let number = self.history.begin(self.client_id, key, call, self.observer.executor.now());
@@ -324,6 +327,7 @@ impl Client {
         let leader_hint = self.observer.node(self.target).and_then(|node| node.leader());
         let leader_hint =
             leader_hint.and_then(|peer| self.observer.checker.lock().facts.node_index(&peer));
+        // Follow the hint 90% of the time.
         let hinted_leader =
             leader_hint.filter(|&leader_hint| leader_hint != self.target && self.rng.chance(900));
         self.target = hinted_leader.unwrap_or_else(|| self.rng.index(nodes));

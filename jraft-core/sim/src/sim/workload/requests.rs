@@ -24,7 +24,7 @@ pub struct RequestTracker(Mutex<TrackerState>);
 #[derive(Default)]
 struct TrackerState {
     by_number: BTreeMap<u64, Request>,
-    /// Maps each request ID that client code supplied to its operation number, the key in
+    /// Maps each client-supplied request ID to its operation number, which is the key in
     /// `by_number`.
     by_id: BTreeMap<RequestId, u64>,
     /// The number of distinct request IDs used.
@@ -49,6 +49,7 @@ struct Request {
     applied_entry: Option<LogId>,
     /// The output of the state machine, and the time at which the request was first applied.
     output: Option<(Output, u64)>,
+    /// The log index and output that the first successful attempt returned.
     reply: Option<(LogIndex, Output)>,
 }
 
@@ -56,6 +57,7 @@ struct Request {
 #[derive(Clone, Copy, Debug)]
 pub struct Attempt {
     request: u64,
+    /// The attempt number, which is unique across all requests.
     number: u64,
     pid: ProcessId,
     started_at: u64,

@@ -28,8 +28,7 @@ impl NodeState {
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
             .filter(|(successor, _)| !self.is_halted(successor));
-        // A voter may have to wait for a lease to expire before it can campaign, but only if this
-        // leader requests leases.
+        // Leases can delay a voter's campaign only if this leader requests them.
         let can_campaign_at_once = |successor: &Replicator| {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
@@ -47,8 +46,8 @@ impl NodeState {
         let reported_halt =
             reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
         reported_halt
-            // `health.halt` is set if this leader's own state machine has halted. It then records
-            // the peers that have rejected a transfer.
+            // `health.halt` is set if this leader's own state machine has halted. It lists the
+            // peers that have rejected a transfer since the current attempt began.
             || self
                 .health
                 .halt
@@ -87,6 +86,7 @@ impl NodeState {
             self.resolve_transfer_target(Some(target.clone()), step.now).is_ok();
         if can_start_transfer {
             self.election.priority_transfer.record_attempt(step.now, timeout);
+            // No caller is waiting for the result of this transfer.
             let responder = None;
             self.start_transfer(target, timeout, Cause::Priority, responder, step);
         }

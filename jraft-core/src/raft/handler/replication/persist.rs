@@ -11,8 +11,8 @@ use crate::raft::state::replication::after_persist::Deferred;
 use crate::raft::state::snapshot::InterruptedInstall;
 
 impl NodeState {
-    /// Sets the term and the vote, which no other function may change. They are persisted before
-    /// any later write.
+    /// Sets the term and the vote. No other function may change them. They are persisted before any
+    /// later write.
     pub(in crate::raft) fn set_term_and_vote(&mut self, term: Term, voted_for: Option<PeerId>) {
         assert!(term >= self.term, "term must not decrease: {term} after {}", self.term);
         let keeps_vote = self.voted_for.is_none() || self.voted_for == voted_for;
@@ -32,8 +32,8 @@ impl NodeState {
         }
     }
 
-    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but the write's ID is
-    /// allocated now so that messages can wait for the write.
+    /// Marks `RaftMeta` as changed. `persist_meta` issues the write later, but its ID is allocated
+    /// now, which lets outgoing messages be held back until that write is durable.
     pub(in crate::raft) fn mark_meta_changed(&mut self) {
         if !self.persist.meta_changed {
             self.persist.meta_changed = true;
@@ -51,8 +51,8 @@ impl NodeState {
             false if membership_changed => self.persist.writes.allocate_write_id(),
             false => return,
         };
-        // Once the leases granted before the restart have expired, the persisted duration only has
-        // to cover the leases that this process has granted.
+        // Once the leases granted before the restart have expired, the persisted duration can be
+        // lowered to that of the longest lease granted since.
         if !self.read.lease.is_active_from_before_restart(step.now) {
             self.read.persisted_lease_ms = self.read.lease.longest_ms;
         }

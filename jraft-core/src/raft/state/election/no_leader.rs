@@ -1,5 +1,5 @@
-//! Diagnoses why a group has no leader, from the conditions that prevent this node from campaigning
-//! and from the voters' last responses.
+//! Diagnoses why a group has no leader. The inputs are the voters' last responses, and any
+//! condition that prevents this node from campaigning.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ pub(crate) enum VoteResult {
     Rejected(Option<VoteRejection>),
     /// Granted, but it does not count because the voter lost its data.
     GrantedAfterDataLoss,
-    /// Granted, but it does not count because the voter runs on the data directory of the given
-    /// member.
+    /// Granted, but it does not count because the voter is using a data directory that belongs to
+    /// the given member.
     GrantedWithDirectoryOf(PeerId),
     /// The peer responded with an error, for example because another node runs at that address.
     Error(String),
@@ -65,7 +65,7 @@ pub(crate) struct ElectionContext {
     /// Whether this node's configuration was forced with `reset-peers`, and no leader has been
     /// elected since.
     pub(crate) has_forced_conf: bool,
-    /// The other member whose data directory this node has, if any.
+    /// The owner of this node's data directory, if the directory belongs to another member.
     pub(crate) directory_owner: Option<PeerId>,
 }
 
@@ -174,7 +174,8 @@ impl NoLeader {
     }
 
     /// Returns whether this node was removed from the group. An uncommitted removal can be
-    /// reverted, so it does not count while the other voters still accept this node as a member.
+    /// reverted. It therefore does not count while the other voters still accept this node as a
+    /// member.
     fn was_removed(&self, context: &ElectionContext) -> bool {
         context.is_excluded_from_conf
             && (context.blocker == Some(CampaignBlocker::NotVoter)
@@ -189,8 +190,8 @@ impl NoLeader {
         self.results.values().any(is_non_member_rejection)
     }
 
-    /// Returns whether a voter rejected this node because the voter, or another member known to it,
-    /// has entries that this node lacks.
+    /// Returns whether a voter rejected this node for lacking entries. Either the voter has those
+    /// entries, or it knows of a member that does.
     fn is_rejected_for_stale_log(&self) -> bool {
         let is_stale_log_rejection = |result: &VoteResult| {
             matches!(

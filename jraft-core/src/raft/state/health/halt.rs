@@ -1,7 +1,8 @@
 //! The state of a node whose state machine has halted at an entry that it cannot apply.
 //!
-//! A halted leader cannot return results, so it tries to transfer its leadership. Other members may
-//! have halted too and reject the transfer, so the leader tries each in turn, and retries later.
+//! A halted leader cannot return results, so it tries to transfer its leadership. Another member
+//! that has also halted rejects the transfer. The leader therefore tries each member in turn, and
+//! starts a new attempt later if all of them reject it.
 
 use std::time::Duration;
 

@@ -31,8 +31,8 @@ pub(in crate::raft) struct MembershipState {
     /// unless the node generated a new incarnation after finding that its data directory is a stale
     /// copy.
     pub(in crate::raft) incarnation: u64,
-    /// The write that persists a renewed incarnation. The node rejects requests until that write is
-    /// durable.
+    /// The write that persists a newly generated `incarnation`. The node rejects requests until
+    /// that write is durable.
     pub(in crate::raft) incarnation_write_id: WriteId,
     /// The committed cluster ID.
     pub(in crate::raft) cluster_id: ClusterId,
@@ -43,9 +43,10 @@ pub(in crate::raft) struct MembershipState {
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(in crate::raft) divergence: Option<LogDivergence>,
-    /// How often each member was readmitted after it lost its data.
+    /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(in crate::raft) data_losses: DataLossHistory,
-    /// The cluster version (the versions that all members support) that the last leader announced.
+    /// The cluster version that the last leader announced. A cluster version consists of the
+    /// protocol and application versions that all members support.
     pub(in crate::raft) announced_version: AnnouncedVersion,
     /// The cluster version and the source of the replicated clock, for other threads to read.
     pub(in crate::raft) group_info: Arc<GroupInfo>,
