@@ -1,4 +1,5 @@
-//! Frames recorded from SOFAJRaft decode to the recorded values, and encode to the same bytes.
+//! Tests with frames that were recorded from SOFAJRaft. Decoding a frame must give the recorded
+//! values, and encoding it again must give the same bytes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -17,7 +17,7 @@ fn tokio_io_features(tree: &str) -> Vec<String> {
     tree.lines().filter(is_io_feature).map(str::to_owned).collect()
 }
 
-/// Reports third-party dependencies without a comment that states their purpose.
+/// Reports each third-party dependency that lacks a comment explaining its purpose.
 fn unexplained_dependencies(files: &[Source]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in files.iter().filter(|file| file.path == "Cargo.toml") {
@@ -96,7 +96,8 @@ fn untested_examples(files: &[Source]) -> Vec<String> {
             let fences = lines.filter_map(|line| {
                 line.strip_prefix("/// ```").or_else(|| line.strip_prefix("//! ```"))
             });
-            // Every second fence opens a code block, and is followed by the block's language.
+            // Fences alternate between opening and closing a code block. An opening fence is
+            // followed by the block's language.
             other.path.starts_with(&dir) && fences.step_by(2).any(|kind| kind != "text")
         };
         let untested = files.iter().filter(has_example);

@@ -29,8 +29,8 @@ pub(super) struct Requirements {
 }
 
 impl Requirements {
-    /// Returns the requirements of a command. Only members with [`envelope::PROTOCOL_VERSION`] can
-    /// decode a command that has a request ID.
+    /// Returns the requirements of a command. A command that has a request ID can be decoded only
+    /// by members that support [`envelope::PROTOCOL_VERSION`].
     pub(super) const fn new(app_version: u32, request_id: Option<RequestId>) -> Self {
         Self {
             protocol_version: if request_id.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
@@ -66,9 +66,9 @@ impl Requirements {
         if !clock.all_members_support_current_protocol(&leader.node) {
             check_protocol_is_known(leader)?;
         }
-        // Accept the command if all members can decode it, and the log records that all of them run
-        // the application version that the command needs. The code after this `if` block only
-        // chooses the error.
+        // Accept the command if all members can decode it and, according to the log, all of them
+        // run the required application version. The code after this `if` block only chooses the
+        // error.
         if (self.protocol_version < envelope::PROTOCOL_VERSION
             || clock.all_members_support_current_protocol(&leader.node))
             && self.app_version <= leader.forwarding.recorded_app_version()
@@ -115,10 +115,10 @@ impl Requirements {
 
 /// Rejects commands while the leader cannot determine the group's protocol version.
 ///
-/// Below [`envelope::PROTOCOL_VERSION`], commands carry no timestamp, so the group time stands
-/// still. If the leader assumed an old version and later found that the group supports timestamps,
-/// the time would jump forward. Every lease that the application had granted in between would
-/// expire at once.
+/// In protocol versions older than [`envelope::PROTOCOL_VERSION`], commands carry no timestamp, so
+/// the group time does not advance. If the leader assumed an old version and later found that the
+/// group supports timestamps, the time would jump forward. Every lease that the application had
+/// granted in between would expire at once.
 fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
     if !leader.forwarding.has_startup_replay_ended() {
         return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));

@@ -51,8 +51,8 @@ pub(crate) struct NodeDriver {
     writes: Writes,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
-    /// Whether several tasks were in flight when the last batch was taken. Only then is it worth
-    /// waiting briefly for more tasks (see [`Batching`]).
+    /// Whether several tasks were in flight when the last batch was taken. If so, the driver may
+    /// wait briefly for more tasks before it takes the next batch (see [`Batching`]).
     has_concurrent_tasks: bool,
     batching: Batching,
     /// When the handlers last ran. Used for latency metrics.
@@ -291,8 +291,7 @@ impl NodeDriver {
         self.node.env.spawn_on_loop("full disk retry", task);
     }
 
-    /// Takes tasks whose entries were just appended: records their metrics and queues them in
-    /// `pending`.
+    /// Adds tasks to `pending` after their entries were appended, and updates the metrics.
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
             let queued_and_appended_at = (self.batch_queued_at, self.last_step_at);

@@ -68,6 +68,7 @@ impl NodeDriver {
         if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
             *last_index = last.id.index;
         }
+        // The peer can download the files until `reader` is dropped.
         let reader =
             node.storage.file_service.open(files, Arc::clone(&node.storage.read_thread), &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };

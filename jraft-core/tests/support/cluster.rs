@@ -77,10 +77,11 @@ impl ForwardingStateMachine for Recorder {}
 /// Observes a node's disk and injects faults.
 #[derive(Default)]
 pub(crate) struct Faults {
-    /// The thread of each log read so far.
+    /// For each call of `LogReader::read` so far, the thread that made it.
     pub(crate) read_threads: Mutex<Vec<ThreadId>>,
     pub(crate) fail_reads: AtomicBool,
-    /// While true, log reads block. Needs a [`blocking_runtime`].
+    /// While this is `true`, calls of `LogReader::read` do not return. Needs a
+    /// [`blocking_runtime`].
     pub(crate) block_reads: watch::Sender<bool>,
     /// While this is `Some`, fsyncs of the log do not complete: their completion callbacks are
     /// collected here.
@@ -215,7 +216,8 @@ impl Cluster {
         self.services[i].as_ref().unwrap().node()
     }
 
-    /// Commits `hello{n}` for each `n` through node 0. Retries rejected proposals.
+    /// Proposes `hello{n}` on node 0 for each `n` in `numbers`, and waits until it is committed.
+    /// Retries rejected proposals.
     pub(crate) async fn commit(&self, numbers: std::ops::Range<u32>) {
         for n in numbers {
             while let Err(error) = self.node(0).propose::<bytes::Bytes>(format!("hello{n}")).await {

@@ -1,4 +1,4 @@
-//! The frame format of bolt protocol V1. This module performs no I/O.
+//! The frame format of bolt V1, SOFAJRaft's RPC protocol. This module performs no I/O.
 //!
 //! A frame consists of a fixed-size header, a Java class name, a variable-length section that bolt
 //! also calls a header, and the content. [`BoltCodec`] turns a connection into a stream of

@@ -32,7 +32,8 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     put_string(&mut fields, 0x0a, request.group.as_str());
     put_string(&mut fields, 0x12, &request.server.to_string());
     put_string(&mut fields, 0x1a, &request.peer.to_string());
-    // The bolt header is a copy of these three fields.
+    // These three fields are also sent as the header of the frame in bolt, SOFAJRaft's RPC
+    // protocol.
     let header_len = fields.len();
     put_varint_field(&mut fields, 0x20, request.term.0);
     put_varint_field(&mut fields, 0x28, request.prev.term.0);
@@ -60,6 +61,7 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Entries => {
+            // `encoded` caches the result of `encode_batch`.
             let batch = request.entries.encoded(encode_batch);
             if !batch.data.is_empty() {
                 put_varint_field(&mut fields, 0x4a, batch.data.len() as u64);

@@ -119,8 +119,8 @@ impl Segment {
         self.header.sequence
     }
 
-    /// Returns the offset that records must not exceed. The space after it is reserved for the
-    /// empty batch that is written when the log is closed.
+    /// Returns the highest file offset at which a record may end. The space after it is reserved
+    /// for the empty batch that is written when the log is closed.
     pub(super) fn max_record_end(&self) -> u64 {
         self.header.file_size - Self::RESERVED_BYTES
     }

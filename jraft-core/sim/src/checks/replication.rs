@@ -35,6 +35,8 @@ impl Replication {
         Self((0..nodes).map(|_| Leadership::default()).collect())
     }
 
+    /// Checks every peer of the leader `node`. `view` is that node's current state, and `facts` is
+    /// what the checks know about the whole group, including the contents of each disk.
     fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
         let leadership = &mut self.0[node];
         if leadership.term != view.term() {
@@ -150,8 +152,8 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, conf};
     use super::*;
 
-    /// Returns a leader in term 3 whose entries have the terms 1, 3 and 3, with this match index
-    /// and next index for node 1.
+    /// Returns a leader in term 3 whose entries have the terms 1, 3 and 3. `matched` and `next` are
+    /// its match index and next index for node 1.
     fn leader(matched: u64, next: u64) -> FakeNode {
         FakeNode::new(Role::Leader, 3, &[1, 3, 3]).with_peer(1, matched, next)
     }

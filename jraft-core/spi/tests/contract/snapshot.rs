@@ -106,7 +106,8 @@ fn open_storage(restart: StorageFactory<'_>) -> Box<dyn SnapshotStorage> {
     storage
 }
 
-/// Deletes the snapshots that are no longer needed, and ignores the reports of freed space.
+/// Deletes the snapshots that are no longer needed. The callback, which receives the amount of
+/// freed space, does nothing.
 fn prune(storage: &mut dyn SnapshotStorage) {
     storage.prune(&|_| Ok(())).unwrap();
 }

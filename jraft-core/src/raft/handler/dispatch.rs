@@ -26,8 +26,9 @@ impl NodeState {
                 self.on_request(request, reply, arrived_at, step);
             }
             Event::Response(sent, result) => self.on_response(&sent, result, step),
-            // The leader's port refused a connection. `rank` determines how long this node waits
-            // before it campaigns. There is no rank if the leader may still be alive.
+            // The leader's port refused a connection, so its process has probably exited. `rank`
+            // determines how long this node waits before it campaigns. `on_leader_exited` returns
+            // `None` if the leader may still be alive.
             Event::LeaderExited(leader, refused_at) => {
                 if let Some(rank) = self.on_leader_exited(&leader, refused_at, step) {
                     step.push(Effect::CampaignEarly { rank });

@@ -2,7 +2,8 @@
 //!
 //! `group.propose(node, count)` proposes `count` consecutively numbered tasks, and returns the
 //! number of the first. `group.step(node, handler)` only runs `handler`. `group.act` also ends the
-//! event loop iteration, which executes the handler's effects.
+//! event loop iteration, which executes the handler's effects. `group.settle()` delivers messages
+//! until none is in flight.
 
 use std::sync::Arc;
 
@@ -241,8 +242,8 @@ fn tasks_are_rejected_while_log_memory_is_full() {
     assert_eq!(group.outcome(first), "committed");
     let retried_task = group.propose(0, 1);
     group.settle();
-    // The followers cannot free their in-memory entries until they learn that these are committed,
-    // so they accept the new entry only after a heartbeat.
+    // A follower frees the entries in its memory only once it learns that they are committed. The
+    // followers therefore accept the new entry only after a heartbeat.
     group.advance_ms(200);
     group.fire(0, TimerKind::Heartbeat);
     group.settle();

@@ -149,6 +149,7 @@ fn joint_configuration_waits_for_new_quorum() {
     let response = group.change(0, &Change::set_all(conf(&[2, 3])).force());
     let outcome = wait_for_change(&mut group, response).try_recv();
     assert!(matches!(outcome, Ok(Err(ChangeError::Unknown(_)))), "{outcome:?}");
+    // A configuration is stable if it is not joint.
     assert!(!group.state(0).conf().is_stable());
     assert_eq!(group.leader(), None);
 
@@ -159,8 +160,8 @@ fn joint_configuration_waits_for_new_quorum() {
     assert_eq!(group.state(leader).conf().conf, conf(&[2, 3]));
 }
 
-/// However the catch-up of a new member ends, the caller must get a response. The test need not
-/// check for a second response, because callers wait on a oneshot channel.
+/// The caller must get a response for every way in which a new member's catch-up can end. The test
+/// need not check for a second response, because callers wait on a oneshot channel.
 #[test]
 fn every_catch_up_outcome_reaches_caller() {
     let start_change = || {

@@ -29,7 +29,8 @@ struct SingleNode {
 
 type ResponseReceiver = oneshot::Receiver<Result<RaftResponse, Status>>;
 
-/// Returns the metadata of a snapshot: its last log ID, `at(index, term)`, and its configuration.
+/// Returns the metadata of a snapshot of a three-member group. The snapshot's last entry has the
+/// given index and term.
 fn snapshot_meta(index: u64, term: u64) -> ConfigurationEntry {
     ConfigurationEntry {
         conf: "a:1,b:1,c:1".parse().unwrap(),

@@ -7,7 +7,7 @@ use jraft_spi::metrics::{Counter, Gauge, Histogram};
 
 use crate::report::{LogReport, in_millis};
 
-/// Write counters, fsync latencies and disk stall time.
+/// Counts of the written entries and bytes, fsync latencies, and disk stall time.
 #[derive(Default)]
 pub(crate) struct LogMetrics {
     /// Latency of the fsyncs of the log.

@@ -141,7 +141,8 @@ impl Download<'_> {
     fn find_local_copy(&self, file: &SnapshotFile) -> Option<Arc<dyn SnapshotFiles>> {
         let local_snapshot = self.snapshot_thread.newest().filter(|_| self.fetcher.reuse_files)?;
         let local_file = local_snapshot.table().find(&file.name)?;
-        // Read the local file instead of trusting its table, in case the file is corrupt.
+        // Compute the checksum from the local file's content, because the file may be corrupt and
+        // no longer match its snapshot table.
         let mut checksum = FileChecksum::default();
         let is_same = if let Some(remote_hash) = &file.sha256 {
             local_file.sha256.as_ref().is_none_or(|local_hash| local_hash == remote_hash)
@@ -181,8 +182,9 @@ impl Download<'_> {
             let chunk = self
                 .await_chunk(first_attempt, name, received_bytes, self.fetcher.chunk_bytes)
                 .await?;
-            // Limit the window to the number of chunks that arrive within the target latency. On a
-            // slow link, a request queued behind many others would time out.
+            // Limit the window (the number of requests in flight) to the number of chunks that can
+            // arrive within the target latency, given that `position` chunks took `latency_us`. On
+            // a slow link, a request queued behind many others would time out.
             let latency_us = clock.now().since(sent_at).as_micros().max(1) as u64;
             window = (position * TARGET_LATENCY.as_micros() as u64 / latency_us)
                 .clamp(1, self.max_window(size));

@@ -15,7 +15,7 @@ pub(in crate::worker) struct Throttle {
     log: Arc<LogThread>,
     /// The length of a pause, as a multiple of the time spent on the I/O before it.
     pause_factor: u32,
-    /// When the last pause ended, or would have ended if it was skipped.
+    /// When the last pause ended. A skipped pause counts as a pause of zero length.
     last_pause_end: MonoTime,
     /// The log's fsync count at `last_pause_end`.
     fsync_count: u64,
@@ -26,13 +26,13 @@ pub(in crate::worker) struct Throttle {
 impl Throttle {
     /// Creates a throttle for writing snapshots.
     pub(super) fn for_writes(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
-        Self::new(clock, log, 4)
+        Self::new(clock, log, /* pause_factor */ 4)
     }
 
     /// Creates a throttle for reads on behalf of lagging peers. Its pauses are shorter than those
     /// for writes, so that the peers can still catch up.
     pub(in crate::worker) fn for_reads(clock: Arc<dyn Clock>, log: Arc<LogThread>) -> Self {
-        Self::new(clock, log, 1)
+        Self::new(clock, log, /* pause_factor */ 1)
     }
 
     fn new(clock: Arc<dyn Clock>, log: Arc<LogThread>, pause_factor: u32) -> Self {

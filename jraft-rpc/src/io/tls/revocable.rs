@@ -30,6 +30,7 @@ pub(super) struct PeerCredentials {
 #[derive(Default)]
 struct CloseState {
     reason: Option<String>,
+    /// Wakes the task that reads from the stream.
     reader: Option<Waker>,
 }
 

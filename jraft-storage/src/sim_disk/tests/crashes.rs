@@ -2,7 +2,8 @@
 //!
 //! `path("f")` is `/d/f`: the tests keep their files in the directory `/d`. The argument of
 //! `SimDisk::new` is a random seed, and `disk.fork()` returns an independent copy of the disk,
-//! including its unsynced changes.
+//! including its unsynced changes. `Crash::Tear(seed)` is a power loss that keeps a random subset
+//! of those changes.
 
 use std::collections::BTreeSet;
 
@@ -107,6 +108,7 @@ fn file_has_one_name_after_lost_renames() {
     disk.rename(&path("b"), &path("c")).unwrap();
     let file_lists = (0..50).map(|seed| disk.fork().crash(Crash::Tear(seed)).files());
     let outcomes: BTreeSet<_> = file_lists.collect();
+    // `files` lists the path and the length of each file.
     let only_file = |name| vec![(path(name), 3)];
     assert_eq!(outcomes, BTreeSet::from([only_file("a"), only_file("b"), only_file("c")]));
 }

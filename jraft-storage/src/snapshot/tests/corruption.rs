@@ -73,8 +73,8 @@ fn quarantines_corrupt_snapshot_and_uses_older_one() {
         );
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
-        // The node replays the log and snapshots the same index again. A later snapshot is then
-        // corrupted as well.
+        // The node replays its log, and saves a new snapshot at the same index. A later snapshot is
+        // then corrupted as well.
         let mut storage = storage_retaining(&disk, 2);
         storage.open().unwrap();
         for index in [20, 30] {
@@ -126,8 +126,8 @@ fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
     }
 }
 
-/// The install marker is the file `installing`. It holds the index of a snapshot from the leader
-/// that may be ahead of the local log.
+/// The install marker is the file `installing`. It holds the index of a snapshot that was received
+/// from the leader. Such a snapshot may be ahead of the local log.
 #[test]
 fn install_marker_applies_only_to_its_index() {
     let disk = disk_with_snapshots(&[10], /* max_snapshots */ 2);

@@ -1,6 +1,6 @@
-//! The payloads of the simulated transport that passes whole messages, without encoding them as
-//! bytes. A payload is either a Raft RPC or a user-defined RPC (`User`), which carries a forwarded
-//! command.
+//! Payloads for the message-level simulated transport, which delivers messages without encoding
+//! them as bytes. A payload is either a Raft RPC or a user-defined RPC (`User`), which carries a
+//! command that is forwarded to the leader.
 
 use std::sync::Arc;
 

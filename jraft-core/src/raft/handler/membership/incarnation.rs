@@ -1,9 +1,9 @@
 //! Detects a data directory that belongs to another member, or that is a stale copy.
 //!
-//! Each data directory has a random ID, its *incarnation*, which the configuration records for each
-//! member. A node that runs on a stale copy, such as a restored backup, no longer has the votes and
-//! entries that it persisted after the copy was made. It must therefore be treated like a node that
-//! lost its data.
+//! Each data directory has a random ID, its *incarnation*. The configuration stores the incarnation
+//! of each member. A node that runs on a stale copy, such as a restored backup, no longer has the
+//! votes and entries that it persisted after the copy was made. It must therefore be treated like a
+//! node that lost its data.
 
 use jraft_spi::PeerId;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
@@ -13,9 +13,9 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Returns the member other than `node` for which the configuration records `incarnation`, if
-    /// any. There is such a member if two data directories were swapped, or a node's address
-    /// changed.
+    /// Looks up `incarnation` in the configuration, and returns the member that it belongs to,
+    /// unless that member is `node`. It belongs to another member if two data directories were
+    /// swapped, or if a node's address changed.
     pub(in crate::raft) fn directory_owner(
         &self,
         node: &PeerId,
@@ -36,7 +36,8 @@ impl NodeState {
     /// - The heartbeat has no cluster ID, so it is from SOFAJRaft, whose `prev` may be any entry.
     /// - This node's incarnation already differs from the recorded one, as after losing all its
     ///   data.
-    /// - `sync` is disabled, so a power failure is expected to lose acknowledged entries.
+    /// - The option `sync` is off, so the log is not fsynced, and a power failure is expected to
+    ///   lose acknowledged entries.
     pub(in crate::raft::handler) fn has_lost_acknowledged_entries(
         &self,
         request: &AppendEntriesRequest,
