@@ -101,8 +101,9 @@ pub struct NodeStatus {
     /// readmits them. Set only on the leader. Wait until this list is empty before replacing the
     /// disk of another member.
     pub awaiting_readmission: Vec<PeerId>,
-    /// Set after several election timeouts without a leader. The message lists how each voter
-    /// answered this node's vote requests, and anything that prevents this node from campaigning.
+    /// Set after several election timeouts without a leader. The message lists each voter's
+    /// response to this node's vote requests, and anything that prevents this node from
+    /// campaigning.
     pub no_leader: Option<Status>,
 }
 

@@ -550,8 +550,8 @@ fn reconnects_after_enoent_and_dns_change() {
 }
 
 /// A restarted container has a new address, while its name still resolves to the old, unreachable
-/// one. Once the container has sent a vote request, the receiver can reach the container at the
-/// source address of that request.
+/// one. A node that receives a vote request from the container can then reach it at the source
+/// address of that request.
 #[test]
 fn reaches_candidate_at_its_observed_address() {
     run(async {

@@ -1,5 +1,5 @@
-//! Diagnoses why a group has no leader, from the causes that its members record while elections
-//! fail.
+//! Diagnoses why a group has no leader. While elections keep failing, each member records the cause
+//! that it observes; this module selects one of those causes.
 
 use std::collections::BTreeMap;
 

@@ -2,10 +2,11 @@
 //! group in which every member accepts commands and forwards them to the leader.
 //!
 //! It strips the envelope (the library's header) from each command, executes control entries (the
-//! library's own entries), filters duplicate requests, and passes the results of the commands that
-//! this member forwarded to the `tracker`, where their callers wait. It owns the library's part of
-//! the replicated state: the group time (the latest timestamp in the log), the application version
-//! and the dedup table.
+//! library's own entries), and filters duplicate requests. If this member forwarded a command, the
+//! result goes to the `tracker`, where the caller waits for it.
+//!
+//! It also owns the library's part of the replicated state: the group time (the latest timestamp in
+//! the log), the application version and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use crate::fsm::{
 use crate::node_status::LeaderChange;
 
 /// The snapshot file for the library's part of the state. It contains `ENCODING_VERSION`, the group
-/// time (`u64`), the application version (`u32`) and the dedup table. The file is omitted while the
-/// last three have their initial values.
+/// time (`u64`), the application version (`u32`) and the dedup table. The file is omitted if the
+/// group time is 0, the application version is 1 and the dedup table is empty.
 const METADATA_FILE: &str = "jraft.state";
 
 /// Wraps the application's state machine.
@@ -209,8 +210,8 @@ impl EnvelopeMachine {
         self.envelopes = envelopes;
     }
 
-    /// Passes `result` to the caller that waits for it on this member, if any. `slot` holds the
-    /// entry's task if the entry was proposed on this node.
+    /// Passes `result` to the caller that waits for it on this member, if any. `slot.task` is the
+    /// entry's proposal, and is set only if the entry was proposed on this node.
     fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
         if let Some(forward_id) = envelope.forward_id {
             self.forwarding.tracker.on_command_applied(forward_id, result.clone());
@@ -222,8 +223,9 @@ impl EnvelopeMachine {
 
     /// Advances the group time. It never moves backwards.
     fn advance_time(&mut self, time: GroupTime, id: LogId) {
-        // The leader timestamps entries only once all members support the protocol version that
-        // timestamps require. This entry therefore proves that they do.
+        // The leader adds timestamps to entries only once all members support the protocol version
+        // that introduced timestamps. This entry has a timestamp, so all members support that
+        // version.
         self.forwarding.clock.mark_protocol_version_recorded();
         if time > self.time {
             self.time = time;
@@ -234,7 +236,8 @@ impl EnvelopeMachine {
     /// Records that all members run application version `version`.
     ///
     /// # Errors
-    /// Fails if this binary is older, because it was downgraded or given another node's data.
+    /// Fails if this binary's application version is lower than `version`. That happens if the
+    /// binary was downgraded, or was started on another node's data.
     fn raise_version(&mut self, version: u32) -> Result<(), ApplyError> {
         let own_version = self.forwarding.app_info.version;
         if version > own_version {
@@ -291,8 +294,9 @@ impl StateMachine for EnvelopeMachine {
         self.inner.on_stop_following(change);
     }
 
-    /// Also resolves this member's pending commands from earlier terms, which can no longer commit.
-    /// Doing so here covers every term change, because each term starts with a configuration entry.
+    /// Forwards the call to `inner`, and resolves this member's pending commands from earlier
+    /// terms, which can no longer commit. Doing so here covers every term change, because each term
+    /// starts with a configuration entry.
     fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
         self.forwarding.tracker.on_term_applied(id.term);
         self.inner.on_configuration_committed(conf, id);

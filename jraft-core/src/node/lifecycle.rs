@@ -74,7 +74,8 @@ impl NodeImpl {
         let checked = snapshot.and_then(|mut snapshot| {
             // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
             // then leave a log that ends before the snapshot's last entry. Treat this case as an
-            // interrupted install: recovery then discards the log, unless it reaches that entry.
+            // interrupted snapshot install, for which recovery keeps the log only if it contains
+            // the snapshot's last entry or starts right after it.
             let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
             snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
             let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
@@ -139,8 +140,8 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
-        // Every snapshot covers index 1, so waiting for that index to be applied waits for the
-        // load, and `notify` receives its result.
+        // Every snapshot includes index 1, so that index counts as applied once the snapshot is
+        // loaded. `notify` then receives the result of the load.
         self.fsm.push(FsmCommand::WhenApplied(LogIndex(1), Box::new(notify)));
         let stopped_error =
             |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
@@ -204,6 +205,7 @@ impl NodeImpl {
     }
 
     async fn run_shutdown(self: &Arc<Self>) {
+        // Save a final snapshot, if configured, and transfer leadership.
         self.prepare_shutdown().await;
         self.proposals.close();
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);

@@ -1,4 +1,5 @@
-//! Errors in bolt frames, and detection of peers that use a protocol other than bolt.
+//! Errors in frames of bolt (SOFAJRaft's RPC protocol), and detection of peers that use another
+//! protocol.
 
 use std::io;
 
@@ -59,8 +60,8 @@ pub enum FrameError {
     UnknownStatus(u16),
 }
 
-/// Returns a suffix for the error message that names the option that limits the length of `part`.
-/// The suffix is empty except for the content, whose limit is the only configurable one.
+/// Returns a suffix for the `TooLong` message, naming the option that sets the limit. Only the
+/// content has a configurable limit, so the suffix is empty for the other parts.
 fn option_hint(part: &str) -> &'static str {
     if part == CONTENT { " (option `max_frame_bytes`)" } else { "" }
 }

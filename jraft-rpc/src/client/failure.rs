@@ -16,6 +16,8 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    /// Converts the failure of a call to `to`. `maybe_sent` is `true` if the server may have
+    /// received the request.
     pub(super) fn into_rpc_error(self, to: Endpoint, maybe_sent: bool) -> RpcError {
         match self {
             Self::Certificate(reason) => RpcError::Certificate { to, reason, maybe_sent },

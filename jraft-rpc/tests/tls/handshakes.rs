@@ -32,8 +32,8 @@ fn port_probe_is_not_counted_as_failure() {
         let fixture = TlsFixture::new();
         let port = fixture.start_server(fixture.issue_certificate(&["server"])).await;
         let client = fixture.client(fixture.issue_certificate(&["b"]));
-        // The probe returns the time of the attempt if the connection is refused, and `None`
-        // otherwise.
+        // `probe_port_closed` opens a connection to test whether anything listens on the port. It
+        // returns the time of the attempt if the connection is refused, and `None` otherwise.
         assert_eq!(
             client.probe_port_closed(&port.endpoint).await,
             None,

@@ -111,6 +111,8 @@ impl SnapshotStorage for FileSnapshotStorage {
         self.root.sync()?;
         let newest = find_newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft_dir())?;
+        // `installed` is true if the newest snapshot came from the leader and `finish_install` has
+        // not been called for it.
         let installed = match (&newest, self.root.read_install_marker()?) {
             (Some(newest), Some(marker_index)) => newest.index() == marker_index,
             _ => false,

@@ -21,6 +21,7 @@ remove_fault() { in_namespace "$client_ns" nft delete table bridge faults; }
 for direction in "$@"; do
   begin_case "$direction traffic dropped"
   set_up_three_hosts
-  # The arguments are the causes that `jraft-admin why` may report.
+  # `run_failover` calls `inject_fault` on the leader, and `remove_fault` 5 s later. Its arguments
+  # are the causes that `jraft-admin why` may report.
   run_failover asymmetric_partition partitioned
 done

@@ -177,7 +177,7 @@ impl Facts {
     }
 
     /// Returns the hash of the state machine's state after the entry at `index`, or `None` if no
-    /// user entry at or before `index` has been applied.
+    /// application command at or before `index` has been applied.
     pub fn state_hash_at(&self, index: LogIndex) -> Option<u64> {
         let prefix_len = self.committed.len().min(index.0 as usize);
         let newest =

@@ -131,9 +131,9 @@ fn two_leaders_in_one_term_force_new_term() {
     assert_eq!((group.state(0).role(), group.state(0).term().0), (Role::Follower, 2));
 }
 
-/// Sends one request and asserts that the follower's commit index is `committed`. That must be the
-/// lower of the leader's commit index and the last index at which the request proves that the two
-/// logs match.
+/// Sends one request to a follower whose log has the terms `[1, 1, 2, 2]`, and asserts that its
+/// commit index becomes `committed`. The expected value is the lower of two indexes:
+/// `leader_commit`, and the last index that the request shows to match the leader's log.
 #[track_caller]
 fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: u64) {
     let mut group = follower(9, &[1, 1, 2, 2]);

@@ -94,6 +94,8 @@ impl Group {
     }
 }
 
+/// Returns a three-node group in which node 0 is the leader and has committed `entries` proposals.
+/// The leader's own first entry precedes them, so the commit index is `entries + 1`.
 fn group_with_entries(entries: u64) -> Group {
     let mut group = Group::new(3);
     group.elect(0);

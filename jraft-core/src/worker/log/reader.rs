@@ -39,9 +39,11 @@ pub(crate) struct AppReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) index: LogIndex,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
-    /// A permit that limits the number of queued reads. The job owns the permit, so cancelling the
-    /// read does not release it early. Clippy treats any type that can contain a permit as a lock
-    /// guard, and `Node` holds the queue of these jobs. The permit's type is erased to avoid that.
+    /// A semaphore permit that limits the number of queued reads. The job owns the permit, so
+    /// cancelling the read does not release it early.
+    ///
+    /// The permit's type is erased because Clippy treats any type that can contain a permit as a
+    /// lock guard. That would include `Node`, which holds the queue of these jobs.
     pub(crate) _permit: Box<dyn Send>,
 }
 

@@ -1,9 +1,9 @@
-//! Restores a data directory from a stale backup, after the phase of the run that injects faults.
+//! Restores a data directory from a stale backup, after the fault phase of the run has ended.
 //!
-//! A leader detects the data loss when the node lacks entries that it has acknowledged to that
-//! leader. A new leader would not know of these acknowledgements, so the backup is restored only
-//! when no fault can depose the leader. The backup must also contain the current configuration,
-//! since with an older one the node could elect itself.
+//! A leader detects the data loss when entries that the node acknowledged to this leader are
+//! missing from the node's log. A new leader would not know of these acknowledgements, so the
+//! backup is restored only when no fault can depose the leader. The backup must also contain the
+//! current configuration, since with an older one the node could elect itself.
 
 use std::sync::Arc;
 
@@ -27,8 +27,9 @@ pub(crate) struct Backup {
 }
 
 impl World {
-    /// Backs up the data directory of `node`. Does nothing unless the node's persisted
-    /// configuration records its incarnation (the ID of its data directory).
+    /// Backs up the data directory of `node`. Does nothing if fsync is disabled, or if the
+    /// persisted configuration does not contain the node's incarnation (the ID of its data
+    /// directory).
     pub(crate) fn back_up(&self, node: usize) {
         let members = self.persisted_conf(node);
         // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario

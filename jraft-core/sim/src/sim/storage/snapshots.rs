@@ -43,6 +43,8 @@ impl SimSnapshots {
     /// Reads the snapshot back and reports it to the invariant checks. `installed` is true if it
     /// was received from the leader, and false if this node saved it.
     fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
+        // A snapshot's table holds its file list, and in `last` the ID of the last included entry
+        // and the configuration at that entry.
         let (node, last) = (self.context.pid.node, &files.table().last);
         match MachineState::load(|name| read_file(files, name)) {
             Ok(machine_state) => {

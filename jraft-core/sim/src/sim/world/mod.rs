@@ -1,5 +1,7 @@
 //! The simulated world: nodes with disks and clocks on a network. `lifecycle.rs` starts, stops and
 //! crashes the nodes.
+//!
+//! Labels such as `I-17` refer to the invariants in `tests/sim/INVARIANTS.md`.
 
 mod lifecycle;
 mod service;
@@ -112,6 +114,7 @@ pub(crate) const GROUP: &str = "sim";
 fn peer_ids(plan: &Plan) -> Result<Vec<PeerId>, String> {
     let peer = |(node, name): (usize, &&str)| {
         let priority = plan.priorities.get(node).unwrap_or(&PeerId::PRIORITY_DISABLED);
+        // The format is `host:port:index:priority`.
         format!("{name}:0:{priority}").parse::<PeerId>().map_err(|error| error.to_string())
     };
     ADDRESSES[..plan.nodes].iter().enumerate().map(peer).collect()
@@ -157,6 +160,8 @@ impl World {
         let peers = peer_ids(plan)?;
         let executor = Executor::new(plan.seed, plan.nodes, plan.policy.clone());
         let sim_node = |node: usize| {
+            // `0xd15c` here and `0xc10c` below are arbitrary keys that select separate random
+            // streams.
             let disk = SimDisk::new(KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number());
             SimNode {
                 durability: Arc::new(Mutex::new(DurabilityTracker::new(disk.clone()))),

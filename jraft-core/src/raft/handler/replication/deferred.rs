@@ -91,6 +91,7 @@ impl NodeState {
             last_log_index: ack.last_log_index.filter(|_| success),
             // The ID of this node's data directory.
             incarnation: self.membership.incarnation,
+            // The sequence number of the leader lease that this response grants, or 0.
             lease: ack.lease,
             report: MemberReport::default(),
         };

@@ -15,9 +15,9 @@ pub(crate) struct GrantedLease {
     pub(crate) expires_at: MonoTime,
     /// The longest lease that this node has granted since its last restart, in milliseconds.
     pub(crate) longest_ms: u64,
-    /// Any lease granted before the last restart has expired by this time. When a leader releases
-    /// its lease, this time does not change, because the node cannot determine whether the released
-    /// lease is the one that it granted before the restart.
+    /// The time by which every lease granted before the last restart has expired. A leader that
+    /// releases its lease does not shorten this time, because the node cannot determine whether the
+    /// released lease is the one that it granted before the restart.
     pre_restart_lease_expires_at: MonoTime,
 }
 
