@@ -1,8 +1,8 @@
 //! Guarantees of the public API on in-memory nodes: outcomes, ordering, rejections and failures.
 //!
-//! Most tests use the state machine `Sum`, which adds each proposed number to a total, replies with
-//! that total, and records its other callbacks in `events`. The option `disruptor_buffer_size`
-//! (SOFAJRaft's name) is the capacity of a node's proposal queue.
+//! Most tests use the state machine `Sum`, which adds each proposed number to a total and replies
+//! with that total. It logs all other callbacks, such as `on_leader_start`, in `events`. The option
+//! `disruptor_buffer_size` (SOFAJRaft's name) is the capacity of a node's proposal queue.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -64,8 +64,8 @@ fn partially_committed_batch_completes_incrementally() {
         options.raft.max_entries_size = 1;
         let cluster = TestCluster::start(options).await;
         let node = cluster.leader_node().await;
-        // `max_entries_size` is the number of entries per AppendEntries request, so these proposals
-        // are accepted as one batch, but replicated one entry at a time.
+        // These proposals are accepted as one batch, but replicated one entry at a time, because
+        // `max_entries_size` limits the number of entries per AppendEntries request.
         let proposals: Vec<_> = (0..200).map(|_| node.propose::<i64>(encode_number(1))).collect();
         for (total, proposal) in (1..).zip(proposals) {
             assert_eq!(proposal.await.unwrap(), total);
@@ -338,8 +338,8 @@ fn busy_state_machine_does_not_accumulate_rejections() {
                 completions.fetch_add(1, Ordering::SeqCst);
             };
             // The node accepts the task into its queue, and then rejects it because of the wrong
-            // term. The FSM worker must deliver that rejection but is blocked, so the task keeps
-            // using capacity.
+            // term. The rejection is delivered by the state machine (FSM) worker. That worker is
+            // blocked, so the task keeps using queue capacity.
             node.apply(Task::new(encode_number(1)).expected_term(Term(999)).done(count))
         };
         while apply_stale_task().is_ok() {

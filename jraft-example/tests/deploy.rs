@@ -135,7 +135,7 @@ async fn pods_enable_tls_in_three_rounds() {
     let patch = &read_yaml("kubernetes-tls.yaml")[0];
     let env = patch["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
     let value = |name: &str| text(&env.iter().find(|item| item["name"] == name).unwrap()["value"]);
-    // Each value of `PLAIN`, and whether the server then accepts and opens plaintext connections.
+    // For each round: the value of `PLAIN`, and the expected `[accept_plain, connect_plain]` flags.
     let rounds =
         [(value("PLAIN"), [true, true]), ("--accept-plain", [true, false]), ("", [false; 2])];
     for (plain, expected) in rounds {

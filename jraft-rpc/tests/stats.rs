@@ -36,6 +36,8 @@ fn counts_bytes_and_bad_requests() {
             (peer_stats.sent_bytes, peer_stats.received_bytes),
             (port_stats.received_bytes, port_stats.sent_bytes)
         );
+        // `members` counts the connections from group members. The accepted AppendEntries request
+        // identifies this connection as one of them.
         assert_eq!((port_stats.connections.members, port_stats.connections.unidentified), (1, 0));
 
         let mut raw_client = server.connect_raw().await;
@@ -47,7 +49,8 @@ fn counts_bytes_and_bad_requests() {
         http_client.send(b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(http_client.frame().await, None);
         let bad_requests = server.listener.stats().bad_requests;
-        // The HTTP request counts as a malformed frame.
+        // `unknown` counts unknown request classes, and `frame` counts malformed frames, such as
+        // the HTTP request.
         assert_eq!(
             (
                 bad_requests.unknown,

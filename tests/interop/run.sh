@@ -3,16 +3,16 @@
 #
 #   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# Four parts run for each version. All but `commands` run twice on a group of three processes, once
-# with a Java majority and once with a Rust majority. They end by checking that all three processes
-# have the same digest of the applied entries.
+# The four parts below run for each version. Each of the last three runs twice on a group of three
+# processes, once with a Java majority and once with a Rust majority. Each of these runs ends by
+# checking that all three processes have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
 #   group       The leader is killed with SIGKILL and restarted, until both implementations have
 #               been leader and every process has been killed at least once.
 #   snapshots   A follower stays down until a leader of the other implementation has compacted the
 #               entries that it needs, and must then install that leader's snapshot.
 #   transfers   Leadership is transferred repeatedly between the implementations. Under each leader,
-#               all processes must serve reads, by ReadIndex or, if a quorum grants one, by lease.
+#               all processes must serve reads, which use ReadIndex or a leader lease.
 #
 # Takes four to five minutes per version. If a group fails, its directory is kept, with the output
 # of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
@@ -165,7 +165,8 @@ test_snapshots() { # KIND KIND KIND: the third process needs entries that the ot
   done
   kill_member 2 "which stays down for 20 s"
   # If the killed process was the leader, two recently started SOFAJRaft 1.3 members may take many
-  # seconds to elect a new one. They take no snapshots until then, so wait before counting the 20 s.
+  # seconds to elect a new one. They take no snapshots until then, so start the 20 s only once
+  # there is a leader.
   leader >/dev/null || fail "no leader within 30 s"
   sleep 20
   i=$(leader) || fail "no leader within 30 s"

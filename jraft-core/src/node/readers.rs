@@ -17,7 +17,8 @@ pub(super) struct Readers {
     pub(super) pending: Arc<AtomicUsize>,
     /// Batches of reads that wait for their read index to be applied, as
     /// `(deadline, read index, batch)`, ordered by deadline. The references are weak because the
-    /// FSM worker owns the batches: if the worker stops, it drops them, which fails the reads.
+    /// state machine (FSM) worker owns the batches. If the worker stops, the batches are dropped
+    /// and their reads fail.
     pub(super) parked: Mutex<VecDeque<(MonoTime, LogIndex, Weak<Batch>)>>,
 }
 

@@ -1,4 +1,5 @@
-//! Decoded frames of bolt, the RPC protocol that SOFAJRaft uses (`RpcCommand` in Java).
+//! Decoded frames of Bolt, the RPC protocol that SOFAJRaft uses. A frame is an `RpcCommand` in
+//! Java.
 
 use bytes::Bytes;
 

@@ -33,8 +33,8 @@ fn check_flood(first_bytes: &'static [u8]) {
         for _ in 0..5 {
             wait_ms(430).await;
             // The server has 1024 slots for unidentified connections, which are those that have not
-            // completed a handshake. The flood fills them all, except possibly the one that the
-            // previous iteration's client released.
+            // completed a handshake. The flood fills them all. One slot may be free, because the
+            // client of the previous iteration took it and then released it.
             let unidentified_count = port.listener.stats().connections.unidentified;
             assert!((1023..=1024).contains(&unidentified_count), "{unidentified_count}");
             let started = tokio::time::Instant::now();

@@ -67,12 +67,13 @@ fn lock_excludes_same_process() {
     drop(DataDir::open(disk, dir.path()).unwrap());
 }
 
-/// The environment variable that tells the child process which directory to lock.
+/// The environment variable that holds the path of the directory for the child process to lock.
 const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 
-/// Takes the lock, prints "locked" and waits to be killed.
-/// `lock_excludes_other_process_until_holder_exits` runs this function in a child process. It does
-/// nothing in a normal test run.
+/// A helper, not a test: takes the lock, prints "locked" and waits to be killed.
+///
+/// `lock_excludes_other_process_until_holder_exits` runs this function in a child process. In a
+/// normal test run, this function does nothing.
 #[test]
 fn child_process_holds_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };

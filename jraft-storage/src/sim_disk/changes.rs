@@ -65,8 +65,8 @@ pub(super) struct DirChange {
     /// The current path.
     pub(super) path: PathBuf,
     /// Whether the directory was removed. A removed directory is moved to a hidden tombstone path,
-    /// stored in `path`, so that a power loss can restore it together with any files whose removal
-    /// is also unsynced.
+    /// which is stored in `path`. A power loss can then restore the directory, along with any files
+    /// in it whose removal is also unsynced.
     pub(super) removed: bool,
     /// Whether the change survives the power loss being simulated.
     pub(super) survives: bool,

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 
-/// Holds the sequence numbers of unsynced operations: for each file, the oldest unsynced change to
-/// its content, and in addition every unsynced operation that creates, renames or removes a file.
+/// Holds the sequence numbers of two kinds of unsynced operations:
+///
+/// - The oldest unsynced change to the content of each file.
+/// - Every unsynced creation, rename or removal of a file.
 #[derive(Clone, Default)]
 pub(super) struct UnsyncedOps {
     /// The operation numbers in each directory. Empty sets are removed. Paths sort by component, so

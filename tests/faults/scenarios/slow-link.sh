@@ -8,8 +8,8 @@
 # - 10 Mbit/s, with 1,024 proposals of 1 KiB
 #
 # Each case measures for $LOAD_SECONDS (default: 60) after a 5 s warm-up. Passes if no leader
-# steps down and throughput reaches 90% of the link's capacity. The capacity in entries per second
-# accounts for each entry crossing the link twice, once to each follower.
+# steps down and throughput reaches 90% of the link's capacity. Each entry crosses the link twice,
+# once to each follower, so the capacity is half of the link's rate.
 
 slow_link() { # RATE IN_FLIGHT PAYLOAD
   local seconds=${LOAD_SECONDS:-60} applied_at_start start rate capacity step_downs

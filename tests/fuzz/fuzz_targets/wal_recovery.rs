@@ -30,8 +30,8 @@ struct Input<'a> {
     close_before_crash: bool,
     recompute_checksums: bool,
     operations: Vec<Operation>,
-    /// Pairs of an index into the list of segments and a corruption to apply to that segment. The
-    /// index is taken modulo the number of segments.
+    /// The corruptions to apply, as `(segment index, corruption)`. The index is taken modulo the
+    /// number of segments.
     corruptions: Vec<(u8, Corruption<'a>)>,
 }
 
@@ -91,8 +91,8 @@ fuzz_target!(|input: Input<'_>| {
         }
     }
 
-    // Recomputing checksums can change the log even without a corruption, because it makes the
-    // stale records in a recycled segment valid again.
+    // Recomputing checksums can change the log even without a corruption. A segment file that was
+    // reused still contains stale records, and new checksums make them valid again.
     let is_intact = input.corruptions.is_empty() && !input.recompute_checksums;
     let recovered = open(&disk).and_then(|(engine, log)| Ok((read_all(&log)?, engine, log)));
     let (mut entries, mut engine, mut log) = match recovered {

@@ -1,4 +1,5 @@
-//! Leader completeness (invariant I-4): a leader has every entry committed in an earlier term.
+//! Leader completeness: a leader has every entry committed in an earlier term. This is invariant
+//! I-4 in `tests/sim/INVARIANTS.md`.
 //!
 //! A leader may lack entries that were committed in a later term than its own, because delayed
 //! votes can elect it after the later term has begun.

@@ -1,5 +1,5 @@
-//! Invariant I-14: after a disk failure, a node enters the error state, and neither acknowledges
-//! requests nor commits entries.
+//! Invariant I-14 in `tests/sim/INVARIANTS.md`: after a disk failure, a node enters the error
+//! state, and neither acknowledges requests nor commits entries.
 //!
 //! A failed node may still send responses that it prepared before the failure. The check therefore
 //! considers only responses to requests that arrived after the failure.
@@ -14,8 +14,8 @@ use super::{Check, Observation, Verdict};
 /// Maximum time that a node may take to enter the error state after a disk error, in nanoseconds.
 /// Time during which the node is paused does not count.
 const MAX_DETECTION_DELAY: u64 = 300_000_000;
-/// The most that one gap between two inspections adds to the detection delay, in nanoseconds. A
-/// longer gap means that the simulator paused the node.
+/// Maximum time that is counted between two inspections of a node's state, in nanoseconds. A longer
+/// gap means that the simulator paused the node.
 const MAX_COUNTED_GAP: u64 = 50_000_000;
 
 /// What the check has observed about a node's current process, that is, since its last start.
@@ -65,9 +65,9 @@ impl StopOnDiskFailure {
         Ok(())
     }
 
-    /// Checks that a failed node does not send a message of this `kind`. For a response,
-    /// `received_at` is the time at which its request arrived. For other messages, it is the
-    /// current time.
+    /// Reports a violation if `node` was already in the error state before `received_at`. `kind`
+    /// describes the message that the node is sending. For a response, `received_at` is the time at
+    /// which its request arrived. For other messages, it is the current time.
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
         match self.0[node].error_state_since {
             Some(error_state_since) if received_at > error_state_since => {
@@ -125,6 +125,7 @@ mod tests {
         FakeNode::new(Role::Error, 3, &[])
     }
 
+    /// Simulates a failed fsync on node 0, and the delivery of that error to the node.
     fn break_disk(world: &World<StopOnDiskFailure>) {
         let mut durability = world.facts.nodes[0].durability.lock();
         let error = Err(StorageError::Other("injected failure".into()));

@@ -1,5 +1,6 @@
-//! The voter's side of invariant I-32: a node does not grant a pre-vote if it is the leader, has
-//! recent leader contact, or has a higher term than the candidate.
+//! The voter's side of invariant I-32 in `tests/sim/INVARIANTS.md`: a node must not grant a
+//! pre-vote while it is the leader, has recent leader contact, or has a higher term than the
+//! candidate.
 //!
 //! A node may send its response some time after it decided to grant the pre-vote. A grant is
 //! therefore a violation only if one of these conditions held from the arrival of the request until

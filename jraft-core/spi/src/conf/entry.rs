@@ -64,8 +64,8 @@ impl ConfigurationEntry {
         self.incarnations.get(peer).copied()
     }
 
-    /// Returns whether `incarnation` matches the one recorded for `peer`. Also returns `true` if
-    /// none is recorded or `incarnation` is 0 (not reported).
+    /// Returns whether `incarnation` matches the one recorded for `peer`. Also returns `true` if no
+    /// incarnation is recorded for `peer`, or if `incarnation` is 0 (not reported).
     pub fn matches_incarnation(&self, peer: &PeerId, incarnation: u64) -> bool {
         incarnation == 0 || self.incarnation(peer).is_none_or(|expected| expected == incarnation)
     }

@@ -36,9 +36,10 @@ pub struct RaftMeta {
     pub cluster_id: ClusterId,
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
-    /// The node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of its data
-    /// directory), if the node generated a new one after detecting that the directory was a stale
-    /// copy. Otherwise 0, in which case the node uses the incarnation that the log storage reports.
+    /// Overrides the node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of
+    /// its data directory). The node generates this value when it detects that its directory is a
+    /// stale copy. Until then it is 0, and the node uses the incarnation that the log storage
+    /// reports.
     pub incarnation: u64,
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.
@@ -80,9 +81,10 @@ pub enum DecodeMetaError {
     /// The term exceeds [`Term::MAX`], so peers would reject this node's requests.
     #[error("term {0} exceeds the maximum term {max}", max = Term::MAX)]
     TermTooLarge(Term),
-    /// An earlier version of this library marked the entry at this index as skipped, or as about to
-    /// be skipped, with the removed command `jraft-admin skip`. The current version would apply the
-    /// entry, and so diverge from the members that skipped it.
+    /// The entry at this index is marked as skipped, or as about to be skipped. The mark was
+    /// written by `jraft-admin skip`, a command that only earlier versions of this library had. The
+    /// current version would apply the entry, and would then diverge from the members that skipped
+    /// it.
     #[error("entry {0} is marked as skipped, which this version does not support")]
     SkippedEntry(LogIndex),
 }

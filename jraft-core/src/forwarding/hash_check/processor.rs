@@ -15,11 +15,11 @@ use crate::forwarding::member::Member;
 use crate::forwarding::versions::Requirements;
 use crate::service::admin::codec::{decode, encode};
 
-/// A check serializes the state to hash it, and no command is applied meanwhile. The periodic check
-/// is skipped if the most recent serialization blocked commands for at least this long.
+/// No command is applied while a check serializes the state to hash it. The periodic check is
+/// therefore skipped if the most recent serialization took at least this long.
 const MAX_ENCODING_TIME: Duration = Duration::from_millis(200);
-/// The maximum delay before a new leader's first check, and before a check that did not pass is
-/// repeated.
+/// The maximum delay before a new leader runs its first check. Also the maximum delay before the
+/// next check, if the previous one failed or was skipped.
 ///
 /// The timer for the periodic check restarts with each new leader, so without this limit a group
 /// that changes leader every day would never run a daily check. A failed check is repeated early

@@ -49,7 +49,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum size of a request's headers. This is the smallest buffer size that hyper allows, and
 /// valid requests are much smaller.
 const MAX_HEADER_BYTES: usize = 8192;
-/// Interval between the samples of the nodes' load that the status page charts.
+/// Interval at which the nodes' load is sampled for the charts on the status page.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 impl Runtime {
@@ -237,10 +237,12 @@ impl Server {
         self.serve(stream, is_authorized, slot).await;
     }
 
-    /// Serves one request. The connection can be evicted as long as it holds its `slot` in
-    /// [`PendingConnections`], and it releases the slot only after it has acquired one of
-    /// `report_permits`. Slots and permits are limited, so clients that never send a request, or
-    /// never read the response, cannot accumulate connections.
+    /// Serves one request.
+    ///
+    /// A connection starts with a `slot` in [`PendingConnections`], and can be evicted while it
+    /// holds that slot. It releases the slot only after it has acquired one of `report_permits`.
+    /// Every connection thus holds a slot or a permit, and both are limited. This bounds the
+    /// connections of clients that never send a request or never read the response.
     async fn serve(&self, stream: Box<dyn Stream>, is_authorized: bool, slot: &PendingSlot) {
         // The permit is held until the response is written.
         let permit = &OnceLock::new();

@@ -46,8 +46,8 @@ pub(crate) struct NodeState {
     pub(in crate::raft) voted_for: Option<PeerId>,
     pub(in crate::raft) leader: Option<PeerId>,
     pub(in crate::raft) log: Log,
-    /// The active configuration: the latest one in the log, one that an operator forced without
-    /// consensus, or the initial one.
+    /// The active configuration. This is normally the latest one in the log, or the initial one if
+    /// the log has none. An operator can override it by forcing a configuration without consensus.
     pub(in crate::raft) conf: Arc<ConfigurationEntry>,
     /// Leader-only state. `Some` exactly while the role is `Leader` or `Transferring`.
     pub(in crate::raft) leadership: Option<Box<Leadership>>,
@@ -153,8 +153,8 @@ impl NodeState {
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
-            // The lowest version that all members support, and the median of the voters' wall
-            // clocks, both depend on the membership.
+            // Recompute two values that depend on the membership: the cluster version, which all
+            // members support, and the median of the voters' wall clocks.
             self.update_cluster_version_and_clock(step.now);
         }
     }

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use crate::timer::{Key, Wheel};
 
-/// The time at which the wheel starts, in nanoseconds. It is not zero, so that the tests cover
-/// deadlines before the start, and a last tick that is cut short at `u64::MAX`.
+/// The time at which the wheel starts, in nanoseconds. A nonzero value lets the tests cover two
+/// edge cases: a deadline before the start, and a last tick that is cut short at `u64::MAX`.
 const START: u64 = 5;
 
 #[derive(Clone, Copy, Debug)]
@@ -194,7 +194,8 @@ fn stale_key_does_not_cancel_another_entry() {
 #[test]
 fn reuses_free_slab_entries() {
     let mut wheel = Wheel::new(MonoTime::ZERO, Duration::from_millis(1), /* slots */ 8);
-    // The fields of `Key` are private, so take the part of its `Debug` text before the field `id`.
+    // The fields of `Key` are private, so extract the slab index from the key's `Debug` output. It
+    // is in the text before the field `id`.
     let slab_index = |key: Key| format!("{key:?}").split("id").next().unwrap().to_owned();
     let first = wheel.insert(MonoTime::ZERO, ());
     wheel.cancel(first);

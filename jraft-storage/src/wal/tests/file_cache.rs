@@ -91,8 +91,8 @@ impl CountingDisk {
         log
     }
 
-    /// Compacts a log from `log_of_many_segments`, and waits until its old segments are retired,
-    /// that is, no longer exist as segment files.
+    /// Compacts a log that `log_of_many_segments` created, and waits until its old segments are
+    /// retired. A retired segment no longer exists as a segment file.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
         while self.segment_count() > 3 {
@@ -230,8 +230,9 @@ fn caches_newest_and_recently_read_files() {
     log.sync().unwrap();
     disk.take_counts();
     for _ in 0..3 {
-        // Read the entries in the newest cached segments. Each segment has two entries, and one
-        // cache slot holds the empty segment that is prepared for the next writes.
+        // Read the entries of the newest segments, which are all cached. Each segment has two
+        // entries. One of the `MAX_NEWEST_FILES` cache slots is taken by the empty segment that is
+        // preallocated for the next writes.
         for index in (121 - 2 * (MAX_NEWEST_FILES as u64 - 1))..=120 {
             assert_eq!(read(&*log.reader, index, 1).len(), 1);
         }

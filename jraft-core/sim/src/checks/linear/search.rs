@@ -171,8 +171,9 @@ impl<'a, M: Model> Search<'a, M> {
         let operation = &history[self.history_position(choice)];
         let Some(next_state) = self.step(&self.state, operation) else { return false };
         let is_unknown = operation.response().is_none();
-        // An operation with unknown outcome can be omitted if it changes nothing. Also skip this
-        // choice if it makes a directly preceding operation with unknown outcome unnecessary here.
+        // Prune two cases. First, an operation with unknown outcome that changes nothing can simply
+        // be omitted. Second, if the previous operation has an unknown outcome and need not precede
+        // this one, the search reaches an equivalent order by another path.
         if is_unknown && next_state == self.state
             || !self.needs_previous_unknown_first(operation, &next_state)
         {

@@ -17,8 +17,8 @@ use super::{Completion, describe};
 /// The operations that write or read one value.
 struct Zone {
     value: Option<u64>,
-    /// The earliest return and the latest invocation among the operations, each as a time and the
-    /// operation's index in the history.
+    /// The earliest return among the operations, as its time and the operation's index in the
+    /// history. `last_invocation` is the latest invocation, in the same form.
     first_return: (u64, usize),
     last_invocation: (u64, usize),
     /// The interval in which the operations can take effect, given the other zones.

@@ -124,9 +124,9 @@ fn paused_runtime() -> Runtime {
     without_tripwire(build).expect("a runtime without I/O can always be built")
 }
 
-/// Runs `call` with `jraft_tripwire`, the detector of nondeterministic calls, disabled, so that
-/// reading the system clock does not fail the run. The tokio runtime reads that clock only for its
-/// metrics, which do not affect the run.
+/// Disables `jraft_tripwire`, the detector of nondeterministic calls, while `call` runs. Otherwise
+/// the tokio runtime would fail the run by reading the system clock. It reads that clock only for
+/// its metrics, which do not affect the run.
 fn without_tripwire<T>(call: impl FnOnce() -> T) -> T {
     jraft_tripwire::arm(false);
     let result = call();

@@ -63,7 +63,8 @@ impl RateLimiter {
         Arc::new(Self { executor: Arc::clone(executor), state: Mutex::default() })
     }
 
-    /// Queues `bytes` on a connection, and calls `callback` when they have been transmitted.
+    /// Queues a message of `bytes` bytes on `connection`, and calls `callback` when the message has
+    /// been transmitted.
     pub fn transmit(
         self: &Arc<Self>,
         connection: u64,

@@ -118,8 +118,8 @@ impl Trace {
         let (node, event) = match observation {
             Observation::Inspected { node, view } => return writer.write_state(now, *node, *view),
             Observation::Started { node, epoch } => {
-                // The trace's `pid` is the `epoch`: the number of times that this node has been
-                // started.
+                // `epoch` is the number of times that this node has been started. The trace uses it
+                // as the process ID.
                 writer.nodes[*node].state = None;
                 (*node, Event::Boot { pid: *epoch })
             }

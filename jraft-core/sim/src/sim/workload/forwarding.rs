@@ -29,8 +29,8 @@ const MAX_ATTEMPTS: u32 = 6;
 /// The maximum delay between a member's failure and the moment at which its status shows the
 /// failure.
 const MAX_STATUS_LAG: Duration = Duration::from_millis(50);
-/// The percentage of the RPC timeout that must elapse in simulated time before a member may time
-/// out. It is below 100 because the member's clock may run fast.
+/// The percentage of the RPC timeout that must elapse before a member may report a timeout, in
+/// simulated time. The value is below 100 because the member's clock may run fast.
 const MIN_TIMEOUT_PERCENT: u64 = 60;
 
 /// The outcome of one attempt.
@@ -113,7 +113,8 @@ impl Client {
     }
 
     /// Waits before a retry. Some waits are long enough for members to restart or load a snapshot.
-    /// After the fault phase, when clients are throttled, the wait is always short.
+    /// The wait is always short in the last phase of a run, in which the simulator injects no more
+    /// faults and throttles the clients.
     async fn wait_before_retry(&mut self) {
         let millis = self.rng.choose(&[0, 10, 10, 100, 100, 3_000]);
         let millis = if self.history.are_clients_throttled() { 10 } else { millis };
@@ -209,7 +210,8 @@ impl AttemptChecker {
             Err(ProposeError::Rejected(_)) => {
                 let all_rejected = requests.record_rejection(self.attempt);
                 if all_rejected == Ok(true) {
-                    // If the client has timed out, change the outcome from unknown to failed.
+                    // Every attempt was rejected. If the client has already timed out, the history
+                    // lists the operation's outcome as unknown, so change it to failed.
                     self.history.record_late_rejection(self.number);
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)

@@ -48,7 +48,7 @@ pub struct Alarm {
     fire_count: u64,
 }
 
-/// The time from an addition until the alarm fires.
+/// The time from a `Call::Add` command until the alarm fires.
 const ALARM_DELAY: Duration = Duration::from_millis(250);
 
 impl Alarm {
@@ -285,9 +285,9 @@ impl SimStateMachine {
         Ok(Some(app_reply))
     }
 
-    /// Encodes the reply to the command with the sequence number `number`. The application's reply
-    /// is appended if the test runs the application's own client code, rather than a command
-    /// generator.
+    /// Encodes the reply to the command with the sequence number `number`. Appends `app_reply` only
+    /// if the test runs the application's own client code. A test that uses a command generator
+    /// does not receive `app_reply`.
     fn reply(&self, number: u64, output: Output, app_reply: Option<Bytes>) -> Bytes {
         let has_own_clients =
             |app_checker: &AppChecker| app_checker.spec().command_generator.is_none();
@@ -308,9 +308,9 @@ impl SimStateMachine {
         }
     }
 
-    /// Passes a new group time to the alarm, and reports that time to the invariant checks. They
-    /// compare it with `max_correct_time`, the highest wall-clock time among the nodes whose clocks
-    /// are not skewed.
+    /// Advances the alarm to the new group time, and reports that time to the invariant checks. The
+    /// checks compare it with `max_correct_time`, the highest wall-clock time among the nodes whose
+    /// clocks are not skewed.
     fn advance_time(&mut self, id: LogId, time: GroupTime) {
         self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {

@@ -59,9 +59,9 @@ impl NodeState {
         }
         pending.last_request_number += 1;
         let batch = std::mem::take(&mut pending.waiting);
-        // Allow a lease read only if the leader explicitly asks its followers to grant it a lease,
-        // that is, to promise not to vote for a while. A SOFAJRaft leader does not ask: it assumes
-        // that it has a lease, which is not safe to rely on.
+        // Allow a lease read only if the leader has explicitly requested a lease, which is a
+        // follower's promise not to vote for a while. A SOFAJRaft leader never requests one. It
+        // merely assumes that it has a lease, so its lease reads are not safe.
         let allows_lease = self.read.lease.is_requested_in_term(self.term)
             && batch.iter().all(|responder| responder.read_mode() == ReadOnlyOption::LeaseBased);
         pending.in_flight.insert(pending.last_request_number, batch);

@@ -67,15 +67,16 @@ impl NodeState {
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
-        // The node reports itself ready once it has applied the first commit index that it receives
-        // after startup.
+        // Remember the first commit index received after startup. The node reports itself ready
+        // once it has applied the log up to that index.
         self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
             self.record_announced_cluster_version(request, step.now);
         }
         if self.has_lost_acknowledged_entries(request) {
-            // This node has lost data. A new incarnation (the ID of its data) makes the leader
-            // exclude it from quorums until it is readmitted.
+            // This node has lost data, so it generates a new incarnation (the ID of its data
+            // directory). When the leader sees the new ID, it excludes this node from quorums until
+            // the node is readmitted.
             self.renew_incarnation(step);
             return step.reject(reply, Reason::RenewingIncarnation);
         }
@@ -105,16 +106,16 @@ impl NodeState {
             success: false,
             last_log_index,
             incarnation: self.membership.incarnation,
-            // A rejection confirms no lease.
+            // This field echoes the number of an accepted lease request. 0 means none.
             lease: 0,
             report: MemberReport::default(),
         };
         self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }
 
-    /// Makes this node a follower of `server`, the sender of a request in `term`. Returns `false`
-    /// if this node already knows a different leader in that term. It then moves to the next term
-    /// instead, which makes both leaders step down.
+    /// Makes this node a follower of `server`, the sender of a request in `term`, and returns
+    /// `true`. If this node already knows a different leader in that term, returns `false` and
+    /// moves to the next term instead, which makes both leaders step down.
     pub(in crate::raft::handler) fn check_step_down(
         &mut self,
         term: Term,
@@ -187,8 +188,8 @@ impl NodeState {
     }
 
     /// Skips duplicate entries, truncates the local log at the first conflict, and appends the
-    /// remaining entries. If the conflicting local entry is committed, changes nothing and fails
-    /// with its index.
+    /// remaining entries. If the conflicting local entry is committed, changes nothing and returns
+    /// that entry's index as the error.
     fn merge_entries(
         &mut self,
         entries: &EntrySlice,

@@ -18,7 +18,8 @@ pub(crate) struct LogHashCheck(BTreeMap<PeerId, Comparison>);
 
 #[derive(Debug)]
 struct Comparison {
-    /// The indexes after which the leader's and the member's sums start.
+    /// For the leader's sum and the member's sum, in that order: the index just before the first
+    /// entry that the sum includes.
     start_indexes: (LogIndex, LogIndex),
     /// The member's sum minus the leader's. The sums differ if they start at different indexes, but
     /// the difference stays constant while both nodes apply the same entries.
@@ -38,7 +39,7 @@ pub(crate) struct HashMismatch {
 
 impl LogHashCheck {
     /// Compares a member's hash with the leader's. Each hash covers the entries in `(after, last]`.
-    /// Returns a mismatch only when it is first found.
+    /// Returns the member's first mismatch when it is found, and `None` on all later calls.
     pub(crate) fn record(
         &mut self,
         peer: &PeerId,

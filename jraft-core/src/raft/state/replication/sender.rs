@@ -32,8 +32,8 @@ pub(crate) struct Sender {
     /// The protocol and application versions that all members support. Heartbeats announce them to
     /// the followers.
     pub(crate) versions: SupportedVersions,
-    /// The index at which a hash check found that the members' state machines differ. Zero if there
-    /// is no such divergence, or if the leader cannot repair it by sending a snapshot.
+    /// The index at which a hash check found that the members' state machines differ. Zero if they
+    /// do not differ. Also zero if sending a snapshot cannot repair the difference.
     pub(crate) state_diverged_at: LogIndex,
     /// Whether saving a snapshot is likely to succeed: snapshots are supported, the state machine
     /// is running, and no save has failed recently.
@@ -176,8 +176,8 @@ impl Sender {
     ) {
         let committed = log.committed();
         let peer = replicator.peer.clone();
-        // The peer commits only up to the last index at which this request proves that its log
-        // matches the leader's.
+        // `verified_index` is the last index at which this request proves that the peer's log
+        // matches the leader's. The peer does not commit beyond it.
         let verified_index = entries.entries().last().map_or(prev.index, |last| last.id.index);
         replicator.record_commit_sent(committed.min(verified_index));
         replicator.contact.on_request_sent(step.now);
