@@ -19,9 +19,10 @@ pub const MUTANT_ENV_VAR: &str = "JRAFT_MUTANT";
 const SWITCH_FILE: &str = "jraft-core/spi/src/lib.rs";
 
 /// The common suffix of the `[lints.rust]` and `[workspace.lints.rust]` headers in `Cargo.toml`.
-/// The copy disables warnings in those tables, because mutated code causes many. The changed lints
-/// also give each package of the copy its own entry in the shared build directory. Otherwise Cargo
-/// would reuse the copy's build for the real sources.
+/// The copy disables warnings in those tables, because mutated code causes many.
+///
+/// The copy and the real sources share Cargo's directory for intermediate files. Cargo includes the
+/// lint settings in the hash that names those files, so this edit also keeps the two builds apart.
 const LINTS_HEADER: &str = "lints.rust]\n";
 
 /// The programs built from the copy.

@@ -3,9 +3,10 @@
 //! Simulated code must get time, randomness and configuration from the simulator; otherwise a seed
 //! does not reproduce its run.
 //!
-//! This crate overrides the three C library functions behind `Instant::now`, `SystemTime::now`,
-//! `RandomState::new` and `env::var`. The overrides return the usual results, and record the access
-//! if detection is enabled on the thread (see [`arm`]). Detection works on Linux only.
+//! This crate overrides three C library functions: `clock_gettime` (used by `Instant::now` and
+//! `SystemTime::now`), `getrandom` (`RandomState::new`) and `getenv` (`env::var`). The overrides
+//! return the usual results, and record the access if detection is enabled on the thread (see
+//! [`arm`]). Detection works on Linux only.
 
 use std::cell::Cell;
 

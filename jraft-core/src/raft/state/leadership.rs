@@ -26,7 +26,7 @@ use crate::raft::state::setup::Setup;
 #[derive(Debug)]
 pub(crate) struct Leadership {
     /// Builds and sends the requests of all replicators.
-    pub(crate) sender: Sender,
+    pub(crate) outbound: Sender,
     pub(crate) replicators: BTreeMap<PeerId, Replicator>,
     /// What each peer last reported: the protocol and application versions that it supports, its
     /// wall clock, and whether its state machine has halted.
@@ -95,7 +95,7 @@ impl Leadership {
             earliest_readmission_at: now + setup.timing.election_timeout,
             earliest_lease_request_at: now,
             checks_without_lease: 0,
-            sender: Sender::new(setup, term),
+            outbound: Sender::new(setup, term),
         };
         leadership.add_member_replicators(conf, last_index, now);
         leadership
@@ -121,7 +121,7 @@ impl Leadership {
         now: MonoTime,
     ) {
         for peer in peers {
-            if peer != *self.sender.setup.me() && !self.replicators.contains_key(&peer) {
+            if peer != *self.outbound.setup.me() && !self.replicators.contains_key(&peer) {
                 let replicator =
                     Replicator::new(peer.clone(), self.next_replicator_version(), last_index, now);
                 self.replicators.insert(peer, replicator);
@@ -141,7 +141,7 @@ impl Leadership {
         for replicator in
             self.replicators.values_mut().filter(|replicator| !is_member(&replicator.peer))
         {
-            self.sender.send_heartbeat(replicator, log, step);
+            self.outbound.send_heartbeat(replicator, log, step);
         }
     }
 
@@ -159,7 +159,7 @@ impl Leadership {
 
     pub(crate) const fn next_replicator_version(&mut self) -> Version {
         self.last_replicator_version += 1;
-        Version { term: self.sender.term, number: self.last_replicator_version }
+        Version { term: self.outbound.term, number: self.last_replicator_version }
     }
 
     /// Returns the size limit for a batch of entries: the smallest of the peers' request limits, so
@@ -168,9 +168,9 @@ impl Leadership {
         let limits = self
             .replicators
             .values()
-            .map(|replicator| self.sender.batch_limit(replicator.flow_control().request_bytes()));
+            .map(|replicator| self.outbound.batch_limit(replicator.flow_control().request_bytes()));
         let smallest_limit = limits.min_by_key(|limit| limit.bytes);
-        smallest_limit.unwrap_or_else(|| self.sender.batch_limit(usize::MAX))
+        smallest_limit.unwrap_or_else(|| self.outbound.batch_limit(usize::MAX))
     }
 
     /// Returns the index of this leader's first entry if `committed` has reached it. The index is
@@ -201,7 +201,10 @@ impl Leadership {
                 .then(|| last_index.0.saturating_sub(replicator.matched().0)),
             error: replicator.contact.last_error(),
         });
-        PeerHealthSummary { timeout: self.sender.setup.timing.leader_lease, peers: peers.collect() }
+        PeerHealthSummary {
+            timeout: self.outbound.setup.timing.leader_lease,
+            peers: peers.collect(),
+        }
     }
 
     pub(crate) fn has_pending_reads(&self) -> bool {

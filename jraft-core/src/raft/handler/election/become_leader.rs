@@ -39,7 +39,7 @@ impl NodeState {
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
         // `sender` builds the leader's requests, and holds the values that are common to all peers.
-        leadership.sender.cluster_id = self.cluster_id_for_leader(step.now);
+        leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
         // Use the reports to compute the cluster version (what all members support) and the group
         // clock (the median of the voters' wall clocks).
@@ -118,10 +118,10 @@ impl NodeState {
         let state_diverged_at = self.repairable_divergence_index();
         let can_save_snapshot = self.can_save_snapshot(step.now);
         if let Some(leadership) = &mut self.leadership {
-            leadership.sender.state_diverged_at = state_diverged_at;
-            leadership.sender.can_save_snapshot = can_save_snapshot;
+            leadership.outbound.state_diverged_at = state_diverged_at;
+            leadership.outbound.can_save_snapshot = can_save_snapshot;
             for replicator in leadership.replicators.values_mut() {
-                leadership.sender.fill_window(replicator, &mut self.log, step);
+                leadership.outbound.fill_window(replicator, &mut self.log, step);
             }
             leadership.send_snapshots(self.snapshots.last.index, step);
             leadership.schedule_commit_broadcast(&self.log, step);

@@ -167,7 +167,7 @@ impl NodeState {
         entry.inherit_incarnations(&self.conf);
         entry.record_incarnation(self.me(), self.membership.incarnation);
         let Some(leadership) = &self.leadership else { return };
-        entry.cluster_id = leadership.sender.cluster_id;
+        entry.cluster_id = leadership.outbound.cluster_id;
         for peer in entry.list_peers() {
             // An unknown incarnation becomes 0, which `record_incarnation` ignores.
             entry.record_incarnation(&peer, leadership.incarnations.get(&peer).unwrap_or_default());

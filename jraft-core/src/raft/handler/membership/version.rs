@@ -141,7 +141,7 @@ impl NodeState {
             info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
             info.clock = leadership.reports.group_clock(&voters, me, now, max_age);
             // `sender` builds the leader's requests, and announces these versions in heartbeats.
-            leadership.sender.versions = info.cluster_version.versions();
+            leadership.outbound.versions = info.cluster_version.versions();
         }
         if *self.membership.group_info != info {
             self.membership.group_info = Arc::new(info);

@@ -51,7 +51,7 @@ impl Leadership {
             self.respond_to_reads(responders, index, log, step);
         }
         let now = step.now;
-        let read_timeout = self.sender.setup.timing.read_timeout;
+        let read_timeout = self.outbound.setup.timing.read_timeout;
         let has_timed_out = |batch: &mut ReadBatch| now.since(batch.at) >= read_timeout;
         while let Some(ReadBatch { responders, .. }) = self.reads.pop_front_if(has_timed_out) {
             step.push(Effect::RespondReads { responders, result: Err(Reason::ReadTimedOut) });
@@ -100,7 +100,7 @@ impl Leadership {
         peer_time: fn(&Replicator) -> Option<MonoTime>,
     ) -> Option<MonoTime> {
         let voter_time = |peer| {
-            if peer == self.sender.setup.me() {
+            if peer == self.outbound.setup.me() {
                 return Some(now);
             }
             self.replicators.get(peer).and_then(peer_time)
@@ -119,7 +119,7 @@ impl Leadership {
         for replicator in
             voters.filter(|replicator| !replicator.contact.was_request_sent_since(last_read_at))
         {
-            self.sender.send_heartbeat(replicator, log, step);
+            self.outbound.send_heartbeat(replicator, log, step);
         }
     }
 }

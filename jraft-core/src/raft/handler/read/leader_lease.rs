@@ -33,9 +33,9 @@ impl Leadership {
     fn set_lease_wanted(&mut self, is_wanted: bool) {
         // `sender` builds the leader's messages, and `sender.lease` is the lease request that they
         // include. `lease.ms` is the requested duration.
-        let Some(lease) = &mut self.sender.lease else { return };
+        let Some(lease) = &mut self.outbound.lease else { return };
         lease.number += 1;
-        lease.ms = if is_wanted { self.sender.setup.options.election_timeout_ms } else { 0 };
+        lease.ms = if is_wanted { self.outbound.setup.options.election_timeout_ms } else { 0 };
         self.replicators
             .values_mut()
             .for_each(|replicator| replicator.contact.forget_lease_confirmation());
@@ -44,7 +44,7 @@ impl Leadership {
     /// Releases the lease, so that a successor need not wait for it to expire. Does nothing if
     /// reads do not use leases, in which case `sender.lease` is `None`.
     pub(in crate::raft::handler) fn release_lease(&mut self, log: &Log, step: &mut Step) {
-        if self.sender.lease.is_none() {
+        if self.outbound.lease.is_none() {
             return;
         }
         self.set_lease_wanted(false);
@@ -52,7 +52,7 @@ impl Leadership {
             // Send a new heartbeat even if one is in flight, because the earlier heartbeat still
             // requests the lease.
             replicator.clear_heartbeat_in_flight();
-            self.sender.send_heartbeat(replicator, log, step);
+            self.outbound.send_heartbeat(replicator, log, step);
         }
     }
 
@@ -75,13 +75,13 @@ impl Leadership {
             })
             .is_some()
         };
-        self.sender.lease.is_none() || successor_confirmed() && quorum_confirmed()
+        self.outbound.lease.is_none() || successor_confirmed() && quorum_confirmed()
     }
 
     /// Returns whether the leader's messages currently request a lease. A duration of 0 releases
     /// it.
     pub(in crate::raft::handler) fn is_requesting_lease(&self) -> bool {
-        self.sender.lease.is_some_and(|lease| lease.ms > 0)
+        self.outbound.lease.is_some_and(|lease| lease.ms > 0)
     }
 
     /// Returns whether a quorum currently honors the lease, so that no other leader can be elected.
@@ -94,7 +94,7 @@ impl Leadership {
         };
         self.is_requesting_lease()
             && granted_at().is_some_and(|granted_at| {
-                now.since(granted_at) < self.sender.setup.timing.leader_lease
+                now.since(granted_at) < self.outbound.setup.timing.leader_lease
             })
     }
 }

@@ -50,7 +50,7 @@ impl Leadership {
             .values_mut()
             .filter(|replicator| replicator.needs_commit_index(committed))
         {
-            self.sender.send_heartbeat(replicator, log, step);
+            self.outbound.send_heartbeat(replicator, log, step);
         }
     }
 
@@ -66,7 +66,7 @@ impl NodeState {
     pub(in crate::raft) fn on_heartbeat_tick(&mut self, step: &mut Step) {
         let Some(leadership) = &mut self.leadership else { return };
         for replicator in leadership.replicators.values_mut() {
-            leadership.sender.send_heartbeat(replicator, &self.log, step);
+            leadership.outbound.send_heartbeat(replicator, &self.log, step);
         }
     }
 

@@ -41,13 +41,13 @@ impl Leadership {
     ) -> Option<LogIndex> {
         let new_version = self.next_replicator_version(); // Used only if the replicator is reset.
         let replicator = self.replicators.get_mut(&sent.peer)?;
-        let response = result.as_ref().ok().filter(|response| response.term == self.sender.term);
+        let response = result.as_ref().ok().filter(|response| response.term == self.outbound.term);
         let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
             if !is_awaiting_readmission(replicator) {
                 replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
-                if self.sender.lease.is_some_and(|lease| lease.number == response.lease) {
+                if self.outbound.lease.is_some_and(|lease| lease.number == response.lease) {
                     replicator.contact.record_lease_confirmation(sent.at);
                 }
             }
@@ -78,10 +78,10 @@ impl Leadership {
                             // from a heartbeat, and only while the entries are still missing.
                             // Therefore pause replication and send a new heartbeat, since one that
                             // is already in flight may predate the peer's restart.
-                            let interval = self.sender.setup.timing.heartbeat_interval;
+                            let interval = self.outbound.setup.timing.heartbeat_interval;
                             replicator.pause(new_version, step.now + interval);
                             replicator.clear_heartbeat_in_flight();
-                            self.sender.send_heartbeat(replicator, log, step);
+                            self.outbound.send_heartbeat(replicator, log, step);
                             return None;
                         }
                         replicator.detect_emptied_log(peer_last, log.committed());
@@ -94,7 +94,7 @@ impl Leadership {
                         None
                     }
                     Err(error) => {
-                        back_off(replicator, new_version, error, &self.sender.setup.timing, step);
+                        back_off(replicator, new_version, error, &self.outbound.setup.timing, step);
                         None
                     }
                 }
@@ -123,7 +123,7 @@ impl Leadership {
             return true;
         }
         let mut sizer =
-            BatchSizer::new(self.sender.batch_limit(replicator.flow_control().request_bytes()));
+            BatchSizer::new(self.outbound.batch_limit(replicator.flow_control().request_bytes()));
         let matching_entries =
             (replicator.next_index().0..).zip(&entries).take_while(|&(index, entry)| {
                 let is_in_log = log.term_at(entry.id.index) == Some(entry.id.term);
@@ -132,7 +132,7 @@ impl Leadership {
         let count = matching_entries.count();
         entries.truncate(count);
         if count > 0 {
-            self.sender.send_entries(replicator, EntryBatch::new(entries), log, step);
+            self.outbound.send_entries(replicator, EntryBatch::new(entries), log, step);
         }
         count > 0
     }

@@ -55,7 +55,7 @@ impl NodeState {
             .values()
             .filter(|replicator| replicator.wants_snapshot(step.now));
         let mut required_snapshot_indexes =
-            waiting_peers.map(|replicator| leadership.sender.min_snapshot_index_for(replicator));
+            waiting_peers.map(|replicator| leadership.outbound.min_snapshot_index_for(replicator));
         required_snapshot_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
     }
 

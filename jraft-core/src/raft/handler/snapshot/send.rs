@@ -27,7 +27,7 @@ impl Leadership {
         let recipients = self.replicators.values().filter(|replicator| {
             replicator.wants_snapshot(step.now)
                 && is_responsive(replicator)
-                && snapshot_index >= self.sender.min_snapshot_index_for(replicator)
+                && snapshot_index >= self.outbound.min_snapshot_index_for(replicator)
         });
         for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_replicator_version();
@@ -45,9 +45,9 @@ impl Leadership {
 
     fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {
         let kind = RequestKind::Snapshot { version, last };
-        let sent = SentRequest { peer: peer.clone(), term: self.sender.term, at: step.now, kind };
-        let timeout = self.sender.setup.timing.install_snapshot_timeout;
-        let cluster_id = self.sender.cluster_id;
+        let sent = SentRequest { peer: peer.clone(), term: self.outbound.term, at: step.now, kind };
+        let timeout = self.outbound.setup.timing.install_snapshot_timeout;
+        let cluster_id = self.outbound.cluster_id;
         step.push(Effect::SendSnapshot { to: peer, timeout, sent, cluster_id });
     }
 
@@ -62,7 +62,7 @@ impl Leadership {
 
     /// Returns a predicate for peers that responded within two election timeouts.
     fn responsive_filter(&self, now: MonoTime) -> impl Fn(&Replicator) -> bool + use<> {
-        let timeout = self.sender.setup.timing.election_timeout * 2;
+        let timeout = self.outbound.setup.timing.election_timeout * 2;
         move |replicator| now.since(replicator.contact.last_response()) < timeout
     }
 
@@ -102,7 +102,7 @@ impl Leadership {
             return;
         };
         match result {
-            Ok(result) if result.success && result.term == self.sender.term => {
+            Ok(result) if result.success && result.term == self.outbound.term => {
                 replicator.on_response(step);
                 replicator.on_snapshot_installed(last, new_version);
                 // Restart the comparison of the peer's hash of applied entries with the leader's.
@@ -110,8 +110,10 @@ impl Leadership {
                 step.record(LogEvent::SnapshotSent { peer: sent.peer.clone(), last });
             }
             // The peer responded but did not confirm the install, so there is no RPC error to pass.
-            Ok(_) => back_off(replicator, new_version, None, &self.sender.setup.timing, step),
-            Err(error) => back_off(replicator, new_version, error, &self.sender.setup.timing, step),
+            Ok(_) => back_off(replicator, new_version, None, &self.outbound.setup.timing, step),
+            Err(error) => {
+                back_off(replicator, new_version, error, &self.outbound.setup.timing, step)
+            }
         }
     }
 }

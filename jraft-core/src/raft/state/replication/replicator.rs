@@ -92,9 +92,9 @@ pub(crate) struct Replicator {
     pending_incarnation: u64,
     /// Requests with an older version were sent to a previous incarnation of the peer.
     incarnation_first_version: Version,
-    /// If the peer lost its data, an upper bound on the indexes that it had tried to apply before
-    /// the loss; otherwise zero.
-    max_applied_before_loss: LogIndex,
+    /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
+    /// The peer then does not replay an entry on which its state machine may have halted.
+    min_snapshot_index: LogIndex,
 }
 
 impl Replicator {
@@ -122,7 +122,7 @@ impl Replicator {
             stride: 1,
             pending_incarnation: 0,
             incarnation_first_version: version,
-            max_applied_before_loss: LogIndex::ZERO,
+            min_snapshot_index: LogIndex::ZERO,
         }
     }
 
@@ -142,25 +142,25 @@ impl Replicator {
         now: MonoTime,
     ) {
         let replicator = Self::new(self.peer.clone(), version, last_log, now);
-        *self = Self { pending_incarnation, max_applied_before_loss: last_log, ..replicator };
+        *self = Self { pending_incarnation, min_snapshot_index: last_log, ..replicator };
     }
 
     /// Detects that the peer lost its data: it has acknowledged entries, and now reports an empty
     /// log. This covers peers whose incarnation is not recorded, such as learners.
     ///
-    /// The snapshot for such a peer must reach the commit index `committed`. Requiring it to reach
-    /// the end of the leader's log could deadlock: a snapshot includes only committed entries, and
-    /// the leader may need this peer in order to commit the remaining entries.
+    /// Such a peer is restored from a snapshot, which must include all entries up to `committed`.
+    /// Requiring the snapshot to include the leader's whole log could deadlock: a snapshot includes
+    /// only committed entries, and the leader may need this peer to commit the remaining ones.
     pub(crate) fn detect_emptied_log(&mut self, peer_last: LogIndex, committed: LogIndex) {
         if peer_last == LogIndex::ZERO && self.matched > LogIndex::ZERO {
-            self.max_applied_before_loss = committed;
+            self.min_snapshot_index = committed;
         }
     }
 
     /// Returns the index that the peer's first snapshot should include, if the peer lost its data
     /// and its log is still empty. Otherwise returns zero.
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
-        if self.next_index == LogIndex(1) { self.max_applied_before_loss } else { LogIndex::ZERO }
+        if self.next_index == LogIndex(1) { self.min_snapshot_index } else { LogIndex::ZERO }
     }
 
     /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
