@@ -64,7 +64,7 @@
 //! use jraft_core::{NodeOptions, RaftGroupService, RaftOptions, option::ReadOnlyOption};
 //!
 //! let mut raft = RaftOptions::default();
-//! raft.step_down_when_vote_timedout = true; // the default; false skips pre-vote after a vote timeout
+//! raft.step_down_when_vote_timedout = true;
 //! raft.read_only_options = ReadOnlyOption::LeaseBased;
 //!
 //! let mut options = NodeOptions::default();

@@ -20,8 +20,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 async fn start_cluster(runtime: &Runtime, options: &[&str]) -> (Cluster, usize) {
     let fast_options =
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
-    let set = fast_options.iter().chain(options).map(|pair| (*pair).to_owned()).collect();
-    let settings = Settings { options: None, set };
+    let overrides = fast_options.iter().chain(options).map(|pair| (*pair).to_owned()).collect();
+    // The fields hold the arguments of `--options FILE` and `--set NAME=VALUE`.
+    let settings = Settings { options: None, set: overrides };
     let mut cluster = Cluster::new(CLUSTER.into(), /* data */ None, &settings, runtime).unwrap();
     cluster.start().await.unwrap();
     let states =

@@ -100,6 +100,15 @@ impl Runtime {
     /// Serves the same paths as [`Self::serve_status`]. Clients, including browsers and Prometheus,
     /// must present a member or admin certificate. Kubernetes probes cannot present one, so
     /// `/livez` and `/readyz` also answer clients without a certificate, but omit the details.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`StartError`] if the runtime has no certificates or has shut down, or if
+    /// `address` is invalid or cannot be bound.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it completes, no port stays open.
     #[cfg(feature = "tls")]
     pub async fn serve_status_with_tls(&self, address: &str) -> Result<StatusPort, StartError> {
         let has_tls = true;

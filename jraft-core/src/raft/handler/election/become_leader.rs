@@ -38,11 +38,10 @@ impl NodeState {
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
-        // `sender` builds the leader's requests, and holds the values that are common to all peers.
         leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
-        // Use the reports to compute the cluster version (what all members support) and the group
-        // clock (the median of the voters' wall clocks).
+        // Use the reports to compute the cluster version (what all members support) and the
+        // offsets of the voters' wall clocks.
         self.update_cluster_version_and_clock(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);

@@ -20,8 +20,8 @@ use crate::raft::state::reason::Reason;
 impl NodeState {
     /// Handles the refusal, at time `refused_at`, of an attempt to connect to the leader.
     ///
-    /// Returns the number of election rounds in which only members of higher priority than this
-    /// node may campaign. The more rounds, the longer the node waits before it campaigns. Returns
+    /// Returns this node's rank by election priority, where rank 0 campaigns first. The higher the
+    /// rank, the longer the caller delays the campaign. Returns
     /// `None` if the leader may be alive, for example because one of its requests arrived after
     /// `refused_at`.
     pub(in crate::raft) fn on_leader_exited(

@@ -15,9 +15,9 @@
 //! (`forwarding/versions.rs`), so that it stays in effect across restarts.
 //!
 //! The group time is the median of the voters' wall clocks. Only the leader knows it. The leader
-//! computes it from the *group clock* (`state::membership::group_clock`), which summarizes the
-//! offsets of the other voters' clocks. A new leader learns these clocks from the votes that
-//! elected it.
+//! computes it from its own clock and the other voters' offsets from that clock (see
+//! `state::membership::group_clock`). A new leader learns the offsets from the votes that elected
+//! it.
 
 use std::sync::Arc;
 
@@ -140,7 +140,7 @@ impl NodeState {
             let max_age = self.setup.timing.election_timeout;
             info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
             info.clock = leadership.reports.group_clock(&voters, me, now, max_age);
-            // `sender` builds the leader's requests, and announces these versions in heartbeats.
+            // The leader announces these versions in its heartbeats.
             leadership.outbound.versions = info.cluster_version.versions();
         }
         if *self.membership.group_info != info {

@@ -31,8 +31,8 @@ const NO_LEASE_WARNING_CHECKS: u32 = 3;
 impl Leadership {
     /// Starts requesting the lease, or releases it. Invalidates all earlier grants.
     fn set_lease_wanted(&mut self, is_wanted: bool) {
-        // `sender` builds the leader's messages, and `sender.lease` is the lease request that they
-        // include. `lease.ms` is the requested duration.
+        // `outbound` builds the leader's messages, and `outbound.lease` is the lease request that
+        // they include. `lease.ms` is the requested duration.
         let Some(lease) = &mut self.outbound.lease else { return };
         lease.number += 1;
         lease.ms = if is_wanted { self.outbound.setup.options.election_timeout_ms } else { 0 };
@@ -42,7 +42,7 @@ impl Leadership {
     }
 
     /// Releases the lease, so that a successor need not wait for it to expire. Does nothing if
-    /// reads do not use leases, in which case `sender.lease` is `None`.
+    /// reads do not use leases, in which case `outbound.lease` is `None`.
     pub(in crate::raft::handler) fn release_lease(&mut self, log: &Log, step: &mut Step) {
         if self.outbound.lease.is_none() {
             return;
@@ -66,12 +66,12 @@ impl Leadership {
         let successor_confirmed = || {
             self.replicators
                 .get(successor)
-                .and_then(|replicator: &Replicator| replicator.contact.lease_released_at())
+                .and_then(|replicator: &Replicator| replicator.contact.lease_state_confirmed_at())
                 .is_some()
         };
         let quorum_confirmed = || {
             self.time_reached_by_quorum(conf, now, |replicator: &Replicator| {
-                replicator.contact.lease_released_at()
+                replicator.contact.lease_state_confirmed_at()
             })
             .is_some()
         };

@@ -21,8 +21,9 @@ pub(crate) struct Contact {
     /// proves that the peer still recognized this leader at that time.
     leadership_confirmed_at: Option<MonoTime>,
     /// The send time of the latest request whose response confirmed the current lease number. The
-    /// leader increases that number when it releases the lease or requests it again, so the
-    /// confirmation means that the peer has either released or granted the lease.
+    /// leader increments the lease number each time it releases its lease or requests a new one. A
+    /// peer that confirms the current number has seen the latest of these changes: after a release
+    /// it is no longer bound by the lease, and after a request it has granted the lease.
     lease_confirmed_at: Option<MonoTime>,
     /// Whether the peer is known to honor leases. SOFAJRaft members do not. They are recognized by
     /// their responses, which carry no incarnation (the ID of a member's data directory).
@@ -105,10 +106,10 @@ impl Contact {
         self.supports_leases = true;
     }
 
-    /// Returns a time at which the peer was known not to be bound by this leader's lease, or `None`
-    /// if that is not confirmed yet. For a peer without lease support, any response confirms it.
-    /// The result is only meaningful after the leader has released the lease.
-    pub(crate) const fn lease_released_at(&self) -> Option<MonoTime> {
+    /// Returns when the peer last confirmed the current lease number, or `None` if it has not. For
+    /// a peer without lease support, any response counts. If the leader has released its lease, the
+    /// peer was no longer bound by the lease at that time.
+    pub(crate) const fn lease_state_confirmed_at(&self) -> Option<MonoTime> {
         if self.supports_leases { self.lease_confirmed_at } else { self.leadership_confirmed_at }
     }
 
@@ -121,7 +122,7 @@ impl Contact {
     /// has expired. Until then, its responses confirm the leadership but not the lease number, so
     /// the lease confirmation is older than the leadership confirmation.
     pub(crate) fn can_campaign(&self) -> bool {
-        self.lease_released_at() >= self.leadership_confirmed_at
+        self.lease_state_confirmed_at() >= self.leadership_confirmed_at
     }
 
     /// Discards the peer's confirmation of the lease number. Called when that number changes.
