@@ -61,7 +61,7 @@ clean_all() { # cleans up the test cases that earlier runs left behind; skips ru
 in_namespace() { nsenter --net="/run/netns/$1" "${@:2}"; } # NAMESPACE COMMAND ...
 create_namespace() { ip netns add "$1" && in_namespace "$1" ip link set lo up; }
 
-set_up_one_host() { # puts all members on one loopback interface
+set_up_shared_host() { # puts all members on one loopback interface
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"
@@ -70,7 +70,7 @@ set_up_one_host() { # puts all members on one loopback interface
 }
 # Each member's eth0 is connected to a bridge in the client namespace. The bridge's interfaces are
 # named `to1`, `to2` and `to3`.
-set_up_three_hosts() { # puts each member in its own namespace
+set_up_separate_hosts() { # puts each member in its own namespace
   local i
   client_ns=jf-${work_dir##*.}
   create_namespace "$client_ns"

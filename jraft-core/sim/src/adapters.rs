@@ -8,7 +8,7 @@ use jraft_core::sim::{StandaloneApp, encode_command, state_hash};
 use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
 use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_bytes};
-use crate::sim::app::sessions::Session;
+use crate::sim::app::sessions::ClientFn;
 use crate::sim::rng::SimRng;
 use crate::value::Value;
 
@@ -102,7 +102,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
 
     /// Returns the function that each simulated client runs, or `None` if the clients only propose
     /// generated commands.
-    fn session(&self) -> Option<Session> {
+    fn client_fn(&self) -> Option<ClientFn> {
         let (client_fn, handle) = (self.client_fn.clone()?, self.app.handle_factory());
         Some(Arc::new(move |member, rng| client_fn(handle(member), rng)))
     }

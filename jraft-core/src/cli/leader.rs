@@ -11,9 +11,9 @@ use super::service::CliService;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Each member is first queried this long after the previous member in the list. This matters if
-/// the list mixes the addresses of two different groups with the same name: the group of the first
-/// address is then likely to respond first, and its leader is returned.
+/// The delay between the initial queries to consecutive members. It gives priority to earlier
+/// addresses: if the list accidentally mixes two groups with the same name, the leader of the first
+/// address's group is usually returned.
 const STAGGER_DELAY: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -55,7 +55,7 @@ fill_leader_disk() {
 [ $# -gt 0 ] || set -- all leader
 for case in "$@"; do
   begin_case "$case"
-  set_up_one_host
+  set_up_shared_host
   for i in 1 2 3; do mount_disk "$i" 128M; done
   start_counter --set wal_segment_bytes=4194304
   if [ "$case" = leader ]; then fill_leader_disk; else fill_all_disks; fi

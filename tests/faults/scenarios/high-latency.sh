@@ -27,7 +27,7 @@ delay_link() { # MEMBER ONE_WAY_MS
 }
 
 begin_case "round-trip time of ${1:-250} ms"
-set_up_three_hosts
+set_up_separate_hosts
 for i in 1 2 3; do delay_link "$i" "$(calc "${1:-250} / 4" 1)"; done # a round trip crosses two links twice
 sleep 1
 in_namespace "${ns[1]}" ping -c 2 10.77.0.2 >/dev/null # warms up the ARP cache

@@ -12,7 +12,7 @@
 hung_disk() { # leader | follower | all
   local i victims victim old_leader freeze_time start_time elapsed=never step_downs stall baseline
   begin_case "$1"
-  set_up_one_host
+  set_up_shared_host
   for i in 1 2 3; do mount_disk "$i" 12G; done
   start_bench --warmup 1 --seconds 20 --inflight 256 --payload 4096
   retry_for 10 has_applied_as_leader "$(leader)" || abort "nothing was committed before the fault"

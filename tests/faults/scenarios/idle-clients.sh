@@ -9,7 +9,7 @@
 
 connections=${1:-1100}
 begin_case "$connections idle connections to each member"
-set_up_one_host
+set_up_shared_host
 ulimit -n $((connections + 1000)) || abort "cannot raise the file descriptor limit"
 start_counter # starts the three members of a replicated counter
 # `retry_for SECONDS COMMAND` repeats the command until it succeeds or the time is up.

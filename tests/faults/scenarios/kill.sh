@@ -8,5 +8,5 @@
 inject_fault() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
 remove_fault() { start_server "$1"; }
 begin_case "killed leader"
-set_up_one_host
+set_up_shared_host
 run_failover killed # the expected cause

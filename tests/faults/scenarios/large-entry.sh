@@ -7,7 +7,7 @@
 
 rate=${1:-100mbit} bytes=${2:-33554432}
 begin_case "$bytes bytes over $rate"
-set_up_one_host # all members share the loopback interface of the network namespace $client_ns
+set_up_shared_host # all members share the loopback interface of the network namespace $client_ns
 limit_rate "$client_ns" lo "$rate"
 start_bench --warmup 0 --seconds 40 --inflight 1 --payload "$bytes"
 sleep 41

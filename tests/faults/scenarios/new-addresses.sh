@@ -51,7 +51,7 @@ check_catch_up() { # MEMBER: checks that it catches up within 15 s
 }
 
 begin_case "new addresses"
-set_up_three_hosts
+set_up_separate_hosts
 for i in 1 2 3; do address[$i]=10.77.0.$i host[$i]=member-$i:9080; done
 peers=${host[1]},${host[2]},${host[3]}
 write_hosts_files

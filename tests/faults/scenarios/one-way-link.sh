@@ -20,7 +20,7 @@ remove_fault() { in_namespace "$client_ns" nft delete table bridge faults; }
 [ $# -gt 0 ] || set -- inbound outbound
 for direction in "$@"; do
   begin_case "$direction traffic dropped"
-  set_up_three_hosts
+  set_up_separate_hosts
   # `run_failover` calls `inject_fault` on the leader, and `remove_fault` 5 s later. Its arguments
   # are the causes that `jraft-admin why` may report.
   run_failover asymmetric_partition partitioned

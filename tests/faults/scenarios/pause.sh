@@ -8,5 +8,5 @@
 inject_fault() { kill -STOP "${pid[$1]}"; }
 remove_fault() { kill -CONT "${pid[$1]}"; }
 begin_case "paused leader"
-set_up_one_host
+set_up_shared_host
 run_failover paused # the cause that `jraft-admin why` must report

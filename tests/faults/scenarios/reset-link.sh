@@ -9,7 +9,7 @@ require ss iproute2
 
 seconds=${1:-60}
 begin_case "for $seconds s"
-set_up_three_hosts
+set_up_separate_hosts
 start_counter # starts the three members of a replicated counter
 leader_id=$(leader) follower=$(leader | awk '{print $1 % 3 + 1}') # members are numbered 1 to 3
 reset_connections() { in_namespace "${ns[$leader_id]}" ss -HK state established dst "${host[$follower]%:*}" 2>/dev/null | grep -q .; }

@@ -8,7 +8,7 @@
 
 link_rate=${1:-10mbit}
 begin_case "$link_rate for one follower"
-set_up_three_hosts
+set_up_separate_hosts
 start_bench --warmup 1 --seconds 45 --inflight 1024 --payload 1024
 leader_id=$(leader) follower_id=$((leader_id % 3 + 1))
 sleep 4

@@ -14,7 +14,7 @@
 slow_link() { # RATE IN_FLIGHT PAYLOAD
   local seconds=${LOAD_SECONDS:-60} applied_at_start start rate capacity step_downs
   begin_case "$1 with $2 proposals of $3 bytes in flight"
-  set_up_one_host # runs all members in the network namespace $client_ns
+  set_up_shared_host # runs all members in the network namespace $client_ns
   limit_rate "$client_ns" lo "$1"
   start_bench --warmup 5 --seconds "$seconds" --inflight "$2" --payload "$3"
   sleep 6

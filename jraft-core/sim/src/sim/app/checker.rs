@@ -18,7 +18,7 @@ use jraft_core::storage::LogIndex;
 use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime};
 use parking_lot::Mutex;
 
-use super::sessions::Session;
+use super::sessions::ClientFn;
 use super::stats::AppStats;
 use crate::sim::executor::panics;
 use crate::sim::rng::SimRng;
@@ -35,7 +35,7 @@ pub trait AppUnderTest: Send {
 
     /// Returns the client code that the test supplies, or `None` if the test uses generated
     /// commands.
-    fn session(&self) -> Option<Session> {
+    fn client_fn(&self) -> Option<ClientFn> {
         None
     }
 
@@ -73,7 +73,7 @@ pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 pub struct AppSpec {
     /// Creates an instance in its initial state.
     pub init: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
-    /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::session`].
+    /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::client_fn`].
     pub command_generator: Option<CommandGenerator>,
     /// Formats a command or a reply for display.
     pub display: fn(&[u8]) -> String,

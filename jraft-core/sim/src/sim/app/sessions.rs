@@ -25,7 +25,7 @@ use crate::sim::workload::history::History;
 
 /// A function that starts a session, given a handle to the local member and a random number
 /// generator.
-pub type Session = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
+pub type ClientFn = Arc<dyn Fn(RawHandle, SimRng) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A simulated client, which runs in the same process as a member.
 struct Client {
@@ -34,7 +34,7 @@ struct Client {
     interceptor: Arc<Interceptor>,
     /// The minimum and maximum pause before each session, in microseconds.
     think_time: (u64, u64),
-    session: Session,
+    session: ClientFn,
 }
 
 /// Starts the clients of process `pid`. The clients of a plan are assigned to the nodes
@@ -44,7 +44,7 @@ pub(crate) fn start_clients(
     history: &Arc<History>,
     pid: ProcessId,
     member: &RawHandle,
-    session: &Session,
+    session: &ClientFn,
     plan: &Plan,
 ) {
     for number in (pid.node..plan.load.clients as usize).step_by(plan.nodes) {

@@ -17,7 +17,7 @@ use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
 use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_bytes};
-use crate::sim::app::sessions::Session;
+use crate::sim::app::sessions::ClientFn;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
 use crate::sim::fault::armed::ArmedFaults;
@@ -246,8 +246,8 @@ impl SimStateMachine {
     }
 
     /// Returns the application's client code, if it has any.
-    pub fn session(&self) -> Option<Session> {
-        self.app.as_ref().and_then(|app| app.session())
+    pub fn client_fn(&self) -> Option<ClientFn> {
+        self.app.as_ref().and_then(|app| app.client_fn())
     }
 
     /// Passes `step`, a command or a time update, to the application under test. Returns its reply,

@@ -6,7 +6,7 @@ use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
 
-use crate::sim::app::sessions::{self, Session};
+use crate::sim::app::sessions::{self, ClientFn};
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 use crate::sim::plan::Plan;
@@ -16,9 +16,9 @@ use crate::sim::workload::machine::SimStateMachine;
 /// A running service.
 pub(crate) enum Service {
     Plain(RaftGroupService),
-    /// A service that forwards proposals to the leader. The `Session`, if present, is a function
+    /// A service that forwards proposals to the leader. The `ClientFn`, if present, is a function
     /// that runs one client of the application under test.
-    Forwarding(RaftGroupService<RawHandle>, Option<Session>),
+    Forwarding(RaftGroupService<RawHandle>, Option<ClientFn>),
 }
 
 impl Service {
@@ -28,9 +28,9 @@ impl Service {
         is_forwarding: bool,
     ) -> Result<Self, StartError> {
         if is_forwarding {
-            let (version, session) = (machine.version(), machine.session());
+            let (version, client_fn) = (machine.version(), machine.client_fn());
             let service = builder.start_with_version(machine, version).await?;
-            return Ok(Self::Forwarding(service, session));
+            return Ok(Self::Forwarding(service, client_fn));
         }
         builder.start(machine).await.map(Self::Plain)
     }
@@ -44,9 +44,9 @@ impl Service {
         pid: ProcessId,
         plan: &Plan,
     ) {
-        let Self::Forwarding(service, session) = self else { return };
-        if let Some(session) = session {
-            sessions::start_clients(observer, history, pid, service.handle(), session, plan);
+        let Self::Forwarding(service, client_fn) = self else { return };
+        if let Some(client_fn) = client_fn {
+            sessions::start_clients(observer, history, pid, service.handle(), client_fn, plan);
         }
         observer.set_forwarder(pid, service.handle().clone());
     }

@@ -41,8 +41,8 @@ struct Plan {
 
 enum Fault {
     None,
-    /// The departing member crashes and loses its disk.
-    DiskLoss,
+    /// The departing member is killed before the change, and stays down until it is removed.
+    LeavingDown,
     /// This server is killed and restarted.
     Kill(usize),
 }
@@ -76,7 +76,7 @@ impl Churn {
         let mut members = self.members.clone();
         members.extend(plan.joining);
         members.retain(|index| Some(*index) != plan.leaving);
-        if let (Fault::DiskLoss, Some(lost)) = (&plan.fault, plan.leaving) {
+        if let (Fault::LeavingDown, Some(lost)) = (&plan.fault, plan.leaving) {
             harness.cluster.kill(lost).await?;
             let pause = self.random_duration(1000);
             harness.run_for(pause).await?;
@@ -132,7 +132,7 @@ impl Churn {
         let leaving = shrinks.then(|| members[self.random_below(members.len())]);
         let fault = match self.random_below(3) {
             0 => Fault::None,
-            1 if leaving.is_some() => Fault::DiskLoss,
+            1 if leaving.is_some() => Fault::LeavingDown,
             _ if self.one_in(2) => Fault::Kill(leader),
             _ => {
                 let candidates: Vec<usize> = members.iter().copied().chain(joining).collect();
@@ -150,7 +150,7 @@ impl Churn {
             _ => changes.removed += 1,
         }
         changes.removed_leaders += u32::from(plan.leaving == Some(leader));
-        changes.removed_while_down += u32::from(matches!(plan.fault, Fault::DiskLoss));
+        changes.removed_while_down += u32::from(matches!(plan.fault, Fault::LeavingDown));
         changes.killed_during_change += u32::from(matches!(plan.fault, Fault::Kill(_)));
     }
 
@@ -174,7 +174,7 @@ fn describe(plan: &Plan, leader: usize, harness: &Harness) -> String {
         (false, true) => format!("the leader {}", harness.address(index)),
         (false, false) => harness.address(index),
     };
-    let old = plan.leaving.map(|old| name(old, matches!(plan.fault, Fault::DiskLoss)));
+    let old = plan.leaving.map(|old| name(old, matches!(plan.fault, Fault::LeavingDown)));
     let change = match (plan.joining, old) {
         (Some(new), Some(old)) => format!("{} replaced {old}", harness.address(new)),
         (Some(new), None) => format!("added {}", harness.address(new)),
