@@ -264,7 +264,7 @@ impl TestCluster {
                 Err(ProposeError::Rejected(_)) => None,
                 // With real time, an overloaded machine can cause a leader change. Read the count
                 // to find out whether the proposal committed. `acknowledged` already includes this
-                // number, so a count that is one lower means that it did not, and the proposal is
+                // number. If the count is one less than that, the proposal did not commit, and is
                 // retried.
                 Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
                     Some(self.committed_count())

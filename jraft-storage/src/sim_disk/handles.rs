@@ -1,8 +1,8 @@
 //! Implements [`Disk`], [`DiskFile`] and [`DiskLock`] for the simulated disk.
 //!
-//! `image` is the simulated file system, and a file's `written` is its content in the page cache.
-//! `epoch` identifies a simulated process. `lock_if_alive` locks the disk's state, and fails if the
-//! process that owns the handle has crashed.
+//! `image` is the simulated file system. The `written` field of a file holds its content in the
+//! page cache. `epoch` identifies a simulated process. `lock_if_alive` locks the disk's state, and
+//! fails if the process that owns the handle has crashed.
 
 use std::ffi::OsString;
 use std::io;

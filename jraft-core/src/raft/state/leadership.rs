@@ -55,9 +55,9 @@ pub(crate) struct Leadership {
     /// readmitted: the leader must first write the voter's new incarnation to a configuration
     /// entry.
     pub(crate) awaiting_readmission: Vec<PeerId>,
-    /// Callers that wait for a readmission. A caller requests one with a membership change that
-    /// leaves the configuration unchanged, for example by replacing a member with itself. They
-    /// receive a response once `awaiting_readmission` is empty.
+    /// Callers that wait for a readmission. They receive a response once `awaiting_readmission` is
+    /// empty. To request a readmission, a caller submits a membership change whose target is the
+    /// current configuration, for example by replacing a member with itself.
     pub(crate) readmission_waiters: Vec<ChangeResponder>,
     /// The earliest time of the next readmission.
     pub(crate) earliest_readmission_at: MonoTime,

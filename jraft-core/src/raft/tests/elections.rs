@@ -252,7 +252,7 @@ fn duplicate_grants_start_leadership_once() {
 }
 
 #[test]
-fn lost_pre_votes_do_not_accumulate() {
+fn timeout_sends_one_pre_vote_round_despite_message_loss() {
     let mut group = Group::new(3);
     group.advance_ms(2000);
     for _ in 0..60 {

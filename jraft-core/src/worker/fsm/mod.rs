@@ -329,7 +329,8 @@ impl FsmWorker {
 pub(super) fn halted_at_entry(index: LogIndex, cause: &str) -> Halted {
     let text = format!(
         "the state machine has halted at entry {index}: {cause}. Restart this member with a fixed \
-         binary or, if the leader runs the same binary, has applied the entry and has not halted, \
+         binary. If the leader runs the same binary as this member, has \
+         applied the entry and has not halted, you can instead restart this member \
          with an empty data directory"
     );
     Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))

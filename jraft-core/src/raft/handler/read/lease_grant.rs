@@ -19,8 +19,9 @@ use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
     /// Grants the lease that `request` asks for, or releases the current one if the requested
-    /// duration is zero. Returns the value for the response's `lease` field: the sequence number of
-    /// the lease request (`lease.number`) if the request is confirmed, or 0 if it is declined.
+    /// duration is zero. Returns the value for the response's `lease` field: `lease.number` to
+    /// confirm the request to the leader, or otherwise 0. The leader relies only on confirmed
+    /// requests. This node may record a lease without confirming it.
     ///
     /// A lease longer than this node's election timeout is declined. A running voter waits for an
     /// election timeout before it campaigns anyway, so a lease delays an election only if the voter

@@ -224,8 +224,9 @@ fn rollback_fails_tasks_of_rolled_back_entries() {
     fixture.commit(1..=10);
     fixture.assert_halted_after(5);
     let error = "the state machine has halted at entry 6: test. Restart this member with a fixed \
-                 binary or, if the leader runs the same binary, has applied the entry and has not \
-                 halted, with an empty data directory (ESTATEMACHINE)";
+                 binary. If the leader runs the same binary as this member, has \
+                 applied the entry and has not halted, you can instead restart this member \
+                 with an empty data directory (ESTATEMACHINE)";
     assert_eq!(fixture.calls.with_prefix("error "), [error]);
 }
 
