@@ -84,6 +84,7 @@ fn describe(cause: Cause, record: &Record) -> String {
             format!("{member} has a stale log, and the voters with newer logs are not campaigning")
         }
         Cause::WaitingForLease => {
+            // The voters wait for a lease that they granted, or may have granted before a restart.
             "voters have just started or have granted a leader lease, and are waiting for \
              it to expire"
                 .to_owned()

@@ -122,6 +122,8 @@ pub struct DurabilityTracker {
     /// Whether crashes in this run only kill processes. Without power loss, the log is durable as
     /// soon as it is flushed to the operating system.
     assumes_no_power_loss: bool,
+    /// The log after all durable changes. Unlike `durable_log()`, it includes entries that a
+    /// pending change may remove.
     durable_entries: DiskLog,
     log_pending: VecDeque<Pending<Change>>,
     meta: Option<RaftMeta>,

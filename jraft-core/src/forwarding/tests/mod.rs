@@ -156,7 +156,7 @@ fn rejects_request_id_with_future_timestamp() {
     });
 }
 
-/// Starts three members. The third runs `third_machine`.
+/// Starts three members, all running. The third uses `third_machine` as its state machine.
 async fn start_three_members_with_third_running(
     host: &TestHost,
     third_machine: Journal,
