@@ -100,7 +100,7 @@ scripts! {
     fn slow_follower() {}
     fn slow_uplink() {}
     fn slow_uplink_with_real_transport() {}
-    fn slow_uplink_with_one_queue() {}
+    fn slow_uplink_with_shared_connection() {}
     fn small_queues_do_not_deadlock() {}
     fn split_vote_resolves() {}
     fn stale_append_response_is_ignored() {}

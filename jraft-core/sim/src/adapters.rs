@@ -22,7 +22,7 @@ fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), Str
 }
 
 /// Application code that acts as one simulated client of an `App`.
-type ClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
+type AppClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Generates an `App` command.
 type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
@@ -32,7 +32,7 @@ pub(crate) enum Clients<A: App> {
     /// Each client proposes the commands that this function generates.
     Generate(GenerateCmd<A>),
     /// Each client runs this function.
-    Run(Arc<ClientFn<A>>),
+    Run(Arc<AppClientFn<A>>),
 }
 
 /// Builds the simulator's description of an `App`.
@@ -73,7 +73,7 @@ pub(crate) fn app_spec<A: App>(
 struct AppAdapter<A: App> {
     app: StandaloneApp<A>,
     invariants: Arc<Vec<Invariant<A>>>,
-    client_fn: Option<Arc<ClientFn<A>>>,
+    client_fn: Option<Arc<AppClientFn<A>>>,
     /// Whether an earlier call of `has_hash_sets` found a hash set in the state.
     found_hash_set: bool,
 }

@@ -37,7 +37,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     assert!(text.contains(&format!("the next log segment needs {SMALL_SEGMENT} bytes")), "{text}");
     assert_eq!(written.len(), 12, "the entries must fill one segment");
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
+    assert_eq!(bytes_after, used_bytes, "a failed preallocation must release its space");
     for _ in 0..3 {
         assert!(fill_up(&mut log, &mut written).is_full());
         log.sync().unwrap();

@@ -274,7 +274,7 @@ fn has_stale_batch(disk: &SimDisk) -> bool {
 fn recycled_segment_never_exposes_stale_records() {
     // All entries have the same size, so new records land at the offsets of old ones. Five entries
     // fill a segment.
-    let replace_entry = |log: &mut Log, index, term| {
+    let append_and_compact = |log: &mut Log, index, term| {
         let entry = sized_entry(index, term, 2000);
         log.storage.append(std::slice::from_ref(&entry)).unwrap();
         log.storage.truncate_prefix(LogIndex(index)).unwrap();
@@ -286,12 +286,12 @@ fn recycled_segment_never_exposes_stale_records() {
     // The first segments are new files. Fill them, so that every round below writes to a recycled
     // file.
     for index in 1..=20 {
-        replace_entry(&mut log, index, 1);
+        append_and_compact(&mut log, index, 1);
     }
     for round in 1..=30 {
         let mut saw_stale_batch = false;
         for index in (16 + 5 * round..).take(5) {
-            let expected = replace_entry(&mut log, index, round);
+            let expected = append_and_compact(&mut log, index, round);
             saw_stale_batch |= has_stale_batch(&disk);
             assert_eq!(read(&*log.reader, index, 99), expected, "round {round}");
             assert_eq!(open(&disk.fork()).unwrap().all_entries(), expected, "round {round}");

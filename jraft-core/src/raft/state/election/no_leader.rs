@@ -214,7 +214,7 @@ impl NoLeader {
                 .extend(context.other_voters.iter().filter_map(|peer| self.describe_result(peer))),
         }
         if let Some(owner) = &context.directory_owner {
-            parts.push(format!("its data directory belongs to {owner}"));
+            parts.push(format!("this node's data directory belongs to {owner}"));
         }
         let has_lost_data =
             |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);

@@ -48,7 +48,7 @@ pub(in crate::raft) struct MembershipState {
     /// The cluster version that the last leader announced. A cluster version consists of the
     /// protocol and application versions that all members support.
     pub(in crate::raft) announced_version: AnnouncedVersion,
-    /// The cluster version and the source of the replicated clock, for other threads to read.
+    /// The cluster version and the inputs of the group time, for other threads to read.
     pub(in crate::raft) group_info: Arc<GroupInfo>,
 }
 
