@@ -256,7 +256,7 @@ impl TestCluster {
 
     /// Proposes a number to the leader, and asserts that the reply matches the count of
     /// acknowledged numbers.
-    pub fn commit_number(&mut self, number: i64) {
+    pub fn commit_value(&mut self, number: i64) {
         self.acknowledged.push(number);
         let count = self.world.until_some("a leader commits the proposal", || {
             match self.propose(self.leader()?, number) {

@@ -79,7 +79,7 @@ fn start_new_node(world: &World, me: &str, dir: &tempfile::TempDir) -> RaftGroup
 #[ignore = "builds jraft-admin"]
 fn commands_change_members_and_leadership() {
     let mut cluster = TestCluster::start("unit", &cluster::options(/* election_timeout_ms */ 1000));
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned());
     let admin = Admin { peers: peers.join(",") };
     let leader = cluster.address(cluster.await_leader()).to_owned();

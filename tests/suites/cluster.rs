@@ -115,7 +115,7 @@ fn node_without_quorum_has_no_leader() {
 fn isolated_leader_steps_down_and_keeps_its_term() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
@@ -131,7 +131,7 @@ fn isolated_leader_steps_down_and_keeps_its_term() {
     );
     followers.iter().for_each(|&index| cluster.start_node(index, &test_options()));
     cluster.await_leader();
-    cluster.commit_number(2);
+    cluster.commit_value(2);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -143,7 +143,7 @@ fn three_nodes_replicate_tasks() {
     // Waits until the last log, commit and applied indexes are equal on all nodes.
     cluster.await_equal_indexes_at_least(1);
     for number in 0..10 {
-        cluster.commit_number(number);
+        cluster.commit_value(number);
     }
     cluster.await_equal_indexes_at_least(11);
     cluster.await_convergence();
@@ -169,7 +169,7 @@ fn three_nodes_replicate_with_soft_memory_limit() {
     options.raft.max_logs_in_memory_bytes = 100;
     let mut cluster = TestCluster::start_in(&world, GROUP, &options);
     for number in 0..10 {
-        cluster.commit_number(number);
+        cluster.commit_value(number);
     }
     cluster.await_equal_indexes_at_least(11);
     cluster.await_convergence();
@@ -188,7 +188,7 @@ fn group_replicates_with_checksums() {
     for enabled in [[true; 3], [false, true, true], [false; 3], [true; 3]] {
         (0..3).for_each(|index| cluster.start_node(index, &with_checksums(enabled[index])));
         cluster.await_leader();
-        cluster.commit_number(5);
+        cluster.commit_value(5);
         cluster.await_convergence();
         (0..3).for_each(|index| cluster.stop(index));
     }
@@ -199,15 +199,15 @@ fn group_replicates_with_checksums() {
 fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
-    (0..10).for_each(|number| cluster.commit_number(number));
+    (0..10).for_each(|number| cluster.commit_value(number));
     let old = cluster.await_leader();
     cluster.stop(old);
-    (10..20).for_each(|number| cluster.commit_number(number));
+    (10..20).for_each(|number| cluster.commit_value(number));
     cluster.wipe(old);
     cluster.start_node(old, &test_options());
     // A member that has lost its data counts toward the quorum only after it is readmitted.
     cluster.readmit(old);
-    (20..30).for_each(|number| cluster.commit_number(number));
+    (20..30).for_each(|number| cluster.commit_value(number));
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -232,7 +232,7 @@ fn restarted_follower_recovers() {
     let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     let follower = (cluster.await_leader() + 1) % 3;
     cluster.stop(follower);
-    (0..30).for_each(|number| cluster.commit_number(number));
+    (0..30).for_each(|number| cluster.commit_value(number));
     cluster.start_node(follower, &test_options());
     cluster.await_convergence();
     cluster.shutdown();
@@ -245,7 +245,7 @@ fn group_stays_available_during_rolling_restart() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, GROUP, &test_options());
     for round in 0..3_i64 {
-        cluster.commit_number(round);
+        cluster.commit_value(round);
         let old = cluster.await_leader();
         let term = cluster.node(old).status().term;
         cluster.stop(old);
@@ -256,7 +256,7 @@ fn group_stays_available_during_rolling_restart() {
             term.next(),
             "the transfer must take exactly one term"
         );
-        cluster.commit_number(round + 100);
+        cluster.commit_value(round + 100);
         cluster.start_node(old, &test_options());
     }
     cluster.shutdown();
@@ -277,7 +277,7 @@ fn leadership_transfers_to_just_restarted_member() {
     cluster.stop(next);
     world.wait(Duration::from_millis(1));
     cluster.start_node(next, &test_options());
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let peer = cluster.node(next).id().clone();
     let transfer = cluster.node(old).transfer_leadership(Some(peer.clone()), TIMEOUT);
     assert_eq!(world.block_on(transfer).unwrap(), peer);

@@ -360,10 +360,10 @@ fn rolling_disk_loss_preserves_all_data() {
     let world = World::with_virtual_time();
     let mut cluster = TestCluster::start_in(&world, GROUP, &cluster::options(ELECTION_TIMEOUT_MS));
     for index in [0, 1, 2, 0] {
-        (0..20).for_each(|number| cluster.commit_number(number));
+        (0..20).for_each(|number| cluster.commit_value(number));
         cluster.stop(index);
         cluster.wipe(index);
-        cluster.commit_number(20);
+        cluster.commit_value(20);
         cluster.start_node(index, &cluster::options(ELECTION_TIMEOUT_MS));
         let is_readmitting = || {
             let is_leader = |status: &&NodeStatus| status.role == Role::Leader;

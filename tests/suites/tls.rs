@@ -114,7 +114,7 @@ fn certificates_and_cas_rotate_under_load() {
     let (mut cluster, runtimes) =
         start_group_in(&world, "reload", |index| certificates.issue(&name(index)));
     // Commits a command whose payload is the number 1.
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let mut count = 1;
@@ -164,7 +164,7 @@ fn group_migrates_to_tls_without_downtime() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let mut cluster =
         TestCluster::start_in(&world, "migration", &cluster::options(ELECTION_TIMEOUT_MS));
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     // Step 1: members accept both TLS and plaintext, but still connect in plaintext. Step 2: they
     // connect with TLS. Step 3: they reject plaintext.
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
@@ -176,7 +176,7 @@ fn group_migrates_to_tls_without_downtime() {
     for step in steps {
         for index in 0..3 {
             cluster.stop(index);
-            cluster.commit_number(number + 1);
+            cluster.commit_value(number + 1);
             let files = step(certificates.issue(&index.to_string()));
             cluster.start_node_on(
                 &runtime_in(&world, files),
@@ -184,7 +184,7 @@ fn group_migrates_to_tls_without_downtime() {
                 &cluster::options(ELECTION_TIMEOUT_MS),
             );
             number += 2;
-            cluster.commit_number(number);
+            cluster.commit_value(number);
             // Wait for this member to catch up before stopping the next one.
             let last = cluster.node(cluster.await_leader()).status().last_log.index;
             world
@@ -208,7 +208,7 @@ fn only_admins_can_transfer_leadership() {
     let (mut cluster, runtimes) = start_group_in(&world, "access", |index| {
         certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]).admins(["admin"])
     });
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let peers = [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",");
     let peers: Configuration = peers.parse().unwrap();
     let group = cluster.group().parse().unwrap();
@@ -228,7 +228,7 @@ fn only_admins_can_transfer_leadership() {
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }
     });
-    cluster.commit_number(2);
+    cluster.commit_value(2);
     cluster.await_convergence();
     cluster.shutdown();
 }
@@ -244,14 +244,14 @@ fn handshake_flood_causes_no_election() {
     let (world, certificates) = (World::with_virtual_time(), Certificates::new());
     let (mut cluster, _runtimes) =
         start_group_in(&world, "flood", |index| certificates.issue(&format!("m{index}")));
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let leader = cluster.await_leader();
     let term = cluster.node(leader).status().term;
     let handshakes = flood(&cluster, &certificates, world.env(), Duration::from_secs(1));
     for number in 2..52 {
         world.wait(Duration::from_millis(100));
         let start = world.now();
-        cluster.commit_number(number);
+        cluster.commit_value(number);
         assert!(world.now().since(start) < Duration::from_secs(1), "{number}");
     }
     assert!(handshakes.load(Ordering::Relaxed) >= 200, "{handshakes:?}");
@@ -269,7 +269,7 @@ fn group_commits_during_handshake_flood() {
     let attacker = cluster::runtime_without_logging().build().unwrap();
     let handshakes = flood(&cluster, &certificates, &attacker.env(), Duration::ZERO);
     until("the flood reaches 200 handshakes", TIMEOUT, || {
-        cluster.commit_number(1);
+        cluster.commit_value(1);
         handshakes.load(Ordering::Relaxed) >= 200
     });
     cluster.await_convergence();
@@ -324,7 +324,7 @@ fn admin_tool_supports_tls() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let (mut cluster, _runtimes) =
         start_group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     let run = |arguments: &[&str]| {
         let mut command = Command::new(admin_program());
         // The arguments are the group name, a member's address and the subcommand.
@@ -353,7 +353,7 @@ fn admin_tool_reports_access_errors() {
     let (world, certificates) = (World::with_tcp(), Certificates::new());
     let files = |index| certificates.issue(&format!("m{index}")).members(["m0", "m1", "m2"]);
     let (mut cluster, _runtimes) = start_group_in(&world, "denied", files);
-    cluster.commit_number(1);
+    cluster.commit_value(1);
     drop(certificates.issue("client"));
     let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
     for (name, arguments, expected) in [

@@ -55,7 +55,7 @@ impl Fixture {
     fn new(group: &'static str) -> Self {
         let options = cluster::options(/* election_timeout_ms */ 2000);
         let mut cluster = TestCluster::start_in(&World::with_virtual_time(), group, &options);
-        cluster.commit_number(1);
+        cluster.commit_value(1);
         cluster.await_convergence();
         let terms = cluster.status().iter().map(|status| status.term).collect();
         Self { cluster, initial_memory_kib: memory_kib(), terms }
@@ -80,7 +80,7 @@ impl Fixture {
     /// Asserts that the group still commits promptly and that memory use is bounded.
     fn assert_healthy(&mut self, label: &str) {
         let start = self.cluster.world().now();
-        self.cluster.commit_number(3);
+        self.cluster.commit_value(3);
         let elapsed = self.cluster.world().now().since(start);
         assert!(elapsed < MAX_PROPOSAL_LATENCY, "{label}: a proposal took {elapsed:?}");
         let growth = memory_kib().saturating_sub(self.initial_memory_kib);
@@ -421,7 +421,7 @@ fn check_recorded(connection: &mut RawConnection, name: &str) {
         extension.is_empty() || extension.starts_with(&INCARNATION_KEY),
         "{name}: {extension:?}"
     );
-    // The incarnation increases the content length, so exclude that field from the comparison.
+    // The incarnation makes the content longer, so do not compare the content lengths.
     connection.received[CONTENT_LEN].copy_from_slice(&expected[CONTENT_LEN]);
     assert_eq!(connection.received, expected, "{name}");
 }
@@ -443,7 +443,7 @@ fn responses_match_sofajraft_recordings() {
         connection.send(&recorded(&format!("{version}/request_vote.prevote_granted.request")));
         assert!(connection.response().content.starts_with(b"\x08\x00\x10\x00"), "{version}");
         check_recorded(&mut connection, &format!("{version}/append_entries.probe"));
-        // Send the first entry of the leader in the recordings. The request is built here, because
+        // The recorded heartbeat below needs entry 1, so send it first. Build the request, because
         // the recorded request with that entry is addressed to another follower. The expected bytes
         // encode `term = 1, success = true`.
         connection.send(&request_frame(&append_first_entry(), 1));

@@ -236,6 +236,7 @@ fn startup_errors_name_the_invalid_file() {
             assert!(error.contains(expected), "{expected:?} is not in {error:?}");
         }
         let files = write_tls_files(&path, &valid_pair, &ca_pem);
+        // A DNS name cannot contain spaces.
         let error = startup_error(files.clone().members(["orders_0 or so"]));
         assert!(error.contains("neither a DNS name nor a URI"), "{error}");
         assert!(startup_error(files.server_name("a b")).contains("not a valid DNS name"));

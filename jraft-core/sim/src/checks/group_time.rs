@@ -52,12 +52,12 @@ impl Check for GroupTimes {
         let expected = *self.by_index.entry(at.index).or_insert(time);
         if time != expected {
             return Err(format!(
-                "I-41: the time at {at} is {time} on node {node}, but {expected} on others"
+                "I-41: the time at entry {at} is {time} on node {node}, but {expected} on others"
             ));
         }
         if time > max_correct_time + CLOCK_TOLERANCE {
             return Err(format!(
-                "I-41: the time at {at} is {time}, but no correct clock is past {max_correct_time}"
+                "I-41: at entry {at} the time is {time}, but no correct clock is past {max_correct_time}"
             ));
         }
         Ok(())

@@ -104,7 +104,7 @@ fn describe_alert(alert: AlertDescription) -> String {
             "it trusts a different CA with the same name as our certificate's CA"
         }
         AlertDescription::CertificateExpired => {
-            "our certificate is expired or not yet valid by its clock"
+            "our certificate is expired or not yet valid by the peer's clock"
         }
         AlertDescription::CertificateRequired => "it requires a client certificate",
         AlertDescription::BadCertificate

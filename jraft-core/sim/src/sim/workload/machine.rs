@@ -105,7 +105,7 @@ impl MachineState {
     }
 }
 
-/// The names of the files in a snapshot.
+/// The names of the files in a snapshot. Those under `more/` exercise subdirectories.
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
 /// The file with the remaining fields: `commands_hash`, `alarm` and `app_state`.

@@ -89,9 +89,9 @@ impl NodeState {
                     step.push(Effect::Snapshot(job_id, SnapshotWork::Discard));
                     return self.complete_install(step);
                 }
-                // Wait only for the write that publishing depends on: the term for an install, or
-                // the covered entries for a save. On a full disk, later writes may be blocked until
-                // this snapshot lets compaction free some space.
+                // An installed snapshot may be published once the node's term is durable, and a
+                // saved one once its entries are. Wait only for that write: on a full disk, later
+                // writes may be blocked until this snapshot lets compaction free some space.
                 let write_id = if is_install {
                     self.persist.writes.meta_write_id()
                 } else {
