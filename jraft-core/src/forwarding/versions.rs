@@ -82,8 +82,8 @@ impl Requirements {
         if self.app_version <= node_impl.cluster_app_version()
             && clock.all_members_support_current_protocol(&leader.node)
         {
-            let message = "all members run the version that the command needs, but the log records it \
-             only once every member responds";
+            let message = "all members run the version that the command needs, but that version \
+             cannot be recorded in the log until every member responds";
             return Err(Status::new(RaftError::EBUSY, message));
         }
         // The cluster version is the lowest version that any member runs, and `limiting_member` is

@@ -66,7 +66,7 @@ impl<'a> Entries<'a> {
     }
 
     /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)
-    /// shows progress during a long batch.
+    /// shows progress during a long batch. Named as in SOFAJRaft; the commit index is unaffected.
     ///
     /// These entries can no longer be [rolled back](crate::ApplyError::roll_back). Completion
     /// callbacks and waiting reads still run after the whole batch.
@@ -166,7 +166,8 @@ impl Entry<'_> {
     /// Returns the group time (the group's replicated clock) at this entry. It is the same on every
     /// member.
     ///
-    /// The time is zero in a group started with [`start`](crate::RaftGroupBuilder::start).
+    /// Only a forwarding group, which accepts proposals on any member, has a group time. In a
+    /// group from [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
     pub const fn time(&self) -> GroupTime {
         self.apply_context.time
     }

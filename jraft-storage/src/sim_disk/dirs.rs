@@ -54,9 +54,9 @@ impl Image {
         // The directory's files may reappear after a power loss. Moving them to an unreachable
         // tombstone path keeps them out of a new directory with the same name.
         let tombstone = parent_dir(dir).join(format!("\0removed {}", self.last_op_number));
-        // A power loss that undoes the directory's removal can also undo the unsynced operations
-        // inside the directory, such as file removals. The removal therefore takes over the
-        // sequence number of the oldest of those operations.
+        // `op_number` identifies the oldest operation that a power loss could undo. Undoing this
+        // removal can also undo the unsynced operations inside the directory, so use the number of
+        // the oldest of them.
         let op_number = self.unsynced_ops.oldest_under(dir).unwrap_or(self.last_op_number);
         self.move_dir(dir, &tombstone);
         self.dirs.remove(&tombstone);

@@ -113,10 +113,9 @@ pub(super) struct BatchHeader {
     pub(super) record_count: u32,
     /// The durable watermark: the log was durable up to this position when this batch was written.
     pub(super) durable: Position,
-    /// Checksum of the last record before this batch. Each record ends with its checksum, which is
-    /// the initial value for the checksum of the next record. This field comes last in the header,
-    /// so that the initial value is in the four bytes before every record, including the first of a
-    /// batch.
+    /// Checksum of the last record before this batch. Checksums are chained: each record's checksum
+    /// continues from the previous record's, which is stored in the four bytes just before it. This
+    /// field comes last in the header so that the same holds for the first record of a batch.
     pub(super) previous_checksum: u32,
 }
 

@@ -18,7 +18,7 @@ use super::{
 
 /// A value in a parsed options file, before option names are resolved. The file as a whole is a
 /// table that is layered over the current options.
-enum Layer {
+enum RawValue {
     Text(String),
     Table(Vec<(String, Self)>),
     /// The description of a value whose type no option accepts.
@@ -62,7 +62,7 @@ impl NodeOptions {
         &mut self,
         deserializer: D,
     ) -> Result<Vec<OptionWarning>, OptionError> {
-        let layer = Layer::deserialize(deserializer)
+        let layer = RawValue::deserialize(deserializer)
             .map_err(|error| OptionError::Format { message: error.to_string() })?;
         let mut merged = self.clone();
         let warnings = merged.apply(Section::Anywhere, layer)?;
@@ -99,8 +99,12 @@ impl NodeOptions {
     }
 
     /// Applies all options of `layer`. On error, some may already have been applied.
-    fn apply(&mut self, section: Section, layer: Layer) -> Result<Vec<OptionWarning>, OptionError> {
-        let Layer::Table(table) = layer else {
+    fn apply(
+        &mut self,
+        section: Section,
+        layer: RawValue,
+    ) -> Result<Vec<OptionWarning>, OptionError> {
+        let RawValue::Table(table) = layer else {
             return Err(OptionError::Syntax {
                 text: layer.into_text(),
                 expected: EXPECTED_TABLE.into(),
@@ -114,13 +118,13 @@ impl NodeOptions {
     fn apply_table(
         &mut self,
         section: Section,
-        table: Vec<(String, Layer)>,
+        table: Vec<(String, RawValue)>,
         seen: &mut BTreeSet<String>,
         warnings: &mut Vec<OptionWarning>,
     ) -> Result<(), OptionError> {
         for (key, layer) in table {
             match (layer, Section::from_name(&key)) {
-                (Layer::Table(table), Some(subsection)) if section == Section::Anywhere => {
+                (RawValue::Table(table), Some(subsection)) if section == Section::Anywhere => {
                     self.apply_table(subsection, table, seen, warnings)?;
                 }
                 (layer, _) => {
@@ -223,7 +227,7 @@ fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     }
 }
 
-impl Layer {
+impl RawValue {
     /// Returns the value as a string. A table or a list becomes a description such as "a table",
     /// which then fails to parse as the value of any option.
     fn into_text(self) -> String {
@@ -235,7 +239,7 @@ impl Layer {
     }
 }
 
-impl<'de> Deserialize<'de> for Layer {
+impl<'de> Deserialize<'de> for RawValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(LayerVisitor)
     }
@@ -244,62 +248,62 @@ impl<'de> Deserialize<'de> for Layer {
 struct LayerVisitor;
 
 impl<'de> Visitor<'de> for LayerVisitor {
-    type Value = Layer;
+    type Value = RawValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(EXPECTED_TABLE)
     }
 
-    fn visit_bool<E: Error>(self, value: bool) -> Result<Layer, E> {
-        Ok(Layer::Text(value.to_string()))
+    fn visit_bool<E: Error>(self, value: bool) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_string()))
     }
 
-    fn visit_i64<E: Error>(self, value: i64) -> Result<Layer, E> {
-        Ok(Layer::Text(value.to_string()))
+    fn visit_i64<E: Error>(self, value: i64) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_string()))
     }
 
-    fn visit_u64<E: Error>(self, value: u64) -> Result<Layer, E> {
-        Ok(Layer::Text(value.to_string()))
+    fn visit_u64<E: Error>(self, value: u64) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_string()))
     }
 
-    fn visit_f64<E: Error>(self, value: f64) -> Result<Layer, E> {
-        Ok(Layer::Text(value.to_string()))
+    fn visit_f64<E: Error>(self, value: f64) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_string()))
     }
 
-    fn visit_str<E: Error>(self, value: &str) -> Result<Layer, E> {
-        Ok(Layer::Text(value.to_owned()))
+    fn visit_str<E: Error>(self, value: &str) -> Result<RawValue, E> {
+        Ok(RawValue::Text(value.to_owned()))
     }
 
-    fn visit_unit<E: Error>(self) -> Result<Layer, E> {
-        Ok(Layer::Other("null"))
+    fn visit_unit<E: Error>(self) -> Result<RawValue, E> {
+        Ok(RawValue::Other("null"))
     }
 
-    fn visit_none<E: Error>(self) -> Result<Layer, E> {
+    fn visit_none<E: Error>(self) -> Result<RawValue, E> {
         self.visit_unit()
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Layer, D::Error> {
-        Layer::deserialize(deserializer)
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<RawValue, D::Error> {
+        RawValue::deserialize(deserializer)
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(
         self,
         deserializer: D,
-    ) -> Result<Layer, D::Error> {
-        Layer::deserialize(deserializer)
+    ) -> Result<RawValue, D::Error> {
+        RawValue::deserialize(deserializer)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Layer, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<RawValue, A::Error> {
         while list.next_element::<IgnoredAny>()?.is_some() {}
-        Ok(Layer::Other("a list"))
+        Ok(RawValue::Other("a list"))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Layer, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawValue, A::Error> {
         let mut table = Vec::new();
         while let Some(entry) = map.next_entry()? {
             table.push(entry);
         }
-        Ok(Layer::Table(table))
+        Ok(RawValue::Table(table))
     }
 }
 
@@ -309,7 +313,7 @@ macro_rules! deserialize {
         $(impl<'de> Deserialize<'de> for $options {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let mut node = NodeOptions::default();
-                let layer = Layer::deserialize(deserializer)?;
+                let layer = RawValue::deserialize(deserializer)?;
                 node.apply(Section::$section, layer).map_err(D::Error::custom)?;
                 let part: fn(NodeOptions) -> Self = $part;
                 Ok(part(node))

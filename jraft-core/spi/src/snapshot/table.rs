@@ -156,7 +156,7 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
         old_peers: texts(last.old_conf.peers()),
         learners: texts(last.conf.learners()),
         old_learners: texts(last.old_conf.learners()),
-        // The data directory IDs of the voters. SOFAJRaft does not have this field.
+        // Holds the incarnations of the voters and the cluster ID. SOFAJRaft lacks this field.
         incarnations: last.to_peers().incarnations,
     }
 }

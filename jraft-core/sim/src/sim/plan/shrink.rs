@@ -89,7 +89,7 @@ type Simplification = (&'static str, fn(&mut Plan));
 
 const SIMPLIFICATIONS: [Simplification; 26] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
-    ("no permanent quorum loss", |plan| plan.survivors = 0),
+    ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
     ("no per-node options", |plan| plan.node_overrides.clear()),
     ("no learners", |plan| plan.learners = 0),
     ("no non-members", |plan| plan.non_members = 0),
