@@ -41,7 +41,7 @@ pub struct RawConnection {
 }
 
 impl RawConnection {
-    /// Connects to `address`. `world`, the test's clock and network, must use virtual time.
+    /// Connects to `address` on the network of `world`, which must use virtual time.
     pub fn connect(world: &World, address: &str) -> Self {
         let stream = world.block_on(world.net().connect(&address.parse().unwrap())).unwrap();
         Self { stream, world: world.clone(), buffer: BytesMut::new(), received: Vec::new() }

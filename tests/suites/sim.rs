@@ -258,8 +258,8 @@ fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
 fn crash_points_match_source() {
     let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
     let mut named = string_suffixes_in_source("sim_point!(\"");
-    // The driver has a crash point before and after each effect (an action such as a write or a
-    // send). These points are named by `("before x", "after x")` pairs.
+    // A node's driver has a crash point before and after each effect (an action such as a write or
+    // a send). These points are named by `("before x", "after x")` pairs.
     named.extend(
         string_suffixes_in_source("(\"before ").into_iter().map(|name| format!("before {name}")),
     );

@@ -228,6 +228,7 @@ impl SnapshotReader {
 
     /// Returns the configuration as of the last included entry.
     pub fn members(&self) -> &ConfigurationEntry {
+        // The table's `last` field holds both the last log ID and the configuration.
         &self.table().last
     }
 

@@ -27,8 +27,9 @@ const MAX_NEW_TERMS: u64 = 10;
 /// Maximum number of election timeouts until the next commit, if all members have the same
 /// priority.
 const MAX_TIMEOUTS: u64 = 10;
-/// A member with priority 0 campaigns only after all other members have had their turn and this
-/// many additional election rounds have passed. This check allows two election timeouts per round.
+/// Despite the name `PRIORITY_NEVER`, a member with priority 0 does campaign, but only after all
+/// other members have had their turn and this many additional election rounds have passed. This
+/// check allows two election timeouts per round.
 const PRIORITY_0_EXTRA_ROUNDS: usize = 5;
 /// How long a lost snapshot chunk delays a snapshot installation, in nanoseconds: the request times
 /// out after 10 s and is retried 1 s later, as in SOFAJRaft. This also delays commits if the

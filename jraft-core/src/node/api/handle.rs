@@ -111,9 +111,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`ProposeError::Rejected`] if the command did not commit, for example on a follower. The
-    ///   reason is always [`Rejection::Invalid`] in a group started with `start_app` or
-    ///   `start_forwarding`; propose through the group's handle instead.
+    /// - [`ProposeError::Rejected`] if the command did not commit, for example on a follower. In a
+    ///   group started with `start_app` or `start_forwarding`, this method always fails with
+    ///   [`Rejection::Invalid`]; propose through `RaftGroupService::handle` instead.
     /// - [`ProposeError::Unknown`] if the command may have committed.
     /// - [`ProposeError::NoReply`] if it was applied, but the reply is missing or not an `R`.
     ///

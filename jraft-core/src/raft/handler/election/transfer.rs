@@ -169,8 +169,8 @@ impl NodeState {
             self.change_role(Role::Leader, self.term, reason.clone(), step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));
             if let Some(leadership) = &mut self.leadership {
-                // Request no lease for one election timeout. The successor may still campaign, and
-                // a lease would stop the voters from voting for the successor.
+                // Wait one election timeout before requesting a new lease. The successor may still
+                // campaign, and a lease would stop the voters from voting for it.
                 leadership.earliest_lease_request_at =
                     step.now + self.setup.timing.election_timeout;
             }
