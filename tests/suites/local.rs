@@ -237,7 +237,7 @@ fn opentelemetry_collector_receives_node_and_application_logs() {
     program.stdin.take().unwrap().write_all(b"5\n").unwrap();
     let mut lines = String::new();
     // The node logs its election, and the application logs "counted" after the addition.
-    while !(lines.contains("leader of term 1") && lines.contains("counted")) {
+    while !(lines.contains("to leader (term 1)") && lines.contains("counted")) {
         lines += &receive_export(&listener);
     }
     // The program may still be running to export more logs, so kill it.
