@@ -113,7 +113,7 @@ fuzz_target!(|input: Input<'_>| {
     if log.recovered.last.0 >= u64::MAX - 1 {
         return; // A forged record left no index for another entry.
     }
-    let entry = LogEntry::no_op(LogId::new(log.recovered.last.next(), Term::LAST));
+    let entry = LogEntry::no_op(LogId::new(log.recovered.last.next(), Term::MAX));
     log.storage.append(std::slice::from_ref(&entry)).unwrap();
     sync(&mut engine);
     entries.push(entry);
