@@ -43,8 +43,8 @@ impl Admin {
         out.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a membership change and returns the new voters. Also checks that standard error tells
-    /// the operator which member list to use when members are started from now on.
+    /// Runs a membership change and returns the new voters. Also checks that standard error shows
+    /// the member list to use when members are started from now on.
     fn change_members(&self, command: &[&str]) -> Vec<String> {
         let (exit, out, err) = self.run(command);
         let voters: Vec<String> = out.lines().map(str::to_owned).collect();

@@ -273,7 +273,7 @@ fn upgrade(members: &mut Members, new: &Path, served: &AtomicUsize) {
             );
         }
     }
-    // The body is the lock's new owner, which is `None` because nobody holds this lock.
+    // The body is the lock's new owner, which is `None` because the lock is not held.
     until("the new command is accepted", TIMEOUT, || seize(members, 0) == (200, "None".to_owned()));
     await_requests();
 }

@@ -91,8 +91,8 @@ fn is_from_child_module(file: &Source, path: &str) -> bool {
 }
 
 fn is_value_type(path: &str) -> bool {
-    // The root of the SPI crate exports value types such as `PeerId`. They are told apart from its
-    // modules by their capitalized names.
+    // The root of the SPI crate exports value types such as `PeerId`. They differ from its
+    // modules in their capitalized names.
     let is_spi_value_type = path.strip_prefix("jraft_spi::").is_some_and(|name| {
         !name.contains("::") && name.starts_with(|first: char| first.is_ascii_uppercase())
     });

@@ -92,7 +92,7 @@ impl Reservations {
 
 /// Checks that the address can be bound, without listening on it. A child process that another
 /// thread spawns at this moment inherits the socket until it calls `exec`. If the socket were
-/// listening, nobody else could bind the port during that time.
+/// listening, no other socket could bind the port during that time.
 fn check_unused(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.set_reuseaddr(true)?;

@@ -129,7 +129,7 @@ impl FakeNode {
 }
 
 /// Returns a successful AppendEntries response. Unlike in a real response, `last_log_index` is the
-/// first index of the request, so that tests can tell which request a response belongs to.
+/// first index of the request, so that tests can match responses to requests.
 pub fn append_response(first_index: u64) -> RaftResponse {
     RaftResponse::AppendEntries(AppendEntriesResponse {
         term: Term(1),

@@ -259,7 +259,7 @@ impl FileChecksum {
 
 /// Computes the SHA-256 of the bytes that `write` writes.
 ///
-/// A CRC-32 is not enough to tell whether two files are equal: all files that end with the CRC-32
+/// A CRC-32 cannot establish that two files are equal: all files that end with the CRC-32
 /// of their preceding content have the same overall CRC-32.
 ///
 /// # Errors

@@ -282,7 +282,7 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // Zeroing erases all watermarks. Recovery can still tell that the segment's first batch was
+    // Zeroing erases all watermarks. Recovery can still infer that the segment's first batch was
     // durable: compaction removed the earlier segments, which it does only after that batch is
     // durable.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));

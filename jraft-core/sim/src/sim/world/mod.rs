@@ -306,7 +306,7 @@ impl World {
             self.observer.check_node(pid.node);
             let sim_node = &self.nodes[pid.node];
             // A node may recover wrong data from a corrupt disk. That is a violation only if the
-            // node goes on to start with that data, so this step does not report it.
+            // node then starts with that data, so this step does not report it.
             let is_corrupt = *sim_node.is_corrupt.lock();
             let violation =
                 if is_corrupt { None } else { sim_node.durability.lock().take_violation() };

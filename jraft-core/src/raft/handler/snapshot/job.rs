@@ -113,7 +113,7 @@ impl NodeState {
     }
 
     /// Continues the job after its snapshot is published, which makes it the latest snapshot on
-    /// disk. A save is then complete. An install goes on to adjust the log and load the snapshot.
+    /// disk. A save is then complete. An install still adjusts the log and loads the snapshot.
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
         self.snapshots.push(id, bytes, self.setup.options.raft.max_snapshots as usize);
