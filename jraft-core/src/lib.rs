@@ -163,7 +163,7 @@ pub mod members {
 /// [`NodeOptions`].
 pub mod option {
     #[cfg(feature = "tls")]
-    pub use crate::service::PlainRule;
+    pub use crate::service::PlaintextPolicy;
     #[doc(inline)]
     pub use jraft_spi::{
         ApplyMode, ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcOptions,

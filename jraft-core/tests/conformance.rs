@@ -357,7 +357,7 @@ mod snapshot_download {
         let requests = Arc::<Mutex<Vec<LoggedRequest>>>::default();
         let (log, clock) = (Arc::clone(&requests), runtime().env().clock);
         let started = clock.now();
-        follower.leader.set_handler(move |to, request| {
+        follower.transport.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let mut log = log.lock().unwrap();
             let error = RpcError::Remote(Status::new(RaftError::EIO, "injected read error"));
@@ -366,7 +366,7 @@ mod snapshot_download {
             log.push((get.name, get.offset, get.count, clock.now().since(started).as_millis()));
             ready(response)
         });
-        let response = follower.leader.send_request(request).await;
+        let response = follower.transport.send_request(request).await;
         (response, requests.lock().unwrap().clone())
     }
 

@@ -8,8 +8,8 @@ use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, sleep_
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::storage::{
-    Durable, LogEngine, LogEntry, LogIndex, LogReader, OpenedLog, ReadLimit, SharedLogEngine,
-    StorageError,
+    LogEngine, LogEntry, LogIndex, LogReader, OpenedLog, ReadLimit, SharedLogEngine, StorageError,
+    SyncCallback,
 };
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 
@@ -29,7 +29,7 @@ impl LogEngine for AlteringEngine {
         Ok(OpenedLog::new(storage, Arc::new(AlteringReader(reader)), recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.0.sync(done);
     }
 }

@@ -10,8 +10,8 @@ use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
 use jraft_core::storage::{
-    Durable, LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit,
-    SharedLogEngine, StorageError,
+    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit, SharedLogEngine,
+    StorageError, SyncCallback,
 };
 use jraft_core::{Node, RaftError, RaftGroupService};
 
@@ -50,7 +50,7 @@ impl LogEngine for PanickingEngine {
         Ok(OpenedLog::new(Box::new(storage), Arc::new(PanickingReader(reader)), recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.inner.sync(done);
     }
 }

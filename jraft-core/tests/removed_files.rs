@@ -7,7 +7,7 @@ use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, test_o
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
-use jraft_core::storage::{Durable, LogEngine, OpenedLog, SharedLogEngine, StorageError};
+use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{PeerId, RaftError, RaftGroupService};
 
 /// A log that can simulate the removal of its files.
@@ -22,7 +22,7 @@ impl LogEngine for RemovableLog {
         self.log.open(group)
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.log.sync(done);
     }
 

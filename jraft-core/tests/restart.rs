@@ -10,7 +10,7 @@ use crate::support::{
 use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
-use jraft_core::storage::{Durable, LogEngine, OpenedLog, SharedLogEngine, StorageError};
+use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
 use jraft_storage::{FileMetaStorage, RealDisk, WalEngine, WalOptions};
 
@@ -96,7 +96,7 @@ impl LogEngine for NotifiesOnClose {
         self.0.open(group)
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.0.sync(done);
     }
 

@@ -1,8 +1,8 @@
 //! InstallSnapshot on a follower: repeated, concurrent and superseded requests.
 //!
-//! The follower's state machine holds a string, which `follower.text()` returns. `follower.leader`
-//! is a scripted transport that acts as the leader. The follower is `PEERS[1]`, and the first
-//! leader is `PEERS[0]`.
+//! The follower's state machine holds a string, which `follower.text()` returns.
+//! `follower.transport` is a scripted transport that acts as the leader. The follower is
+//! `PEERS[1]`, and the first leader is `PEERS[0]`.
 //!
 //! `RemoteSnapshot::new` takes the last index and the string. A snapshot's `table` is its metadata:
 //! `table.files` lists the files, and `table.last` holds the last included log ID and the
@@ -43,7 +43,7 @@ impl SlowLeader {
             table_requests: Arc::clone(&table_requests),
         };
         let snapshot = snapshot.clone();
-        follower.leader.set_handler(move |to, request| {
+        follower.transport.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let (chunk_permits, response) =
                 (Arc::clone(&chunk_permits), snapshot.serve_chunk(&get));
@@ -77,7 +77,7 @@ async fn start_download(
     snapshot: &RemoteSnapshot,
 ) -> (SlowLeader, BoxFuture<'static, Result<RaftResponse, Status>>) {
     let slow_leader = SlowLeader::new(follower, snapshot);
-    let response = follower.leader.send_request(snapshot.request(PEERS[0], 1));
+    let response = follower.transport.send_request(snapshot.request(PEERS[0], 1));
     while slow_leader.table_requests.load(Ordering::SeqCst) == 0 {
         sleep_ms(1).await;
     }
@@ -116,7 +116,7 @@ fn retried_install_request_replaces_original() {
         let (_dir, follower) = start_follower().await;
         let snapshot = RemoteSnapshot::new(10, "ten");
         let (slow_leader, first) = start_download(&follower, &snapshot).await;
-        let second = follower.leader.send_request(snapshot.request(PEERS[0], 1));
+        let second = follower.transport.send_request(snapshot.request(PEERS[0], 1));
         assert_rejected(
             first.await,
             RaftError::EINTR,
@@ -131,12 +131,12 @@ fn retried_install_request_replaces_original() {
         follower.assert_is_follower_with_snapshot_at(10);
         // The leader retries because the response was lost.
         assert_eq!(
-            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            follower.transport.send_request(snapshot.request(PEERS[0], 1)).await,
             install_success(1)
         );
         let older = RemoteSnapshot::new(5, "five");
         assert_eq!(
-            follower.leader.send_request(older.request(PEERS[0], 1)).await,
+            follower.transport.send_request(older.request(PEERS[0], 1)).await,
             install_success(1)
         );
         assert_eq!(slow_leader.table_requests.load(Ordering::SeqCst), 1);
@@ -169,11 +169,11 @@ fn newer_snapshot_cancels_older_download() {
         let older = RemoteSnapshot::new(5, "five").request(PEERS[0], 1);
         let expected_message = "A newer snapshot is under installing";
         assert_rejected(
-            follower.leader.send_request(older).await,
+            follower.transport.send_request(older).await,
             RaftError::EINVAL,
             expected_message,
         );
-        let second = follower.leader.send_request(new.request(PEERS[0], 1)).await;
+        let second = follower.transport.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(second, RaftError::EBUSY, "Is loading another snapshot.");
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
         assert_eq!(follower.install(&new, 1).await, install_success(1));
@@ -189,14 +189,17 @@ fn new_leader_cancels_download_from_old_leader() {
         let (_, first) = start_download(&follower, &snapshot).await;
         let stale_request = snapshot.request(PEERS[0], 1);
         let no_entry = LogId::new(LogIndex(0), Term(0));
-        let response = follower.leader.send_request(append(PEERS[2], 2, no_entry, None)).await;
+        let response = follower.transport.send_request(append(PEERS[2], 2, no_entry, None)).await;
         assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         assert_rejected(first.await, RaftError::ECANCELED, "Cancel the copier manually.");
-        assert_eq!(follower.leader.send_request(stale_request).await, install_response(2, false));
+        assert_eq!(
+            follower.transport.send_request(stale_request).await,
+            install_response(2, false)
+        );
         // This request claims a second leader for term 2. The follower rejects it and moves to term
         // 3, which makes both leaders step down.
         assert_eq!(
-            follower.leader.send_request(snapshot.request(PEERS[0], 2)).await,
+            follower.transport.send_request(snapshot.request(PEERS[0], 2)).await,
             install_response(3, false)
         );
         assert_eq!(follower.install(&snapshot, 3).await, install_success(3));
@@ -213,16 +216,16 @@ fn handles_install_request_during_snapshot_load() {
         let (old, new) = (RemoteSnapshot::new(10, "ten"), RemoteSnapshot::new(20, "twenty"));
         let slow_leader = SlowLeader::new(&follower, &old);
         slow_leader.resume();
-        let first = follower.leader.send_request(old.request(PEERS[0], 1));
+        let first = follower.transport.send_request(old.request(PEERS[0], 1));
         while follower.service.node().status().snapshot.index.0 != 10 {
             sleep_ms(1).await;
         }
         // The snapshot is already persisted, so the request succeeds.
         assert_eq!(
-            follower.leader.send_request(old.request(PEERS[0], 1)).await,
+            follower.transport.send_request(old.request(PEERS[0], 1)).await,
             install_success(1)
         );
-        let response = follower.leader.send_request(new.request(PEERS[0], 1)).await;
+        let response = follower.transport.send_request(new.request(PEERS[0], 1)).await;
         assert_rejected(response, RaftError::EBUSY, "Is loading another snapshot.");
         assert_eq!(follower.text(), "");
         drop(pause);
@@ -241,7 +244,7 @@ fn rejects_install_while_saving_snapshot() {
         let last = old.table.last.id;
         let next = LogId::new(last.index.next(), Term(1));
         for request in [append(PEERS[0], 1, last, Some("!")), append(PEERS[0], 1, next, None)] {
-            let response = follower.leader.send_request(request).await;
+            let response = follower.transport.send_request(request).await;
             let expected = AppendEntriesResponse {
                 term: Term(1),
                 success: true,
@@ -296,7 +299,7 @@ async fn halt_state_machine(follower: &Follower) -> LogId {
     assert_eq!(follower.install(&old, 1).await, install_success(1));
     let mut last = old.table.last.id;
     for text in [Some(POISON_COMMAND), Some("!"), None] {
-        let response = follower.leader.send_request(append(PEERS[0], 1, last, text)).await;
+        let response = follower.transport.send_request(append(PEERS[0], 1, last, text)).await;
         assert!(matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success));
         last.index.0 += u64::from(text.is_some());
     }
@@ -324,7 +327,7 @@ fn halted_node_loads_installed_snapshot_after_restart() {
         );
         for (prev, text) in [(20, Some("!")), (21, None)] {
             let prev = LogId::new(LogIndex(prev), Term(1));
-            let response = follower.leader.send_request(append(PEERS[0], 1, prev, text)).await;
+            let response = follower.transport.send_request(append(PEERS[0], 1, prev, text)).await;
             assert!(
                 matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success)
             );
@@ -392,14 +395,14 @@ fn local_files_are_reused_unless_corrupt() {
         ] {
             let (snapshot, names) = (snapshot(index, text), Arc::clone(&requested_files));
             let request = snapshot.request(PEERS[0], 1);
-            follower.leader.set_handler(move |to, request| {
+            follower.transport.set_handler(move |to, request| {
                 let RaftRequest::GetFile(get) = request else {
                     return ready(Err(not_connected(to)));
                 };
                 names.lock().unwrap().push(get.name.clone());
                 ready(snapshot.serve_chunk(&get))
             });
-            assert_eq!(follower.leader.send_request(request).await, install_success(1));
+            assert_eq!(follower.transport.send_request(request).await, install_success(1));
             let names = std::mem::take(&mut *requested_files.lock().unwrap());
             assert_eq!(names, [&[TABLE_NAME], expected_files].concat(), "{index}");
             // Corrupt the local copy, so that the next install must download it again.
@@ -422,7 +425,7 @@ fn serve_all_files_except(
 ) -> Arc<Mutex<Vec<String>>> {
     let (requested_files, snapshot) = (Arc::new(Mutex::new(Vec::new())), snapshot.clone());
     let names = Arc::clone(&requested_files);
-    follower.leader.set_handler(move |to, request| {
+    follower.transport.set_handler(move |to, request| {
         let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
         names.lock().unwrap().push(get.name.clone());
         if get.name == withheld_file {
@@ -448,7 +451,7 @@ fn interrupted_download_keeps_completed_files() {
             };
             let (older, newer) = (snapshot(10, "ten"), snapshot(20, "twenty"));
             let requested_files = serve_all_files_except(&follower, "two", &older);
-            let first = follower.leader.send_request(older.request(PEERS[0], 1));
+            let first = follower.transport.send_request(older.request(PEERS[0], 1));
             while requested_files.lock().unwrap().last().is_none_or(|name| name != "two") {
                 sleep_ms(1).await;
             }
@@ -460,11 +463,11 @@ fn interrupted_download_keeps_completed_files() {
             // then cancels that download and fails, so the request must be retried. The empty name
             // means that no file is withheld.
             let requested_files = serve_all_files_except(&follower, "", &newer);
-            let response = follower.leader.send_request(newer.request(PEERS[2], 2)).await;
+            let response = follower.transport.send_request(newer.request(PEERS[2], 2)).await;
             assert_eq!(response.is_ok(), should_restart, "{response:?}");
             first.await.unwrap_err();
             assert_eq!(
-                follower.leader.send_request(newer.request(PEERS[2], 2)).await,
+                follower.transport.send_request(newer.request(PEERS[2], 2)).await,
                 install_success(2)
             );
             assert_eq!(*requested_files.lock().unwrap(), [TABLE_NAME, "state", "two"]);
@@ -481,7 +484,7 @@ fn download_retries_while_leader_is_busy() {
         let (_dir, follower) = start_follower().await;
         let snapshot = RemoteSnapshot::new(10, "ten");
         let (files, rejections) = (snapshot.clone(), AtomicU32::new(0));
-        follower.leader.set_handler(move |to, request| match request {
+        follower.transport.set_handler(move |to, request| match request {
             RaftRequest::GetFile(get) if get.name == TABLE_NAME => ready(files.serve_chunk(&get)),
             RaftRequest::GetFile(_) if rejections.fetch_add(1, Ordering::SeqCst) < 2 => {
                 let message = "the server responded with bolt status 4";
@@ -491,7 +494,7 @@ fn download_retries_while_leader_is_busy() {
             _ => ready(Err(not_connected(to))),
         });
         assert_eq!(
-            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            follower.transport.send_request(snapshot.request(PEERS[0], 1)).await,
             install_success(1)
         );
     });
@@ -507,7 +510,7 @@ fn downloads_files_of_unknown_length() {
             let mut snapshot = RemoteSnapshot::new(index, &text);
             snapshot.table.files[0].size_and_crc = None;
             let (files, responses) = (snapshot.clone(), AtomicU32::new(0));
-            follower.leader.set_handler(move |to, request| {
+            follower.transport.set_handler(move |to, request| {
                 let RaftRequest::GetFile(mut get) = request else {
                     return ready(Err(not_connected(to)));
                 };
@@ -518,7 +521,7 @@ fn downloads_files_of_unknown_length() {
                 ready(files.serve_chunk(&get))
             });
             assert_eq!(
-                follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+                follower.transport.send_request(snapshot.request(PEERS[0], 1)).await,
                 install_success(1)
             );
             assert!(follower.text() == text, "{len} bytes");
@@ -536,7 +539,7 @@ fn download_limits_chunks_in_flight() {
         let (files, link) = (snapshot.clone(), Arc::new(Semaphore::new(1)));
         let (in_flight, max_in_flight) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
         let shared_max = Arc::clone(&max_in_flight);
-        follower.leader.set_handler(move |to, request| {
+        follower.transport.set_handler(move |to, request| {
             let RaftRequest::GetFile(get) = request else { return ready(Err(not_connected(to))) };
             let (response, link, in_flight) =
                 (files.serve_chunk(&get), Arc::clone(&link), Arc::clone(&in_flight));
@@ -550,7 +553,7 @@ fn download_limits_chunks_in_flight() {
             })
         });
         assert_eq!(
-            follower.leader.send_request(snapshot.request(PEERS[0], 1)).await,
+            follower.transport.send_request(snapshot.request(PEERS[0], 1)).await,
             install_success(1)
         );
         let max_in_flight = shared_max.load(Ordering::SeqCst);

@@ -45,8 +45,8 @@ fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 /// A follower with a snapshot up to entry 10, and unrelated files next to its data directory.
 struct Fixture {
     root_dir: tempfile::TempDir,
-    /// The node under test. `follower.leader` is its transport, through which the test acts as the
-    /// leader.
+    /// The node under test. `follower.transport` is its transport, through which the test acts as
+    /// the leader.
     follower: Follower,
     initial_files: BTreeMap<String, Vec<u8>>,
 }
@@ -169,20 +169,20 @@ fn rejects_files_that_differ_from_table() {
             mismatched(&|snapshot| snapshot.table.last.id.term.0 = 0),
         ] {
             let files = snapshot.clone();
-            fixture.follower.leader.set_handler(move |_, request| match request {
+            fixture.follower.transport.set_handler(move |_, request| match request {
                 RaftRequest::GetFile(get) => ready(files.serve_chunk(&get)),
                 other => panic!("{other:?}"),
             });
             let request = RemoteSnapshot::new(20, "fake").request(PEERS[0], 1);
             fixture.assert_rejected_without_effect(
-                fixture.follower.leader.send_request(request).await,
+                fixture.follower.transport.send_request(request).await,
                 reason,
             );
         }
         // The leader sends the whole file in response to a request for one chunk.
         let snapshot = RemoteSnapshot::new(20, &"fake".repeat(1000));
         let (files, request) = (snapshot.clone(), snapshot.request(PEERS[0], 1));
-        fixture.follower.leader.set_handler(move |_, request| match request {
+        fixture.follower.transport.set_handler(move |_, request| match request {
             RaftRequest::GetFile(get) => {
                 ready(files.serve_chunk(&GetFileRequest { count: 1 << 20, ..get }))
             }
@@ -190,7 +190,7 @@ fn rejects_files_that_differ_from_table() {
         });
         let reason = "4000 bytes of \"state\" at offset 0, requested 1024";
         fixture.assert_rejected_without_effect(
-            fixture.follower.leader.send_request(request).await,
+            fixture.follower.transport.send_request(request).await,
             reason,
         );
         fixture.assert_still_installs().await;
@@ -232,10 +232,10 @@ fn invalid_file_responses_abort_download() {
             ),
         ];
         for (handler, reason) in cases {
-            fixture.follower.leader.set_handler(move |to, _| handler(to));
+            fixture.follower.transport.set_handler(move |to, _| handler(to));
             let request = RemoteSnapshot::new(20, "fake").request(PEERS[0], 1);
             fixture.assert_rejected_without_effect(
-                fixture.follower.leader.send_request(request).await,
+                fixture.follower.transport.send_request(request).await,
                 reason,
             );
         }
@@ -262,8 +262,8 @@ fn rejects_snapshot_with_higher_term_than_its_leader() {
 fn download_from_own_address_fails() {
     in_virtual_time(async {
         let fixture = Fixture::new().await;
-        let transport = fixture.follower.leader.clone();
-        fixture.follower.leader.set_handler(move |to, request| {
+        let transport = fixture.follower.transport.clone();
+        fixture.follower.transport.set_handler(move |to, request| {
             assert_eq!(to, &PEERS[1].parse().unwrap());
             let response = transport.send_request(request);
             Box::pin(async move { response.await.map_err(RpcError::Remote) })
@@ -275,7 +275,7 @@ fn download_from_own_address_fails() {
         };
         install.uri = format!("remote://{}/5", PEERS[1]).parse().unwrap();
         let response =
-            fixture.follower.leader.send_request(RaftRequest::InstallSnapshot(install)).await;
+            fixture.follower.transport.send_request(RaftRequest::InstallSnapshot(install)).await;
         fixture.assert_rejected_without_effect(response, "Fail to find reader=5");
         fixture.assert_still_installs().await;
     });

@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use jraft_core::members::GroupId;
 use jraft_core::memory::MemoryMetaStorage;
 use jraft_core::storage::{
-    Durable, LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered,
-    SharedLogEngine, StorageError,
+    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered,
+    SharedLogEngine, StorageError, SyncCallback,
 };
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
@@ -34,7 +34,7 @@ impl LogEngine for KvEngine {
         Ok(OpenedLog::new(Box::new(log.clone()), Arc::new(log), recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         // Blocking is allowed: the engine runs on a dedicated thread.
         done.finish(self.0.fsync());
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use jraft_core::option::PlainRule;
+use jraft_core::option::PlaintextPolicy;
 use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
 
 /// TLS arguments shared by servers and clients.
@@ -62,7 +62,8 @@ impl Certificates {
     /// Returns a runtime builder that uses these certificates and enforces `access`.
     pub fn runtime_builder_with_access(&self, access: &AccessArgs) -> RuntimeBuilder {
         let Some(files) = self.tls_files() else { return Runtime::builder() };
-        let rule = if access.accept_plain { PlainRule::Accept } else { PlainRule::Reject };
+        let rule =
+            if access.accept_plain { PlaintextPolicy::Accept } else { PlaintextPolicy::Reject };
         let files = files.admins(&access.admins);
         Runtime::builder().tls(files.plain(rule).connect_plain(access.connect_plain))
     }

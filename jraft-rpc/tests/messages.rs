@@ -46,12 +46,10 @@ impl ProtoBuilder {
     /// Appends a length-delimited field.
     fn bytes(mut self, field: u8, bytes: impl AsRef<[u8]>) -> Self {
         let bytes = bytes.as_ref();
+        let key_position = self.0.len();
         self = self.number(field, bytes.len() as u64);
-        // `number` wrote the field's key and then the length, in one to three bytes. Step back over
-        // the length, and change the wire type in the key from 0 to 2.
-        let key =
-            self.0.len() - 1 - usize::from(bytes.len() >= 128) - usize::from(bytes.len() >= 16384);
-        self.0[key - 1] |= 2;
+        // `number` wrote the field's key and then the length. Change the key's wire type to 2.
+        self.0[key_position] |= 2;
         self.0.extend_from_slice(bytes);
         self
     }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use bytes::Bytes;
 use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
-use jraft_spi::storage::{Durable, LogEngine, LogStorage, ReadLimit};
+use jraft_spi::storage::{LogEngine, LogStorage, ReadLimit, SyncCallback};
 use jraft_storage::{Disk, DiskFile, RealDisk, WalEngine, WalOptions};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -208,7 +208,7 @@ impl Wal {
 
     fn sync(&mut self) {
         if self.syncs {
-            self.engine.sync(Durable::new(|result| result.unwrap()));
+            self.engine.sync(SyncCallback::new(|result| result.unwrap()));
         } else {
             self.engine.flush().unwrap();
         }

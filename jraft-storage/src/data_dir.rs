@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use jraft_spi::entity::GroupId;
 use jraft_spi::env::Env;
-use jraft_spi::storage::{DATA_LOSS_REMEDY, Durable, LogEngine, OpenedLog, StorageError};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, LogEngine, OpenedLog, StorageError, SyncCallback};
 use slog::Logger;
 
 use crate::disk::{
@@ -162,10 +162,10 @@ impl LogEngine for DataDirEngine {
         Ok(opened_log)
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         match &mut self.opened {
             Some((wal, _)) => wal.sync(done),
-            None => done.ok(),
+            None => done.succeed(),
         }
     }
 

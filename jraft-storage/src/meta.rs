@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_spi::entity::Term;
-use jraft_spi::storage::{DecodeMetaError, Durable, RaftMeta, RaftMetaStorage, StorageError};
+use jraft_spi::storage::{DecodeMetaError, RaftMeta, RaftMetaStorage, StorageError, SyncCallback};
 
 use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
 use crate::proto_file;
@@ -102,7 +102,7 @@ impl RaftMetaStorage for FileMetaStorage {
         self.run_unless_failed(Self::try_load)
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
         let result = self.run_unless_failed(|this| this.try_save(meta));
         done.finish(result);
     }

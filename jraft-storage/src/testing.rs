@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
-use jraft_spi::storage::{Durable, LogEngine, LogReader, OpenedLog, ReadLimit, StorageError};
+use jraft_spi::storage::{LogEngine, LogReader, OpenedLog, ReadLimit, StorageError, SyncCallback};
 use parking_lot::Mutex;
 
 pub(crate) use crate::sim_disk::{Crash, Op, SimDisk};
@@ -87,8 +87,8 @@ pub(crate) fn entries(range: std::ops::RangeInclusive<u64>, term: u64) -> Vec<Lo
 /// Syncs `engine` and waits for the result.
 pub(crate) fn sync(engine: &mut dyn LogEngine) -> Result<(), StorageError> {
     let (sender, receiver) = mpsc::channel();
-    engine.sync(Durable::new(move |result| sender.send(result).expect("receiver is alive")));
-    receiver.recv().expect("`Durable` always completes")
+    engine.sync(SyncCallback::new(move |result| sender.send(result).expect("receiver is alive")));
+    receiver.recv().expect("`SyncCallback` always completes")
 }
 
 pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEntry> {

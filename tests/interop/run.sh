@@ -32,7 +32,8 @@
 # stop responding for 15 s, several times in a row: AppendEntriesRequestProcessor.onClosed holds a
 # lock while it waits for a thread that needs the same lock. The script reports this and waits. It
 # is rare with the default load, and common with IN_FLIGHT=1024 PAYLOAD=1024. Under that load a Java
-# follower also lags behind a Rust leader, and the run fails if it never becomes leader.
+# follower may also lag too far behind to be elected. The part `group` then fails, because it
+# requires a Java process to become leader.
 set -u
 cd "$(dirname "$0")/../.." || exit 2
 . tests/interop/lib.sh

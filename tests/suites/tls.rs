@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use jraft_core::admin::CliService;
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_core::members::{Configuration, Endpoint};
-use jraft_core::option::PlainRule;
+use jraft_core::option::PlaintextPolicy;
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::StatusPort;
 use jraft_core::{Runtime, TlsFiles, block_on};
@@ -168,8 +168,8 @@ fn group_migrates_to_tls_without_downtime() {
     // Step 1: members accept both TLS and plaintext, but still connect in plaintext. Step 2: they
     // connect with TLS. Step 3: they reject plaintext.
     let steps: [fn(TlsFiles) -> TlsFiles; 3] = [
-        |files| files.plain(PlainRule::Accept).connect_plain(true),
-        |files| files.plain(PlainRule::Accept),
+        |files| files.plain(PlaintextPolicy::Accept).connect_plain(true),
+        |files| files.plain(PlaintextPolicy::Accept),
         |files| files,
     ];
     let mut number = 1;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use jraft_spi::storage::{
-    Durable, LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError,
+    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, SyncCallback,
 };
 use jraft_spi::{GroupId, LogEntry, LogIndex};
 
@@ -33,9 +33,9 @@ impl LogEngine for MemoryLogEngine {
         Ok(OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         // There is nothing to fsync, so report success immediately.
-        done.ok();
+        done.succeed();
     }
 
     fn may_block(&self) -> bool {

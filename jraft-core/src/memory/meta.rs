@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jraft_spi::storage::{Durable, RaftMeta, RaftMetaStorage, StorageError};
+use jraft_spi::storage::{RaftMeta, RaftMetaStorage, StorageError, SyncCallback};
 
 use crate::sync::Mutex;
 
@@ -24,8 +24,8 @@ impl RaftMetaStorage for MemoryMetaStorage {
         Ok(self.0.lock().clone())
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
         *self.0.lock() = Some(meta.clone());
-        done.ok();
+        done.succeed();
     }
 }

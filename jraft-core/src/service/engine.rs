@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use jraft_spi::GroupId;
 use jraft_spi::env::Env;
-use jraft_spi::storage::{Durable, LogEngine, OpenedLog, StorageError};
+use jraft_spi::storage::{LogEngine, OpenedLog, StorageError, SyncCallback};
 
 use crate::sync::Mutex;
 use crate::worker::log::LogThread;
@@ -96,7 +96,7 @@ impl<R: Send + 'static> LogEngine for EventLoopEngine<R> {
         self.engine.open(group)
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.engine.sync(done);
     }
 

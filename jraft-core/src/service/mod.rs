@@ -22,5 +22,5 @@ pub use group_service::RaftGroupService;
 #[cfg(feature = "tracing")]
 pub use logging::tracing::tracing_logger;
 #[cfg(feature = "tls")]
-pub use runtime::tls::{PlainRule, TlsFiles};
+pub use runtime::tls::{PlaintextPolicy, TlsFiles};
 pub use runtime::{Runtime, RuntimeBuilder, UserClient};

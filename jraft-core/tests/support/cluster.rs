@@ -8,8 +8,8 @@ use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::{
-    Durable, LogEngine, LogEntry, LogId, LogIndex, LogReader, OpenedLog, RaftMeta, RaftMetaStorage,
-    ReadLimit, SharedLogEngine, StorageError,
+    LogEngine, LogEntry, LogId, LogIndex, LogReader, OpenedLog, RaftMeta, RaftMetaStorage,
+    ReadLimit, SharedLogEngine, StorageError, SyncCallback,
 };
 use jraft_core::{
     ApplyError, Entries, ForwardingStateMachine, Node, NodeOptions, RaftGroupBuilder,
@@ -85,7 +85,7 @@ pub(crate) struct Faults {
     pub(crate) block_reads: watch::Sender<bool>,
     /// While this is `Some`, fsyncs of the log do not complete: their completion callbacks are
     /// collected here.
-    pub(crate) stalled_syncs: Mutex<Option<Vec<Durable>>>,
+    pub(crate) stalled_syncs: Mutex<Option<Vec<SyncCallback>>>,
     pub(crate) fail_meta_writes: AtomicBool,
 }
 
@@ -99,10 +99,10 @@ impl LogEngine for Faulty<MemoryLogEngine> {
         Ok(opened)
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         match &mut *self.1.stalled_syncs.lock().unwrap() {
             Some(stalled) => stalled.push(done),
-            None => done.ok(),
+            None => done.succeed(),
         }
     }
 }
@@ -131,7 +131,7 @@ impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
         self.0.load()
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
         if self.1.fail_meta_writes.load(Ordering::SeqCst) {
             return done.fail(StorageError::Other("injected write error".to_owned()));
         }

@@ -73,7 +73,7 @@ impl StateMachine for TextMachine {
 
 pub(crate) struct Follower {
     /// The follower's transport, through which the test plays the leader.
-    pub(crate) leader: ScriptedTransport,
+    pub(crate) transport: ScriptedTransport,
     pub(crate) machine: TextMachine,
     pub(crate) service: RaftGroupService,
     _runtime: Runtime,
@@ -82,7 +82,7 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the node `PEERS[1]` with `dir` as its data directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, leader, machine) =
+        let (runtime, transport, machine) =
             (blocking_runtime(), ScriptedTransport::new(), TextMachine::default());
         let mut options = NodeOptions::default();
         // Keep the node from campaigning. A node in a new group would campaign immediately, which
@@ -95,9 +95,9 @@ impl Follower {
         options.filter_before_copy_remote = true;
         let builder = RaftGroupService::builder("scripted", PEERS[1]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir);
-        let builder = builder.rpc(Arc::new(leader.clone()));
+        let builder = builder.rpc(Arc::new(transport.clone()));
         let service = builder.start(machine.clone()).await.unwrap();
-        Self { leader, machine, service, _runtime: runtime }
+        Self { transport, machine, service, _runtime: runtime }
     }
 
     /// Sends an InstallSnapshot request as the leader `PEERS[0]`, and serves the snapshot's files
@@ -108,11 +108,11 @@ impl Follower {
         term: u64,
     ) -> Result<RaftResponse, Status> {
         let files = snapshot.clone();
-        self.leader.set_handler(move |to, request| match request {
+        self.transport.set_handler(move |to, request| match request {
             RaftRequest::GetFile(get) => ready(files.serve_chunk(&get)),
             _ => ready(Err(not_connected(to))),
         });
-        self.leader.send_request(snapshot.request(PEERS[0], term)).await
+        self.transport.send_request(snapshot.request(PEERS[0], term)).await
     }
 
     pub(crate) fn text(&self) -> String {

@@ -1,7 +1,7 @@
 //! Authorization of requests by certificate.
 
 use super::*;
-use jraft_rpc::io::tls::PlainRule;
+use jraft_rpc::io::tls::PlaintextPolicy;
 use jraft_spi::RaftError;
 
 /// Returns three lists of requests: those that only members may send, those that only admins may
@@ -212,7 +212,7 @@ fn disabling_connect_plain_closes_plaintext_connections() {
     run_paused(async {
         let fixture = TlsFixture::new();
         let server = fixture
-            .start_server(fixture.issue_certificate(&["server"]).plain(PlainRule::Accept))
+            .start_server(fixture.issue_certificate(&["server"]).plain(PlaintextPolicy::Accept))
             .await;
         let files = fixture.issue_certificate(&["a"]).members(["a"]);
         let net = fixture.net(&env(), files.clone().connect_plain(true));

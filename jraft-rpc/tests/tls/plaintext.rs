@@ -1,7 +1,7 @@
 //! Connections on which only one side uses TLS.
 
 use super::*;
-use jraft_rpc::io::tls::PlainRule;
+use jraft_rpc::io::tls::PlaintextPolicy;
 
 #[test]
 fn both_sides_report_tls_mismatch() {
@@ -42,7 +42,7 @@ fn accepts_tls_and_plaintext_during_migration() {
     run(async {
         let fixture = TlsFixture::new();
         let tls_settings = fixture.issue_certificate(&["server"]);
-        let net = fixture.net(&env(), tls_settings.clone().plain(PlainRule::Accept));
+        let net = fixture.net(&env(), tls_settings.clone().plain(PlaintextPolicy::Accept));
         let port_net = Arc::clone(&net);
         let mut port = TestServer::open(|_| port_net).await;
         port.expect_log("PLAINTEXT CONNECTIONS HAVE FULL ACCESS").await;

@@ -8,7 +8,7 @@ use jraft_spi::conf::{Configuration, ConfigurationEntry};
 use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable};
 use jraft_spi::storage::{
-    Durable, ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, StorageError,
+    ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
 };
 use slog::Logger;
 
@@ -77,8 +77,8 @@ impl DataDir {
         // a snapshot without a term, and the node would refuse to start.
         save_meta(Self::meta(Arc::clone(disk), path, group), meta)?;
         // Like a snapshot that is installed from a leader, this one is ahead of the local log.
-        let installed = true;
-        snapshots.publish(draft, installed).map(drop)
+        let is_from_leader = true;
+        snapshots.publish(draft, is_from_leader).map(drop)
     }
 
     /// Fails if the log has entries. Creates an empty log if there is none.
@@ -102,7 +102,7 @@ fn save_meta(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), St
     storage.load()?;
     let result = Arc::new(parking_lot::Mutex::new(Ok(())));
     let slot = Arc::clone(&result);
-    storage.save(&meta, Durable::new(move |outcome| *slot.lock() = outcome));
+    storage.save(&meta, SyncCallback::new(move |outcome| *slot.lock() = outcome));
     result.lock().clone()
 }
 

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{Durable, RaftMeta, RaftMetaStorage};
+use jraft_spi::storage::{RaftMeta, RaftMetaStorage, SyncCallback};
 
 use super::*;
 use crate::RealDisk;
@@ -20,7 +20,7 @@ fn reopen_preserves_id_log_and_metadata() {
         let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
         assert_eq!(node.meta.load().unwrap(), None);
         let meta = RaftMeta::new(3.into(), None);
-        node.meta.save(&meta, Durable::new(|result| result.unwrap()));
+        node.meta.save(&meta, SyncCallback::new(|result| result.unwrap()));
         node.log.storage.append(&entries(1..=9, /* term */ 3)).unwrap();
         sync(&mut node.engine).unwrap();
         node.engine.close().unwrap();
@@ -131,7 +131,7 @@ fn save_term(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
     let (sender, receiver) = std::sync::mpsc::channel();
     node.meta.load()?;
     let meta = RaftMeta::new(term.into(), None);
-    node.meta.save(&meta, Durable::new(move |result| sender.send(result).unwrap()));
+    node.meta.save(&meta, SyncCallback::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()
 }
 
@@ -283,7 +283,7 @@ fn detects_files_removed_while_in_use() {
         let mut meta = DataDir::meta(Arc::clone(&disk), &path, &group);
         assert_eq!(meta.load().unwrap(), None);
         engine.check_files().unwrap();
-        meta.save(&RaftMeta::default(), Durable::new(|result| result.unwrap()));
+        meta.save(&RaftMeta::default(), SyncCallback::new(|result| result.unwrap()));
         engine.check_files().unwrap();
         let removed = path.join(name);
         drop(std::fs::remove_file(&removed).or_else(|_| std::fs::remove_dir_all(&removed)));

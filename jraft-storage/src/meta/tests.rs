@@ -27,7 +27,7 @@ fn storage(disk: &SimDisk) -> FileMetaStorage {
 
 fn save(storage: &mut FileMetaStorage, meta: &RaftMeta) -> Result<(), StorageError> {
     let (sender, receiver) = mpsc::channel();
-    storage.save(meta, Durable::new(move |result| sender.send(result).unwrap()));
+    storage.save(meta, SyncCallback::new(move |result| sender.send(result).unwrap()));
     receiver.recv().unwrap()
 }
 

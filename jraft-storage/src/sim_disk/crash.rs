@@ -38,8 +38,8 @@ impl Image {
 
     /// Calls `survives` once per unsynced change, to decide whether to keep that change.
     fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
-        // First decide which creations, renames and removals of files survive, then which changes
-        // to directories, and finally which writes.
+        // Decide what survives, in this order: creations, renames and removals of files; the same
+        // operations on directories; writes to files.
         for (_, change) in std::mem::take(&mut self.name_changes) {
             if survives() {
                 change.apply(&mut self.durable_file_ids);

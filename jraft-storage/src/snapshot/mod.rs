@@ -4,7 +4,7 @@
 //! snapshot_<index>/  a published snapshot: its files, listed in __raft_snapshot_meta
 //! temp/              the draft that is being written
 //! fetched/           a resumable download from the leader
-//! installing         the index of a snapshot from the leader, until the log is adjusted to it
+//! installing         marks a snapshot from the leader until the log is truncated to match it
 //! damaged_<index>/   a quarantined corrupt snapshot
 //! ```
 //!
@@ -93,9 +93,13 @@ impl FileSnapshotStorage {
 
     /// Persists whether the snapshot at `index` was installed from a leader, so that an interrupted
     /// installation can be completed after a restart.
-    fn update_install_marker(&self, index: LogIndex, installed: bool) -> Result<(), StorageError> {
+    fn update_install_marker(
+        &self,
+        index: LogIndex,
+        is_from_leader: bool,
+    ) -> Result<(), StorageError> {
         match self.root.read_install_marker()? {
-            _ if installed => self.root.write_install_marker(index),
+            _ if is_from_leader => self.root.write_install_marker(index),
             // This snapshot was saved locally. The marker was left by a failed installation of a
             // snapshot with the same index.
             Some(marker_index) if marker_index == index => self.root.clear_install_marker(),
@@ -111,17 +115,17 @@ impl SnapshotStorage for FileSnapshotStorage {
         self.root.sync()?;
         let newest = find_newest_intact(&self.root, &self.log)?;
         self.root.remove(&self.root.draft_dir())?;
-        // `installed` is true if the newest snapshot came from the leader and `finish_install` has
-        // not been called for it.
-        let installed = match (&newest, self.root.read_install_marker()?) {
+        // An installation is pending if the newest snapshot came from the leader and
+        // `finish_install` has not been called for it.
+        let is_install_pending = match (&newest, self.root.read_install_marker()?) {
             (Some(newest), Some(marker_index)) => newest.index() == marker_index,
             _ => false,
         };
-        if !installed {
+        if !is_install_pending {
             self.root.clear_install_marker()?;
         }
         let mut opened_snapshot =
-            OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), installed);
+            OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), is_install_pending);
         opened_snapshot.older = self.root.indexes_newest_first(PUBLISHED_PREFIX)?;
         opened_snapshot.older.retain(|index| *index < self.newest);
         Ok(opened_snapshot)
@@ -140,7 +144,7 @@ impl SnapshotStorage for FileSnapshotStorage {
     fn publish(
         &mut self,
         draft: Box<dyn SnapshotDraft>,
-        installed: bool,
+        is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
         let Some(table) = self.sealed_table.get().cloned() else {
             return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
@@ -152,7 +156,7 @@ impl SnapshotStorage for FileSnapshotStorage {
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
         }
-        self.update_install_marker(index, installed)?;
+        self.update_install_marker(index, is_from_leader)?;
         let from = &self.draft_dir;
         let to = self.root.dir(PUBLISHED_PREFIX, index);
         // The target exists if an earlier call failed after its rename.

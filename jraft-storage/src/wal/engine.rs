@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
 use jraft_spi::env::Env;
-use jraft_spi::storage::{Durable, LogEngine, LogStorage, OpenedLog, Recovered, StorageError};
+use jraft_spi::storage::{LogEngine, LogStorage, OpenedLog, Recovered, StorageError, SyncCallback};
 use parking_lot::Mutex;
 use slog::{Logger, error};
 
@@ -245,7 +245,7 @@ impl LogEngine for WalEngine {
         Ok(OpenedLog::new(Box::new(storage), reader, recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         let result = self.writer.lock().sync();
         let succeeded = result.is_ok();
         done.finish(result);

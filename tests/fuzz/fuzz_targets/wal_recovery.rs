@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use arbitrary::Arbitrary;
-use jraft_spi::storage::{Durable, LogEngine, OpenedLog, ReadLimit, StorageError};
+use jraft_spi::storage::{SyncCallback, LogEngine, OpenedLog, ReadLimit, StorageError};
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, Term};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{WalEngine, WalOptions};
@@ -132,7 +132,7 @@ fn open(disk: &SimDisk) -> Result<(WalEngine, OpenedLog), StorageError> {
 
 fn sync(engine: &mut WalEngine) {
     // The callback receives the result of the fsync, and panics on an error.
-    engine.sync(Durable::new(Result::unwrap));
+    engine.sync(SyncCallback::new(Result::unwrap));
 }
 
 /// Executes and fsyncs `operations`. Returns the final log, and every entry that was appended.

@@ -194,9 +194,9 @@ impl CoverageTracker {
             }
             Observation::Exited { node } => self.count_interrupted_install(*node),
             Observation::Resets { .. } => self.coverage.log_resets += 1,
-            // A node publishes a snapshot when it makes that snapshot its current one. `installed`
-            // means that the snapshot came from a leader.
-            Observation::Publishes { node, installed: true, .. } => {
+            // A node publishes a snapshot when it makes that snapshot its current one.
+            // `is_from_leader` means that the snapshot came from a leader.
+            Observation::Publishes { node, is_from_leader: true, .. } => {
                 let node_state = &mut self.nodes[*node];
                 (node_state.is_installing, node_state.committed_before_install) =
                     (false, facts.nodes[*node].committed);
@@ -553,10 +553,15 @@ mod tests {
         world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1, 1, 1]).committed(3)).unwrap();
         let (fingerprint, state_hash) = (fingerprint(3, 1, "x"), 0);
         world.observe(&Observation::Applies { node: 1, fingerprint, state_hash }).unwrap();
-        for installed in [false, true] {
+        for is_from_leader in [false, true] {
             world.receives(0, &install(1, 1, (9, 1))).unwrap();
             world
-                .observe(&Observation::Publishes { node: 0, last: &last, state_hash, installed })
+                .observe(&Observation::Publishes {
+                    node: 0,
+                    last: &last,
+                    state_hash,
+                    is_from_leader,
+                })
                 .unwrap();
         }
         world.observe(&Observation::Resets { node: 0, next: LogIndex(10) }).unwrap();

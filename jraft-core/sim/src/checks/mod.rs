@@ -182,7 +182,7 @@ pub enum Observation<'a> {
         /// A hash of the state in its files.
         state_hash: u64,
         /// Whether it was received from a leader.
-        installed: bool,
+        is_from_leader: bool,
     },
     /// A node's state machine has loaded a snapshot.
     LoadsSnapshot {

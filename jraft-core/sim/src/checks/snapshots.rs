@@ -20,9 +20,9 @@ pub struct Snapshots;
 impl Check for Snapshots {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            Observation::Publishes { node, last, state_hash, installed } => {
+            Observation::Publishes { node, last, state_hash, is_from_leader } => {
                 check_contents(*node, last.id, *state_hash, facts)?;
-                check_against_disk(*node, last, *installed, facts)
+                check_against_disk(*node, last, *is_from_leader, facts)
             }
             Observation::LoadsSnapshot { node, last, state_hash } => {
                 let applied = facts.nodes[*node].applied;
@@ -66,14 +66,14 @@ fn check_contents(node: usize, last: LogId, state_hash: u64, facts: &Facts) -> V
 }
 
 /// Checks that a snapshot has the committed configuration, and that its term does not exceed the
-/// node's durable term. Unless the snapshot was `installed` from the leader, its last entry must
+/// node's durable term. Unless the snapshot came from the leader, its last entry must
 /// also be in the node's durable log.
 ///
 /// `last` holds the ID of the snapshot's last entry, and the configuration at that entry.
 fn check_against_disk(
     node: usize,
     last: &ConfigurationEntry,
-    installed: bool,
+    is_from_leader: bool,
     facts: &Facts,
 ) -> Verdict {
     let (id, committed) = (last.id, facts.committed_conf(last.id.index));
@@ -94,7 +94,7 @@ fn check_against_disk(
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
     // Durability is not guaranteed if fsync is disabled and power can fail.
-    if installed || !facts.guarantees_durability() || log_id == Some(id) {
+    if is_from_leader || !facts.guarantees_durability() || log_id == Some(id) {
         return Ok(());
     }
     let disk = disk.describe();
@@ -122,7 +122,7 @@ mod tests {
     use super::super::support::{FakeNode, World, assert_violates, fingerprint, id, peer};
     use super::*;
 
-    // Values for the `installed` parameter of `publish`.
+    // Values for the `is_from_leader` parameter of `publish`.
     const INSTALLED: bool = true;
     const SAVED_LOCALLY: bool = false;
 
@@ -151,11 +151,11 @@ mod tests {
         node: usize,
         last: LogId,
         state_hash: u64,
-        installed: bool,
+        is_from_leader: bool,
     ) -> Verdict {
         let conf = Configuration::new((0..3).map(peer).collect(), Vec::new());
         let last = ConfigurationEntry::new(last, conf, Configuration::default());
-        world.observe(&Observation::Publishes { node, last: &last, state_hash, installed })
+        world.observe(&Observation::Publishes { node, last: &last, state_hash, is_from_leader })
     }
 
     #[test]
@@ -194,8 +194,12 @@ mod tests {
             "I-21",
         );
         let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };
-        let observation =
-            Observation::Publishes { node: 0, last: &empty_conf, state_hash: 7, installed: false };
+        let observation = Observation::Publishes {
+            node: 0,
+            last: &empty_conf,
+            state_hash: 7,
+            is_from_leader: false,
+        };
         assert_violates(&world().observe(&observation), "I-21");
     }
 

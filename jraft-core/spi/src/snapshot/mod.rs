@@ -59,9 +59,10 @@ pub trait SnapshotStorage: Send + 'static {
 
     /// Atomically and durably makes a sealed draft the newest snapshot.
     ///
-    /// `installed` is `true` for a snapshot from the leader, whose last entry may be beyond the
-    /// local log. The storage must persist the flag and report it in [`OpenedSnapshot::installed`]
-    /// until [`finish_install`](Self::finish_install) is called.
+    /// `is_from_leader` is `true` for a snapshot from the leader, whose last entry may be beyond
+    /// the local log. The storage must persist the flag and report it in
+    /// [`OpenedSnapshot::is_install_pending`] until [`finish_install`](Self::finish_install) is
+    /// called.
     ///
     /// # Errors
     ///
@@ -71,11 +72,11 @@ pub trait SnapshotStorage: Send + 'static {
     fn publish(
         &mut self,
         draft: Box<dyn SnapshotDraft>,
-        installed: bool,
+        is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError>;
 
-    /// Clears the `installed` flag. It is called once the log on disk has been adjusted to follow
-    /// the newest snapshot without a gap. Must be idempotent.
+    /// Marks the installation as finished. It is called once the log on disk has been adjusted to
+    /// follow the newest snapshot without a gap. Must be idempotent.
     ///
     /// # Errors
     ///
@@ -114,7 +115,7 @@ pub struct OpenedSnapshot {
     pub newest: Option<Arc<dyn SnapshotFiles>>,
     /// Whether the snapshot came from the leader and [`SnapshotStorage::finish_install`] has not
     /// been called since. If so, the log may still end before the snapshot or conflict with it.
-    pub installed: bool,
+    pub is_install_pending: bool,
     /// The last index of each older snapshot that is retained. The node keeps the log entries after
     /// these indexes, so that it can fall back to an older snapshot.
     pub older: Vec<LogIndex>,
@@ -122,8 +123,8 @@ pub struct OpenedSnapshot {
 
 impl OpenedSnapshot {
     /// Creates a result without older snapshots.
-    pub fn new(newest: Option<Arc<dyn SnapshotFiles>>, installed: bool) -> Self {
-        Self { newest, installed, older: Vec::new() }
+    pub fn new(newest: Option<Arc<dyn SnapshotFiles>>, is_install_pending: bool) -> Self {
+        Self { newest, is_install_pending, older: Vec::new() }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A custom log implements [`LogEngine`], [`LogStorage`] and [`LogReader`], which together
 //! correspond to SOFAJRaft's `LogStorage`. A custom metadata store implements [`RaftMetaStorage`].
-//! The methods may block. Durability is reported separately, through a [`Durable`] callback, so
+//! The methods may block. Durability is reported separately, through a [`SyncCallback`], so
 //! that one fsync can cover many writes.
 
 mod meta;
@@ -131,18 +131,18 @@ impl From<DecodeEntryError> for StorageError {
 /// # Examples
 ///
 /// ```
-/// use jraft_spi::storage::Durable;
+/// use jraft_spi::storage::SyncCallback;
 ///
-/// fn sync(file: &std::fs::File, done: Durable) {
+/// fn sync(file: &std::fs::File, done: SyncCallback) {
 ///     done.finish(file.sync_data());
 /// }
 /// ```
-#[must_use = "dropping a Durable without completing it is a storage error"]
-pub struct Durable(Option<Callback>);
+#[must_use = "dropping a SyncCallback without completing it is a storage error"]
+pub struct SyncCallback(Option<Callback>);
 
 type Callback = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 
-impl Durable {
+impl SyncCallback {
     /// Creates a callback that passes the result to `done`.
     pub fn new(done: impl FnOnce(Result<(), StorageError>) + Send + 'static) -> Self {
         Self(Some(Box::new(done)))
@@ -156,7 +156,7 @@ impl Durable {
     }
 
     /// Reports that the writes are durable.
-    pub fn ok(self) {
+    pub fn succeed(self) {
         self.finish(Ok::<(), StorageError>(()));
     }
 
@@ -166,7 +166,7 @@ impl Durable {
     }
 }
 
-impl Drop for Durable {
+impl Drop for SyncCallback {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err(StorageError::Other("a sync was dropped before it completed".into())));
@@ -174,9 +174,9 @@ impl Drop for Durable {
     }
 }
 
-impl fmt::Debug for Durable {
+impl fmt::Debug for SyncCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Durable")
+        f.write_str("SyncCallback")
     }
 }
 
@@ -208,7 +208,7 @@ pub trait LogEngine: Send + 'static {
 
     /// Makes all earlier writes of all groups durable, and reports the result to `done`, during
     /// this call or later.
-    fn sync(&mut self, done: Durable);
+    fn sync(&mut self, done: SyncCallback);
 
     /// Passes all earlier writes of all groups to the operating system, so that they survive a
     /// process crash but not necessarily a power failure.
@@ -458,5 +458,5 @@ pub trait RaftMetaStorage: Send + 'static {
 
     /// Atomically replaces the metadata. Completes `done` once the new value is durable, or the
     /// write has failed.
-    fn save(&mut self, meta: &RaftMeta, done: Durable);
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback);
 }

@@ -13,7 +13,7 @@ use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, Term};
 /// Creates the storage as a restarted process would, over the same data.
 pub(crate) type StorageFactory<'a> = &'a dyn Fn() -> Box<dyn SnapshotStorage>;
 
-// Values of the `installed` argument of `save` and `SnapshotStorage::publish`.
+// Values of the `is_from_leader` argument of `save` and `SnapshotStorage::publish`.
 pub(crate) const FROM_LEADER: bool = true;
 pub(crate) const TAKEN_LOCALLY: bool = false;
 
@@ -67,14 +67,14 @@ pub(crate) fn draft(
     Ok(draft)
 }
 
-/// Writes and publishes a snapshot. `installed` marks it as received from the leader.
+/// Writes and publishes a snapshot. `is_from_leader` marks it as received from the leader.
 pub(crate) fn save(
     storage: &mut dyn SnapshotStorage,
     index: u64,
-    installed: bool,
+    is_from_leader: bool,
 ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
     let draft = draft(storage, index)?;
-    storage.publish(draft, installed)
+    storage.publish(draft, is_from_leader)
 }
 
 /// Asserts that `snapshot` is the complete test snapshot at `index`.
@@ -96,7 +96,7 @@ pub(crate) fn open_and_verify(storage: &mut dyn SnapshotStorage) -> (u64, bool) 
         assert_snapshot(&*newest, index);
         index
     });
-    (index, result.installed)
+    (index, result.is_install_pending)
 }
 
 /// Creates and opens the storage.

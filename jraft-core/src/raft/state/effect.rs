@@ -223,10 +223,10 @@ pub(crate) enum SnapshotWork {
     /// Downloads a snapshot into a draft (an unpublished snapshot). `last` holds the ID of the
     /// snapshot's last entry and the configuration at that entry.
     Fetch { last: ConfigurationEntry, uri: SnapshotUri },
-    /// Publishes the draft as the latest snapshot. `installed` means that the draft came from the
-    /// leader. In that case the worker first writes a file, the *install marker*. If crash recovery
-    /// finds the marker, it accepts that the snapshot may be ahead of the local log.
-    Publish { installed: bool },
+    /// Publishes the draft as the latest snapshot. `is_from_leader` means that the draft came from
+    /// the leader. In that case the worker first writes a file, the *install marker*. If crash
+    /// recovery finds the marker, it accepts that the snapshot may be ahead of the local log.
+    Publish { is_from_leader: bool },
     /// Deletes the draft.
     Discard,
     /// Removes the install marker, because the log on disk now continues from the snapshot.

@@ -137,11 +137,10 @@ pub(crate) enum LogEvent {
          command of its own group; method={0} elapsed_secs={secs}", secs = .1.as_secs()
     )]
     StuckCall(&'static str, Duration),
-    /// The state machine halted. The text of `Halted::reason` ends with advice to restart the
-    /// member, so "Until then" in the message means until that restart.
+    /// The state machine halted.
     #[error(
-        "{}. Until then it stores entries and votes, but serves no reads. See \"Halted state \
-         machines\" in docs/operations.md", .0.reason.message()
+        "{}. Until it is restarted, this member still votes and stores entries, but serves no \
+         reads. See \"Halted state machines\" in docs/operations.md", .0.reason.message()
     )]
     Halted(Halted),
     #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
@@ -192,9 +191,9 @@ impl LogEvent {
     }
 }
 
-const STALE_COPY_ADVICE: &str = ". So many entries are rarely uncommitted: they may have been committed, and other members \
- may be running on stale copies of their data directories. See \"Log divergence\" in \
- docs/operations.md";
+const STALE_COPY_ADVICE: &str = ". A deposed leader rarely leaves this many uncommitted entries. \
+    They may have been committed, and other members may be running on stale copies of their data \
+    directories. See \"Log divergence\" in docs/operations.md";
 
 /// Returns whether more entries are truncated than a deposed leader normally leaves uncommitted.
 const fn is_large_truncation(first: &LogId, last: &LogId) -> bool {

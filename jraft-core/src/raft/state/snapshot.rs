@@ -38,9 +38,9 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             supported: true,
             last: table.map(|table| table.last.clone()).unwrap_or_default(),
             bytes: table.map(SnapshotTable::bytes).unwrap_or_default(),
-            // `installed` means that the snapshot came from the leader, and that the storage's
-            // `finish_install` has not been called for it.
-            is_install_interrupted: opened.installed,
+            // `is_install_pending` means that the snapshot came from the leader, and that the
+            // storage's `finish_install` has not been called for it.
+            is_install_interrupted: opened.is_install_pending,
             older_indexes: opened.older,
         }
     }

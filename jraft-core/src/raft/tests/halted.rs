@@ -15,7 +15,10 @@ use crate::raft::state::event::Event;
 impl Group {
     /// Halts the state machine of node `i`, as if it could not apply the entry at `index`.
     fn halt(&mut self, i: usize, index: u64) {
-        let halted = Halted::new(LogIndex(index), Status::new(RaftError::ESTATEMACHINE, "too new"));
+        let halted = Halted::new(
+            LogIndex(index),
+            Status::new(RaftError::ESTATEMACHINE, "injected apply error"),
+        );
         self.act(i, |state, step| state.on_halted(halted, step));
         self.settle();
     }
@@ -57,7 +60,7 @@ fn leader_keeps_leadership_and_rejects_tasks_if_all_nodes_are_halted() {
     let task = group.propose(0, 1);
     let outcomes = group.outcomes.lock().remove(&task);
     let Some([Outcome::Rejected(reason)]) = outcomes.as_deref() else { panic!("{outcomes:?}") };
-    assert_eq!(reason.status().message(), "too new");
+    assert_eq!(reason.status().message(), "injected apply error");
     // Node 1 restarts and is no longer halted, as after a bug fix. The leader eventually retries
     // the leadership transfer.
     group.restart(1);

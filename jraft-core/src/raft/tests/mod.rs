@@ -11,6 +11,7 @@ mod data_loss;
 mod deferred;
 mod disk;
 mod early_campaign;
+mod effects;
 mod elections;
 mod follower;
 mod forced_configuration;

@@ -474,7 +474,7 @@ fn halted_node() -> SingleNode {
     let mut node = SingleNode::with_log(&[3; 4]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit(LogIndex(4), step));
-    let reason = Status::new(RaftError::ESTATEMACHINE, "too new");
+    let reason = Status::new(RaftError::ESTATEMACHINE, "injected apply error");
     node.step(|state, step| state.on_halted(Halted::new(LogIndex(2), reason), step));
     node
 }

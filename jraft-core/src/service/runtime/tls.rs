@@ -6,7 +6,7 @@ use std::sync::Arc;
 #[cfg(feature = "http")]
 use jraft_rpc::io::Net;
 use jraft_rpc::io::tls::TlsNet;
-pub use jraft_rpc::io::tls::{PlainRule, TlsFiles};
+pub use jraft_rpc::io::tls::{PlaintextPolicy, TlsFiles};
 
 use super::{Runtime, RuntimeBuilder};
 use crate::service::error::StartError;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::storage::{
-    Durable, LogEngine, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage, StorageError,
+    LogEngine, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
 };
 use jraft_spi::{LogIndex, sim_point};
 use tokio::sync::oneshot;
@@ -315,7 +315,7 @@ impl LogWorker {
         sim_point!("before meta save");
         let start = self.clock.now();
         let (sender, receiver) = oneshot::channel();
-        group.meta.save(meta, Durable::new(|result| drop(sender.send(result))));
+        group.meta.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
         let result = receiver.await.unwrap_or_else(|_| Err(closed_error()));
         sim_point!("after meta save");
         self.handle.metrics.end_meta_fsync(start, &*self.clock);
@@ -358,7 +358,7 @@ impl LogWorker {
         let fatal_error = Arc::clone(&self.fatal_error);
         let (sync_sender, sync_in_flight) = oneshot::channel();
         // The callback that receives the result of the fsync or flush.
-        let done = Durable::new(move |result| {
+        let done = SyncCallback::new(move |result| {
             metrics.end_sync(start, &*clock);
             let result = result.map_err(into_fatal);
             for (write_id, inbox) in notifications {

@@ -205,7 +205,7 @@ impl SnapshotWorker {
                 let draft = self.fetch(job_id, last, uri).await;
                 self.store_draft(job_id, draft);
             }
-            SnapshotWork::Publish { installed } => self.publish(job_id, installed),
+            SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),
             SnapshotWork::Discard => {
                 self.draft = None;
                 let text = "the snapshot was discarded before it was published";
@@ -311,14 +311,14 @@ impl SnapshotWorker {
         result
     }
 
-    fn publish(&mut self, job_id: JobId, installed: bool) {
+    fn publish(&mut self, job_id: JobId, is_from_leader: bool) {
         let Some((_, (table, draft))) =
             self.draft.take_if(|(draft_job_id, _)| *draft_job_id == job_id)
         else {
             return;
         };
         sim_point!("before snapshot publish");
-        let event = match self.storage.publish(draft, installed) {
+        let event = match self.storage.publish(draft, is_from_leader) {
             Ok(files) => {
                 // Release the previous snapshot, so that it is pruned unless a peer is reading it.
                 let old = self.handle.newest.lock().replace(files);

@@ -13,7 +13,7 @@ use tokio_rustls::rustls::server::{self, ServerConfig};
 use tokio_rustls::server::TlsStream;
 
 use super::describe::describe_error;
-use super::files::PlainRule;
+use super::files::PlaintextPolicy;
 use super::limiter::HandshakeLimiter;
 use super::names::{CertifiedHosts, identify};
 use super::revocable::PeerCredentials;
@@ -60,7 +60,7 @@ impl TlsAcceptor {
             [TLS_HANDSHAKE, ..] => {
                 self.authenticate(stream, first_bytes, client_addr, &active_config).await
             }
-            [BOLT_V1 | BOLT_V2, ..] if active_config.files.plain == PlainRule::Accept => {
+            [BOLT_V1 | BOLT_V2, ..] if active_config.files.plain == PlaintextPolicy::Accept => {
                 self.plaintext_connections.add(1);
                 let (rest, write_half) = tokio::io::split(stream);
                 let reader = io::Cursor::new(first_bytes.to_vec()).chain(rest);
@@ -170,8 +170,8 @@ impl Acceptor for TlsAcceptor {
         let members = join_or_default(&files.members, "every certificate signed by a trusted CA");
         let admins = join_or_default(&files.admins, "every member");
         let plain = match files.plain {
-            PlainRule::Reject => "",
-            PlainRule::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
+            PlaintextPolicy::Reject => "",
+            PlaintextPolicy::Accept => "; PLAINTEXT CONNECTIONS HAVE FULL ACCESS",
         };
         format!("TLS ({}); members: {members}; admins: {admins}{plain}", configs.provider_name)
     }

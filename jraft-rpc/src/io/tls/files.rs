@@ -24,14 +24,14 @@ pub struct TlsFiles {
     pub(super) members: Vec<String>,
     pub(super) admins: Vec<String>,
     pub(super) server_name: Option<String>,
-    pub(super) plain: PlainRule,
+    pub(super) plain: PlaintextPolicy,
     pub(super) connect_plain: bool,
     pub(super) bind_names: bool,
 }
 
 /// How a TLS port treats incoming plaintext connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum PlainRule {
+pub enum PlaintextPolicy {
     /// Closes plaintext connections. This is the default.
     #[default]
     Reject,
@@ -58,7 +58,7 @@ impl TlsFiles {
             members: Vec::new(),
             admins: Vec::new(),
             server_name: None,
-            plain: PlainRule::Reject,
+            plain: PlaintextPolicy::Reject,
             connect_plain: false,
             bind_names: false,
         }
@@ -91,8 +91,8 @@ impl TlsFiles {
         self
     }
 
-    /// Sets how incoming plaintext connections are treated. Default: [`PlainRule::Reject`].
-    pub const fn plain(mut self, rule: PlainRule) -> Self {
+    /// Sets how incoming plaintext connections are treated. Default: [`PlaintextPolicy::Reject`].
+    pub const fn plain(mut self, rule: PlaintextPolicy) -> Self {
         self.plain = rule;
         self
     }

@@ -18,5 +18,5 @@ mod revocable;
 mod shared;
 mod trust;
 
-pub use files::{PlainRule, TlsError, TlsFiles};
+pub use files::{PlaintextPolicy, TlsError, TlsFiles};
 pub use net::TlsNet;

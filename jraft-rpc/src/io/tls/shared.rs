@@ -12,7 +12,7 @@ use slog::{info, warn};
 use tokio::sync::oneshot;
 
 use super::configs::TlsConfigs;
-use super::files::{PlainRule, TlsError, TlsFiles};
+use super::files::{PlaintextPolicy, TlsError, TlsFiles};
 use super::names::{check_names, check_server_is_member, identify};
 use super::pem::PemFiles;
 use super::revocable::{PeerCredentials, RevocableStream};
@@ -56,7 +56,7 @@ impl ActiveConfig {
         // it is outgoing, and is allowed only if `connect_plain` is set.
         let Some(certificate) = peer.certificates.first() else {
             let is_allowed = match peer.side {
-                Side::Client => self.files.plain == PlainRule::Accept,
+                Side::Client => self.files.plain == PlaintextPolicy::Accept,
                 Side::Server => self.files.connect_plain,
             };
             return (!is_allowed).then(|| "plaintext connections are no longer allowed".to_owned());

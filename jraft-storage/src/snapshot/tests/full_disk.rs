@@ -8,12 +8,13 @@ use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::Op;
 
-/// The `installed` flag of a snapshot that was taken locally, and not received from the leader.
+/// The `is_from_leader` flag of a snapshot that was taken locally, and not received from the
+/// leader.
 const NOT_INSTALLED: bool = false;
 
 /// Saves a snapshot while disk operation number `op_index` fails with a disk-full error, and checks
 /// what can be recovered. Returns `false` if the save finished before reaching that operation.
-fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
+fn run_with_full_disk(op_index: usize, is_from_leader: bool) -> bool {
     let disk = disk_with_snapshots(/* indexes */ &[10], /* max_snapshots */ 1);
     let mut storage = storage_on(&disk);
     let old_snapshot = storage.open().unwrap().newest.unwrap();
@@ -24,10 +25,10 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
             phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;
         if should_fail { HookAction::Fail(ErrorKind::StorageFull) } else { HookAction::Proceed }
     })));
-    let is_saved = save(&mut storage, 20, installed).is_ok();
+    let is_saved = save(&mut storage, 20, is_from_leader).is_ok();
     disk.set_hook(None);
     contract::assert_snapshot(&*old_snapshot, 10);
-    // `open_and_verify` returns the newest snapshot's index and its `installed` flag.
+    // `open_and_verify` returns the newest snapshot's index and its `is_install_pending` flag.
     let (newest, _) = open_and_verify(&mut storage_on(&disk.fork().crash(Crash::LoseUnsynced)));
     assert!(
         newest == 20 || (newest == 10 && !is_saved),
@@ -45,7 +46,7 @@ fn run_with_full_disk(op_index: usize, installed: bool) -> bool {
 #[test]
 fn full_disk_at_any_operation_keeps_old_snapshot() {
     let mut op_count = 0;
-    while run_with_full_disk(op_count, /* installed */ op_count % 2 == 0) {
+    while run_with_full_disk(op_count, /* is_from_leader */ op_count % 2 == 0) {
         op_count += 1;
     }
     assert!(op_count > 20, "a save must perform over 20 operations, got {op_count}");

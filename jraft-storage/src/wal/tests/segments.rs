@@ -8,7 +8,7 @@
 //! `read(reader, first_index, count)` and `open_at(disk, directory, segment_bytes)`.
 
 use jraft_spi::entity::LogIndex;
-use jraft_spi::storage::Durable;
+use jraft_spi::storage::SyncCallback;
 
 use super::super::format::get_u64;
 use super::model::Crash;
@@ -411,7 +411,7 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
     let mut storage = log.storage;
-    log.engine.sync(Durable::new(move |result| {
+    log.engine.sync(SyncCallback::new(move |result| {
         result.unwrap();
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));

@@ -175,7 +175,7 @@ impl<'a, M: Model> Search<'a, M> {
         // be omitted. Second, if the previous operation has an unknown outcome and need not precede
         // this one, the search reaches an equivalent order by another path.
         if is_unknown && next_state == self.state
-            || !self.needs_previous_unknown_first(operation, &next_state)
+            || self.previous_unknown_is_redundant(operation, &next_state)
         {
             return false;
         }
@@ -200,24 +200,24 @@ impl<'a, M: Model> Search<'a, M> {
         true
     }
 
-    /// Returns `false` if the previous operation has an unknown outcome, and `next_state` can also
+    /// Returns whether the previous operation has an unknown outcome, and `next_state` can also
     /// be reached by omitting that operation or by placing it after `operation`.
     ///
     /// Pruning that case loses no linearization. The search also tries `operation` without the
     /// previous operation. The previous operation has no return time, so it can still be placed
     /// later if it is needed.
-    fn needs_previous_unknown_first(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
+    fn previous_unknown_is_redundant(&self, operation: &ModelOp<M>, next_state: &M::State) -> bool {
         let Some((Choice::Unknown(group, _), previous_state)) = self.stack.last() else {
-            return true;
+            return false;
         };
         let group = &self.groups[*group];
         let previous = &self.history[group.operations[group.used_count - 1]];
-        let Some(state_without) = self.step(previous_state, operation) else { return true };
+        let Some(state_without) = self.step(previous_state, operation) else { return false };
         let commutes = || {
             operation.response().is_some()
                 && self.step(&state_without, previous).as_ref() == Some(next_state)
         };
-        state_without != *next_state && !commutes()
+        state_without == *next_state || commutes()
     }
 
     fn step(&self, state: &M::State, operation: &ModelOp<M>) -> Option<M::State> {

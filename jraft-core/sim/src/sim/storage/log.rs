@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use jraft_core::members::GroupId;
 use jraft_core::storage::{
-    Durable, LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, RaftMeta,
-    RaftMetaStorage, ReadLimit, StorageError, Term,
+    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage,
+    ReadLimit, StorageError, SyncCallback, Term,
 };
 use jraft_storage::sim_disk::SimDisk;
 use jraft_storage::{DataDir, DataDirEngine, FileMetaStorage, WalOptions};
@@ -131,9 +131,8 @@ pub struct SimLogEngine {
     wal: Arc<Mutex<DataDirEngine>>,
     /// Whether the disk thread has been started. The first `open` starts it.
     has_thread: bool,
-    /// The fsync requests that are queued for the disk thread. Each is a `Durable`, the token that
-    /// reports the result to the node.
-    syncs: Arc<JobQueue<Durable>>,
+    /// The fsync requests that are queued for the disk thread.
+    syncs: Arc<JobQueue<SyncCallback>>,
     /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
 }
@@ -164,7 +163,7 @@ impl SimLogEngine {
 async fn run_syncs(
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
-    jobs: Arc<JobQueue<Durable>>,
+    jobs: Arc<JobQueue<SyncCallback>>,
     has_failed: Arc<AtomicBool>,
 ) {
     let mut sync_count = 0;
@@ -195,11 +194,11 @@ async fn run_syncs(
 /// the token and returning.
 fn run_to_completion(
     disk: &SimDisk,
-    start: impl FnOnce(Durable),
+    start: impl FnOnce(SyncCallback),
 ) -> (Result<(), StorageError>, u64) {
     let outcome = Arc::new(Mutex::new((Ok(()), 0)));
     let (slot, disk) = (Arc::clone(&outcome), disk.clone());
-    start(Durable::new(move |result| *slot.lock() = (result, disk.last_op_number())));
+    start(SyncCallback::new(move |result| *slot.lock() = (result, disk.last_op_number())));
     let outcome = outcome.lock();
     outcome.clone()
 }
@@ -231,7 +230,7 @@ impl LogEngine for SimLogEngine {
         Ok(OpenedLog::new(Box::new(storage), inner.reader, inner.recovered))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         self.syncs.push(done);
     }
 
@@ -351,7 +350,7 @@ impl LogStorage for SimLog {
 pub struct SimMeta {
     context: StorageContext,
     file: Arc<Mutex<FileMetaStorage>>,
-    saves: Arc<JobQueue<(RaftMeta, Durable)>>,
+    saves: Arc<JobQueue<(RaftMeta, SyncCallback)>>,
 }
 
 impl SimMeta {
@@ -368,7 +367,7 @@ impl SimMeta {
 async fn run_saves(
     context: StorageContext,
     file: Arc<Mutex<FileMetaStorage>>,
-    jobs: Arc<JobQueue<(RaftMeta, Durable)>>,
+    jobs: Arc<JobQueue<(RaftMeta, SyncCallback)>>,
 ) {
     let mut save_count = 0;
     loop {
@@ -403,7 +402,7 @@ impl RaftMetaStorage for SimMeta {
         Ok(meta)
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
         self.saves.push((meta.clone(), done));
     }
 }

@@ -40,9 +40,9 @@ impl SimSnapshots {
         }
     }
 
-    /// Reads the snapshot back and reports it to the invariant checks. `installed` is true if it
-    /// was received from the leader, and false if this node saved it.
-    fn check_published(&self, files: &dyn SnapshotFiles, installed: bool) {
+    /// Reads the snapshot back and reports it to the invariant checks. `is_from_leader` is true if
+    /// it was received from the leader, and false if this node saved it.
+    fn check_published(&self, files: &dyn SnapshotFiles, is_from_leader: bool) {
         // A snapshot's table holds its file list, and in `last` the ID of the last included entry
         // and the configuration at that entry.
         let (node, last) = (self.context.pid.node, &files.table().last);
@@ -53,7 +53,7 @@ impl SimSnapshots {
                     node,
                     last,
                     state_hash,
-                    installed,
+                    is_from_leader,
                 });
             }
             // The snapshot may be intact: an injected disk fault can make the read itself fail.
@@ -124,11 +124,11 @@ impl SnapshotStorage for SimSnapshots {
     fn publish(
         &mut self,
         draft: Box<dyn SnapshotDraft>,
-        installed: bool,
+        is_from_leader: bool,
     ) -> Result<Arc<dyn SnapshotFiles>, StorageError> {
-        let files = self.inner.publish(draft, installed)?;
+        let files = self.inner.publish(draft, is_from_leader)?;
         if self.context.executor.is_alive(self.context.pid) {
-            self.check_published(&*files, installed);
+            self.check_published(&*files, is_from_leader);
             let last_disk_op = self.context.disk.last_op_number();
             self.context.durability.lock().on_snapshot_published(last_disk_op);
         }

@@ -141,9 +141,9 @@ impl NodeState {
     pub(in crate::raft::handler) fn advance_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
-        // Also wait until the latest configuration entry is committed. `plan_change` accepts a
-        // change while that entry is uncommitted, if the entry keeps the same members and only
-        // records their incarnations (data directory IDs).
+        // The leader also appends configuration entries that only record the members' incarnations
+        // (data directory IDs). `plan_change` does not wait for such an entry to commit, so wait
+        // for it here.
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }

@@ -68,8 +68,8 @@ impl NodeState {
             }
             Deferred::AcknowledgeAppend(ack) => self.send_deferred_append_response(ack, step),
             Deferred::RequestVotes { term, last_log } => self.request_votes(term, last_log, step),
-            Deferred::PublishSnapshot { job_id, installed } => {
-                step.push(Effect::Snapshot(job_id, SnapshotWork::Publish { installed }));
+            Deferred::PublishSnapshot { job_id, is_from_leader } => {
+                step.push(Effect::Snapshot(job_id, SnapshotWork::Publish { is_from_leader }));
             }
             Deferred::ClearInstallMarker(job_id) => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))

@@ -97,7 +97,7 @@ impl NodeState {
                 } else {
                     self.log.write_id_for(last_index)
                 };
-                let deferred = Deferred::PublishSnapshot { job_id, installed: is_install };
+                let deferred = Deferred::PublishSnapshot { job_id, is_from_leader: is_install };
                 self.defer_until_persisted(write_id, deferred, step);
             }
             SnapshotEvent::Published { last, bytes } => self.on_published(last, bytes, step),

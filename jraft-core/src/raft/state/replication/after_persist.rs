@@ -27,9 +27,9 @@ pub(crate) enum Deferred {
     AcknowledgeAppend(AppendAck),
     /// Sends this node's RequestVote messages.
     RequestVotes { term: Term, last_log: LogId },
-    /// Makes a completely written snapshot the current one. `installed` is true if it was received
-    /// from the leader.
-    PublishSnapshot { job_id: JobId, installed: bool },
+    /// Makes a completely written snapshot the current one. `is_from_leader` is true if it was
+    /// received from the leader.
+    PublishSnapshot { job_id: JobId, is_from_leader: bool },
     /// Removes the on-disk marker of an unfinished snapshot install, because the log now follows
     /// the snapshot without a gap.
     ClearInstallMarker(JobId),

@@ -115,7 +115,7 @@ impl BenchArgs {
 }
 
 const EXAMPLES: &str = "\
-Example: three processes on one machine, 64 proposals of 16 bytes, 10 seconds
+Example: run three local processes for 10 seconds, with 64 proposals of 16 bytes in flight
   P=127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083
   for i in 1 2 3; do
     jraft-bench --self 127.0.0.1:908$i --peers $P --data /tmp/bench/$i --sync true --inflight 64 --payload 16 &

@@ -41,7 +41,7 @@ pub(super) struct EngineState {
     written: usize,
     /// The indexes passed to `truncate_prefix` and `reset`.
     pub(super) compacted: Vec<LogIndex>,
-    pending_syncs: Vec<Durable>,
+    pending_syncs: Vec<SyncCallback>,
     /// Total number of fsyncs.
     sync_count: u64,
     closed: bool,
@@ -69,7 +69,7 @@ impl LogEngine for SlowEngine {
         Ok(OpenedLog::new(storage, reader, Recovered::empty()))
     }
 
-    fn sync(&mut self, done: Durable) {
+    fn sync(&mut self, done: SyncCallback) {
         let mut state = self.0.lock();
         state.sync_count += 1;
         state.pending_syncs.push(done);
@@ -193,7 +193,7 @@ fn reports_durable_only_after_fsync_completes() {
     write(&mut worker, 0, 2);
     assert_eq!(reported_events(&first).durable, []);
     let pending_syncs = std::mem::take(&mut engine.0.lock().pending_syncs);
-    pending_syncs.into_iter().for_each(Durable::ok);
+    pending_syncs.into_iter().for_each(SyncCallback::succeed);
     assert_eq!(reported_events(&first).durable, [WriteId(1), WriteId(2)]);
 }
 
@@ -370,7 +370,7 @@ fn sync_count_includes_meta_saves() {
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
     assert_eq!(worker.handle.fsync_count(), 2);
-    engine.0.lock().pending_syncs.drain(..).for_each(Durable::ok);
+    engine.0.lock().pending_syncs.drain(..).for_each(SyncCallback::succeed);
     (3..=5).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
     assert_eq!(worker.handle.fsync_count(), 5);
 }
@@ -454,14 +454,14 @@ pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
 
 /// A metadata storage whose saves stay pending until the test completes them.
 #[derive(Clone, Default)]
-struct SlowMeta(Arc<Mutex<Vec<(u64, Durable)>>>);
+struct SlowMeta(Arc<Mutex<Vec<(u64, SyncCallback)>>>);
 
 impl RaftMetaStorage for SlowMeta {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
         Ok(None)
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: Durable) {
+    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
         self.0.lock().push((meta.term.0, done));
     }
 }
@@ -493,7 +493,7 @@ fn meta_save_is_ordered_with_log_writes() {
         || (engine.0.lock().written, meta.0.lock().len(), reported_events(&inbox).durable);
     assert!(run.as_mut().poll(&mut context).is_pending());
     assert_eq!(progress(), (1, 0, vec![]), "the metadata save must wait for the fsync");
-    engine.0.lock().pending_syncs.remove(0).ok();
+    engine.0.lock().pending_syncs.remove(0).succeed();
     assert!(run.as_mut().poll(&mut context).is_pending());
     assert_eq!(
         progress(),
@@ -501,7 +501,7 @@ fn meta_save_is_ordered_with_log_writes() {
         "the next write must wait for the metadata save"
     );
     let (_, done) = meta.0.lock().remove(0);
-    done.ok();
+    done.succeed();
     assert!(run.as_mut().poll(&mut context).is_pending());
     assert_eq!(progress(), (2, 0, vec![WriteId(1), WriteId(2)]));
 }
