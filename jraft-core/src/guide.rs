@@ -15,6 +15,7 @@
 //! 13. [`threads`]: the threading model, blocking and cancellation
 //! 14. [`extending`]: custom requests, storage and transports
 //! 15. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
+//! 16. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -25,5 +26,5 @@ macro_rules! pages {
 
 pages! {
     first_node commands state time reading effects snapshots members upgrades testing
-    operating options threads extending from_sofajraft
+    operating options threads extending from_sofajraft guarantees
 }

@@ -289,6 +289,16 @@ pub trait LogStorage: Send + 'static {
     /// Returns [`StorageError::Full`] if the disk is full and the log is unchanged. Any other error
     /// stops the node.
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError>;
+
+    /// Makes later calls to [`LogEngine::open`] stop reporting [`Recovered::data_loss`]. The node
+    /// calls this once it has persisted the loss in its metadata, and before it appends to the log.
+    ///
+    /// # Errors
+    ///
+    /// Any error, such as [`StorageError::Io`], stops the node.
+    fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+        Ok(())
+    }
 }
 
 /// The reader for one group's log. It may be called from any thread, and must see every
@@ -349,6 +359,12 @@ pub struct Recovered {
     /// member reports a different number than before, the group knows that it has lost its data.
     /// The value is 0 if the storage does not outlive the process.
     pub incarnation: u64,
+    /// Set if entries that were once durable may be missing from the log, for example because a
+    /// file is corrupt. The text names the file and the problem. The other fields describe the
+    /// intact part of the log.
+    ///
+    /// The engine must report the loss at every open, until [`LogStorage::clear_data_loss`].
+    pub data_loss: Option<String>,
 }
 
 impl Default for Recovered {
@@ -367,6 +383,7 @@ impl Recovered {
             configurations: Vec::new(),
             bytes: 0,
             incarnation: 0,
+            data_loss: None,
         }
     }
 
