@@ -190,9 +190,16 @@ impl Member {
         self.node.inner().env.clock.wall().into()
     }
 
-    /// Generates a request ID from this member's wall clock, its origin and a counter.
+    /// Returns this member's estimate of the current group time, or its wall clock time if it has
+    /// no estimate yet.
+    pub(super) fn estimated_time(&self) -> GroupTime {
+        self.forwarding.clock.group_time(&self.node).unwrap_or_else(|| self.wall_time())
+    }
+
+    /// Generates a request ID from this member's estimate of the group time, its origin and a
+    /// counter.
     pub(super) fn new_request_id(&self) -> RequestId {
         let sequence = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
-        RequestId::new(self.wall_time(), self.forwarding.tracker.origin(), sequence as u16)
+        RequestId::new(self.estimated_time(), self.forwarding.tracker.origin(), sequence as u16)
     }
 }
