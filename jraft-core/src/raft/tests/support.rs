@@ -8,7 +8,6 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{RaftRequest, RaftResponse};
@@ -20,11 +19,11 @@ use tokio::sync::oneshot;
 
 use super::disk::{Disk, DiskImage};
 use super::invariants::{InvariantChecker, StateBeforeStep};
-use super::net::{Packet, Payload, connection_lost, dispatch_request};
+use super::net::{Packet, connection_lost, dispatch_request};
 use super::reads::PendingRead;
-use crate::closure::{AcceptedTask, Done, Outcome, Task};
+use crate::closure::{AcceptedTask, Outcome, Task};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, ReplyTo, Step, TimerKind};
+use crate::raft::state::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
 use crate::raft::state::ids::Version;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;

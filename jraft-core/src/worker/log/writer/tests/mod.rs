@@ -255,7 +255,7 @@ fn flush_suffices_when_sync_is_disabled() {
     write(&mut worker, 0, 1);
     assert_eq!(engine.flushes_and_pending_syncs(), (1, 1));
     let sync = engine.0.lock().pending_syncs.remove(0);
-    sync.ok();
+    sync.succeed();
     assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1)]);
     assert_eq!(reported_events(&flushed_inbox).durable, [WriteId(1), WriteId(2)]);
 }
@@ -556,7 +556,7 @@ fn meta_save_waits_for_fsync_despite_later_flush() {
         "the metadata save must wait for entry 1"
     );
     let sync = engine.0.lock().pending_syncs.remove(0);
-    sync.ok();
+    sync.succeed();
     assert!(save.poll(&mut context).is_ready());
     assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1), WriteId(2)]);
 }
