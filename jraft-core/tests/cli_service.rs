@@ -89,7 +89,7 @@ impl Fixture {
     /// Waits until `nodes` have applied `index`.
     async fn wait_until_applied(&self, nodes: &str, index: u64) {
         for address in nodes.split(',') {
-            self.node(address).watch().until(|status| status.applied.0 >= index).await;
+            self.node(address).watch().until(|status| status.applied.0 >= index).await.unwrap();
         }
     }
 

@@ -39,7 +39,8 @@ fn records_caller_of_leadership_transfer() {
             .await;
         node.watch()
             .until(|status| status.leader.as_ref().is_some_and(|leader| leader != node.id()))
-            .await;
+            .await
+            .unwrap();
         let records: Vec<_> =
             cluster.services.iter().flat_map(|service| service.node().recorder()).collect();
         // `explain` diagnoses each leader change in the records. Take the latest one.
@@ -61,7 +62,7 @@ fn busy_node_records_periodic_samples() {
         let builder = builder.in_memory(&Network::new()).options(test_options());
         let service = builder.start(Sum::default()).await.unwrap();
         let node = service.node();
-        node.watch().until(|status| status.leader.is_some()).await;
+        node.watch().until(|status| status.leader.is_some()).await.unwrap();
         let load = async {
             loop {
                 node.propose::<i64>(encode_number(1)).await.unwrap();

@@ -47,14 +47,14 @@ fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
             services.push(builder.start(StalledMachine(Arc::clone(&receiver))).await.unwrap());
         }
         let mut watch = services[0].node().watch();
-        let first = watch.until(|status| status.leader.is_some()).await.leader;
+        let first = watch.until(|status| status.leader.is_some()).await.unwrap().leader;
         let second = watch.until(|status| status.leader.is_some() && status.leader != first);
-        let second = second.await.leader;
+        let second = second.await.unwrap().leader;
         let position_of_peer =
             |peer| services.iter().position(|service| Some(service.node().id()) == peer).unwrap();
         let (first, second) = (position_of_peer(first.as_ref()), position_of_peer(second.as_ref()));
         let node = services[second].node();
-        node.watch().until(|status| status.role == Role::Leader).await;
+        node.watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
         lines.wait_for("method=on_leader_start elapsed_secs=5").await;
         services.swap_remove(first).shutdown().await;

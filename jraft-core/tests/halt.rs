@@ -147,7 +147,7 @@ fn short_timeout_options() -> NodeOptions {
 }
 
 async fn wait_for_status(node: &Node, predicate: impl FnMut(&NodeStatus) -> bool) -> NodeStatus {
-    node.watch().until(predicate).await
+    node.watch().until(predicate).await.unwrap()
 }
 
 /// Asserts that `call` is rejected immediately, with an error which reports that the member halted

@@ -24,7 +24,7 @@ fn builder(runtime: &Runtime, network: &Network) -> RaftGroupBuilder {
 }
 
 async fn wait_for_role(node: &Node, role: Role) {
-    node.watch().until(|status| status.role == role).await;
+    node.watch().until(|status| status.role == role).await.unwrap();
 }
 
 /// Blocks during shutdown until the test releases it.
@@ -144,7 +144,7 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
         wait_for_role(service.node(), Role::Leader).await;
         let proposals: Vec<_> =
             (0..60).map(|count| service.node().propose::<bool>(encode_number(count))).collect();
-        service.node().watch().until(|status| status.committed.0 > 60).await;
+        service.node().watch().until(|status| status.committed.0 > 60).await.unwrap();
         let node = service.node().clone();
         service.shutdown().await;
         let (mut applied, mut unknown) = (0, 0);

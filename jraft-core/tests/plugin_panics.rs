@@ -124,7 +124,7 @@ fn log_read_panic_stops_node() {
             builder.log_engine(&engine).meta_storage(meta.clone()).start(Sum::default())
         };
         let service = start().await.unwrap();
-        service.node().watch().until(|status| status.role == Role::Leader).await;
+        service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
         service.shutdown().await;
         // After the restart, the node reads its entries from the log to apply them again, and the

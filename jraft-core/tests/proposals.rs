@@ -165,7 +165,7 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
             let error = node.propose::<i64>(encode_number(command)).await.unwrap_err();
             let ProposeError::Unknown { status } = error else { panic!("{error}") };
             assert!(status.is(RaftError::ESTATEMACHINE), "{status}");
-            let node_status = node.watch().until(|status| status.halted.is_some()).await;
+            let node_status = node.watch().until(|status| status.halted.is_some()).await.unwrap();
             assert!(node_status.role.is_active() && node_status.error.is_none(), "{node_status:?}");
             assert_eq!(node_status.halted, Some(Halted::new(LogIndex(3), status)));
             assert_eq!(node_status.applied.0, 2, "the failed entry must not count as applied");
@@ -300,7 +300,7 @@ fn busy_callers_do_not_starve_event_loop() {
         for _ in 0..3 {
             sleep_ms(100).await;
             let committed = node.status().committed;
-            node.watch().until(|status| status.committed > committed).await;
+            node.watch().until(|status| status.committed > committed).await.unwrap();
         }
         stop.store(true, Ordering::Relaxed);
         callers.into_iter().for_each(|caller| caller.join().unwrap());
@@ -328,7 +328,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
         let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 8);
         let service = builder.start(BlockedMachine(resume_rx)).await.unwrap();
         let node = service.node();
-        node.watch().until(|status| status.role == Role::Leader).await;
+        node.watch().until(|status| status.role == Role::Leader).await.unwrap();
         node.apply(Task::new(encode_number(1))).unwrap();
         let completions = Arc::new(AtomicUsize::new(0));
         let mut accepted = 0;
@@ -349,7 +349,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
         }
         // Unblock the FSM worker. Capacity must become available, and every callback must run.
         drop(resume);
-        node.watch().until(|status| status.applied == status.committed).await;
+        node.watch().until(|status| status.applied == status.committed).await.unwrap();
         while apply_stale_task().is_err() {
             sleep_ms(1).await;
         }
@@ -374,10 +374,10 @@ fn failed_replay_suppresses_on_leader_start() {
             let events = Arc::clone(&machine.events);
             let service = start(machine).await.unwrap();
             if term == 1 {
-                service.node().watch().until(|status| status.role == Role::Leader).await;
+                service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
                 service.node().propose::<i64>(encode_number(FAIL)).await.unwrap_err();
             }
-            service.node().watch().until(|status| status.halted.is_some()).await;
+            service.node().watch().until(|status| status.halted.is_some()).await.unwrap();
             service.shutdown().await;
             let events = events.lock().unwrap().clone();
             let has_started = events.iter().any(|event| event.starts_with("leader of"));
@@ -472,10 +472,10 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
     for (group, amount) in [("left", 3), ("right", 4)] {
         let nodes = runtime.node_manager().nodes_of(&group.try_into().unwrap());
         assert_eq!(nodes.len(), peers.len());
-        let status = nodes[0].watch().until(|status| status.leader.is_some()).await;
+        let status = nodes[0].watch().until(|status| status.leader.is_some()).await.unwrap();
         let leader = nodes.iter().find(|node| Some(node.id()) == status.leader.as_ref());
         let leader = leader.expect("the leader must be a member");
-        leader.watch().until(|status| status.role == Role::Leader).await;
+        leader.watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(leader.propose::<i64>(encode_number(amount)).await.unwrap(), amount, "{group}");
     }
     // One group shuts down, and the other continues to use the port.
@@ -544,7 +544,7 @@ fn shutdown_does_not_wait_for_log_replay() {
             builder.log_engine(&engine).meta_storage(meta.clone())
         };
         let service = builder().start(Sum::default()).await.unwrap();
-        service.node().watch().until(|status| status.role == Role::Leader).await;
+        service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         let propose = |_| service.node().propose::<i64>(encode_number(1));
         let proposals: Vec<_> = (0..TASKS).map(propose).collect();
         for proposal in proposals {
@@ -561,7 +561,7 @@ fn shutdown_does_not_wait_for_log_replay() {
         drop(paused_rx);
         let node = service.node().clone();
         let release = async {
-            node.watch().until(|status| status.role == Role::Shutting).await;
+            node.watch().until(|status| status.role == Role::Shutting).await.unwrap();
             resume_tx.send(()).unwrap();
         };
         tokio::join!(service.shutdown(), release);

@@ -38,7 +38,7 @@ async fn start_with_unapplied_entry(
     let service = builder.start(SignalledMachine(signals)).await.unwrap();
     service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
     drop(service.node().propose::<()>(encode_number(1)));
-    service.node().watch().until(|status| status.committed == LogIndex(2)).await;
+    service.node().watch().until(|status| status.committed == LogIndex(2)).await.unwrap();
     (runtime, service, resume)
 }
 
@@ -95,7 +95,7 @@ fn lagging_node_rejects_reads() {
         let reason = service.node().read_index().await.unwrap_err();
         assert!(reason.to_string().contains("over maxReadIndexLag"), "{reason}");
         resume.send(true).unwrap();
-        service.node().watch().until(|status| status.applied == LogIndex(2)).await;
+        service.node().watch().until(|status| status.applied == LogIndex(2)).await.unwrap();
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
         runtime.shutdown().await;
     });

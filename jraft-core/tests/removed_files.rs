@@ -48,11 +48,11 @@ fn leader_stops_if_its_files_are_removed() {
             services.push(builder.start(Sum::default()).await.unwrap());
         }
         let mut watch = services[0].node().watch();
-        let leader = watch.until(|status| status.leader.is_some()).await.leader.unwrap();
+        let leader = watch.until(|status| status.leader.is_some()).await.unwrap().leader.unwrap();
         let leader_position =
             services.iter().position(|service| *service.node().id() == leader).unwrap();
         let node = services[leader_position].node();
-        node.watch().until(|status| status.role == Role::Leader).await;
+        node.watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
         removal_flags[leader_position].store(true, Ordering::SeqCst);
         // The node detects the removal without any write or request.
@@ -60,7 +60,8 @@ fn leader_stops_if_its_files_are_removed() {
         assert!(reason.is(RaftError::EIO) && reason.message().contains("were removed"), "{reason}");
         let mut watch = services[(leader_position + 1) % PEERS.len()].node().watch();
         let is_new_leader = |peer: &PeerId| *peer != leader;
-        let status = watch.until(|status| status.leader.as_ref().is_some_and(is_new_leader)).await;
+        let status =
+            watch.until(|status| status.leader.as_ref().is_some_and(is_new_leader)).await.unwrap();
         assert_ne!(status.role, Role::Error);
     });
 }

@@ -45,7 +45,7 @@ fn meta_storage(dir: &Path) -> FileMetaStorage {
 }
 
 async fn add(service: &RaftGroupService, amount: i64) -> i64 {
-    service.node().watch().until(|status| status.role == Role::Leader).await;
+    service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
     service.node().propose::<i64>(encode_number(amount)).await.unwrap()
 }
 

@@ -266,7 +266,7 @@ fn rejects_install_while_saving_snapshot() {
                 expected
             );
         }
-        follower.service.node().watch().until(|status| status.applied == next.index).await;
+        follower.service.node().watch().until(|status| status.applied == next.index).await.unwrap();
         let (pause, new) =
             (follower.machine.save_gate.block_next(), RemoteSnapshot::new(20, "twenty"));
         let install_during_save = async {
@@ -304,7 +304,7 @@ async fn halt_state_machine(follower: &Follower) -> LogId {
         last.index.0 += u64::from(text.is_some());
     }
     let mut watch = follower.service.node().watch();
-    let status = watch.until(|status| status.halted.is_some()).await;
+    let status = watch.until(|status| status.halted.is_some()).await.unwrap();
     assert_eq!((status.halted.unwrap().index.0, status.applied.0), (11, 10));
     last
 }
@@ -332,7 +332,7 @@ fn halted_node_loads_installed_snapshot_after_restart() {
                 matches!(response, Ok(RaftResponse::AppendEntries(response)) if response.success)
             );
         }
-        let status = node.watch().until(|status| status.committed.0 == 21).await;
+        let status = node.watch().until(|status| status.committed.0 == 21).await.unwrap();
         assert_eq!((status.snapshot.index.0, status.applied.0), (20, 10));
         assert_eq!(status.halted.map(|halted| halted.index.0), Some(11));
         assert_eq!(follower.text(), text_before);

@@ -322,7 +322,7 @@ impl LeaderFixture {
         let builder = builder.runtime(&runtime).options(options).data_dir(dir.path());
         let service =
             builder.rpc(Arc::new(transport.clone())).start(TextMachine::default()).await.unwrap();
-        service.node().watch().until(|status| status.role == Role::Leader).await;
+        service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         service.node().propose::<()>("secret").await.unwrap();
         service.node().snapshot().await.unwrap();
         Self { transport, service, installs, _runtime: runtime, _dir: dir }

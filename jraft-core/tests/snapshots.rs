@@ -258,7 +258,7 @@ impl StateMachine for UnloadableMachine {
 }
 
 async fn wait_for_leadership(service: &RaftGroupService) {
-    service.node().watch().until(|status| status.role == Role::Leader).await;
+    service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
 }
 
 #[test]

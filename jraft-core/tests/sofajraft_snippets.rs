@@ -134,7 +134,7 @@ fn documented_rust_equivalents_work() {
         // The response can arrive before the node publishes its new applied index, so wait for that
         // index.
         let last_index = second_service.node().status().last_log.index;
-        second_service.node().watch().until(|status| status.applied == last_index).await;
+        second_service.node().watch().until(|status| status.applied == last_index).await.unwrap();
         assert_eq!(response, UserMessage::new("demo.Added", last_index.to_string()));
         assert!(second_service.node().is_leader());
         runtime.shutdown().await;

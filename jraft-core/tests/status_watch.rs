@@ -189,8 +189,8 @@ fn leader_watch_is_not_woken_by_appends() {
             .unwrap();
         let node = service.node();
         let (mut leader_watch, mut full_watch) = (node.watch_leader(), node.watch());
-        leader_watch.until(|status| status.role == Role::Leader).await;
-        full_watch.until(|status| status.role == Role::Leader).await;
+        leader_watch.until(|status| status.role == Role::Leader).await.unwrap();
+        full_watch.until(|status| status.role == Role::Leader).await.unwrap();
         let mut leader_change = Box::pin(leader_watch.changed());
         assert!(poll_once(leader_change.as_mut()).is_pending());
         node.propose::<i64>(encode_number(1)).await.unwrap();
@@ -198,7 +198,7 @@ fn leader_watch_is_not_woken_by_appends() {
         assert!(poll_once(leader_change.as_mut()).is_pending());
         service.shutdown().await;
         // Roles are ordered, so this means that the node is shutting down or has shut down.
-        assert!(leader_change.await.role >= Role::Shutting);
+        assert!(leader_change.await.unwrap().role >= Role::Shutting);
     });
 }
 
@@ -250,7 +250,7 @@ fn role_changes_are_logged_with_terms_and_reason() {
             RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
         let builder = builder.runtime(&runtime()).logger(logger).in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.unwrap();
-        service.node().watch().until(|status| status.role == Role::Leader).await;
+        service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         service.shutdown().await;
         let lines = lines.0.lock().unwrap().clone();
         for expected in [
@@ -289,7 +289,7 @@ fn blocked_logger_stalls_neither_node_nor_shutdown() {
             RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
         let builder = builder.logger(logger).in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.unwrap();
-        service.node().watch().until(|status| status.role == Role::Leader).await;
+        service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
         service.shutdown().await;
     });

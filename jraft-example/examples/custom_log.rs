@@ -147,7 +147,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .meta_storage(MemoryMetaStorage::new())
         .start(LineCounter::default())
         .await?;
-    service.node().watch().until(|status| status.leader.is_some()).await;
+    service.node().watch().until(|status| status.leader.is_some()).await?;
     for line in ["one", "two", "three"] {
         let count: usize = service.node().propose(line).await?;
         println!("{line} is line {count}");

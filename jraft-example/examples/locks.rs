@@ -21,7 +21,11 @@
 //!
 //! **Retries.** A client that gets no response retries with the same `Idempotency-Key` header, a
 //! version 7 UUID. The request is applied at most once.
-#![allow(clippy::print_stdout, reason = "examples print their results")]
+#![allow(
+    clippy::print_stdout,
+    clippy::disallowed_methods,
+    reason = "examples print their results and are not node code"
+)]
 
 use std::{collections::BTreeMap, env::args, error::Error, time::Duration};
 
@@ -151,19 +155,22 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&http).await?;
     println!("listening on http://{http}");
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
-    let shutdown_signal = async move {
-        tokio::select! {
-            _ = tokio::signal::ctrl_c() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let (stop_server, server_stop) = tokio::sync::oneshot::channel::<()>();
+    let server = axum::serve(listener, routes).with_graceful_shutdown(async {
+        server_stop.await.ok();
+    });
+    let server = tokio::spawn(server.into_future());
     tokio::select! {
-        // A graceful shutdown lets the HTTP requests in flight complete.
-        result = async { axum::serve(listener, routes).with_graceful_shutdown(shutdown_signal).await } => result?,
         error = service.stopped() => return Err(error.into()),
+        _ = tokio::signal::ctrl_c() => {}
+        _ = terminate.recv() => {}
     }
-    // A leader transfers leadership before it exits, so clients see no errors.
+    // Stop the node first: a leader transfers leadership, and clients that wait for a lock get 503
+    // and can retry on another member. Otherwise they would keep the HTTP server running.
     service.shutdown().await;
+    drop(stop_server);
+    // Let the last responses be sent, but do not wait for a client that has stalled.
+    tokio::time::timeout(Duration::from_secs(5), server).await.ok();
     Ok(())
 }
 

@@ -17,7 +17,7 @@
 
 use std::{collections::BTreeMap, env::args, error::Error, io::stdin};
 
-use jraft_core::{App, AppHandle, RaftGroupService};
+use jraft_core::{App, AppHandle, RaftGroupService, Rejection};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
@@ -52,8 +52,14 @@ impl App for Shop {
 /// Sends pending emails. Spawned on every member, but active only on the leader.
 async fn send_emails(shop: AppHandle<Shop>) {
     let send_all = |_term| async {
-        // `wait_for` waits until `next_email` returns `Some` for the replicated state.
-        while let Ok((order, text)) = shop.wait_for(next_email).await {
+        loop {
+            // `wait_for` waits until `next_email` returns `Some` for the replicated state.
+            let (order, text) = match shop.wait_for(next_email).await {
+                Ok(email) => email,
+                // This node may still be the leader, so it must keep sending.
+                Err(Rejection::Timeout(_)) => continue,
+                Err(_) => return,
+            };
             // An email can be sent more than once: if the leader crashes before `Sent` commits, the
             // next leader sends it again. The receiver can deduplicate by order number.
             println!("email {order}: {text}");

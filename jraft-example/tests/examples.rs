@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use jraft_core::{GroupTime, RequestId};
 use jraft_example::{cluster::reserve_ports, real_time};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
@@ -252,7 +253,10 @@ async fn locks_expire_and_retries_are_idempotent() {
     let start = |me: &String| HttpMember::start("locks", me, &peers.join(","), dir.path());
     let mut members: Vec<HttpMember> = peers.iter().map(start).collect();
 
-    let key = "Idempotency-Key: 01939c3e-6b00-7abc-8def-0123456789ab\r\n";
+    #[expect(clippy::disallowed_methods, reason = "a client takes its IDs from its own clock")]
+    let now = u128::from(GroupTime::from(std::time::SystemTime::now()).0);
+    let id = RequestId::try_from(now << 80 | 7 << 76 | 2 << 62).unwrap();
+    let key = &format!("Idempotency-Key: {id}\r\n");
     // The path is `/locks/NAME/OWNER/SECONDS`.
     let alice = members[0].send_with_headers(key, "PUT /locks/printer/alice/600", "").await;
     assert!(alice.0 == 200 && alice.1.starts_with("token "), "{alice:?}");
@@ -277,6 +281,27 @@ async fn locks_expire_and_retries_are_idempotent() {
     assert!(invalid_key.0 == 400 && invalid_key.1.contains("not a UUID"), "{invalid_key:?}");
     let reused_key = members[0].send_with_headers(key, "PUT /locks/printer/dora/600", "").await;
     assert!(reused_key.0 == 400 && reused_key.1.contains("needs its own ID"), "{reused_key:?}");
+}
+
+#[tokio::test]
+async fn locks_exits_on_sigterm_while_client_waits() {
+    let dir = tempfile::tempdir().unwrap();
+    let me = free_address();
+    let mut member = HttpMember::start("locks", &me, &me, dir.path());
+    assert_eq!(member.send("PUT /locks/printer/alice/600", "").await.0, 200);
+    let mut waiting = TcpStream::connect(&member.http_address).await.unwrap();
+    waiting.write_all(b"GET /free/printer HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+    // The server has one more request to accept and to commit, and reads the first one meanwhile.
+    assert_eq!(member.send("PUT /locks/scanner/alice/600", "").await.0, 200);
+    let pid = member.child.id().unwrap().to_string();
+    let kill = Command::new("sh").args(["-c", "kill -TERM $0", &pid]).status();
+    assert!(kill.await.unwrap().success());
+    let exit = real_time::timeout(Duration::from_secs(30), member.child.wait()).await;
+    assert!(exit.expect("the member must exit").unwrap().success());
+    let mut response = String::new();
+    // On an overloaded machine, the server may close the connection before it reads the request.
+    let is_closed = waiting.read_to_string(&mut response).await.is_err() || response.is_empty();
+    assert!(is_closed || response.starts_with("HTTP/1.1 503"), "{response}");
 }
 
 #[tokio::test]

@@ -51,7 +51,7 @@ fn overloaded_node_completes_every_task() {
     // `me` is both the node's address and the whole initial configuration.
     let (service, history) = cluster::start(&world, GROUP, &me, &me, dir.path(), &options).unwrap();
     let node = service.node();
-    world.block_on(node.watch().until(|status| status.role == Role::Leader));
+    world.block_on(node.watch().until(|status| status.role == Role::Leader)).unwrap();
     let (completed, committed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     for number in 0..10_i64 {
         let (completed, committed) = (Arc::clone(&completed), Arc::clone(&committed));
@@ -86,7 +86,7 @@ fn single_node_group_commits() {
     // `me` is both the node's address and the whole initial configuration.
     let (service, history) =
         cluster::start(&world, GROUP, &me, &me, dir.path(), &test_options()).unwrap();
-    world.block_on(service.node().watch().until(|status| status.role == Role::Leader));
+    world.block_on(service.node().watch().until(|status| status.role == Role::Leader)).unwrap();
     for number in 0..10_i64 {
         let reply = service.node().propose::<usize>(number.to_be_bytes().to_vec());
         // The state machine replies with the number of commands that it has applied.

@@ -65,7 +65,7 @@ fn old_addition_halts_counter() {
         let no_snapshot = None;
         write_old_data(&world, dir.path(), no_snapshot).await;
         let service = builder(&world, dir.path()).start_app(Counter::default()).await.unwrap();
-        let status = service.node().watch().until(|status| status.halted.is_some()).await;
+        let status = service.node().watch().until(|status| status.halted.is_some()).await.unwrap();
         let reason = status.halted.expect("the state machine must halt").reason.to_string();
         assert!(reason.contains("22 trailing bytes after the value"), "{reason}");
         service.shutdown().await;

@@ -152,10 +152,7 @@ fn detects_system_clock_access() {
 fn clients_can_use_tokio_time_and_tasks() {
     let sim = Sim::client(Bank::default, |bank, _| async move {
         let started_at = Instant::now();
-        let account_0_opened = bank.wait_for(|bank| bank.0.contains_key(&0).then_some(()));
-        timeout(Duration::from_millis(30), account_0_opened)
-            .await
-            .expect_err("the wait for account 0 must time out");
+        timeout(Duration::from_millis(30), std::future::pending::<()>()).await.unwrap_err();
         let elapsed = started_at.elapsed();
         assert!((30..35).contains(&elapsed.as_millis()), "{elapsed:?}");
         let task = tokio::spawn(async move {

@@ -101,8 +101,8 @@ impl<A: App> AppHandle<A> {
     /// Proposes a command with an idempotency key.
     ///
     /// The command is applied at most once. A retry with the same `id`, on any member and after any
-    /// restart, returns the original reply. The group keeps the last 262,144 IDs. It keeps a reply
-    /// only if the reply is at most 64 KiB.
+    /// restart, returns the original reply. The group keeps an ID for ten minutes from its creation
+    /// time, unless 262,144 newer IDs arrive first. It keeps replies of up to 64 KiB.
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):
@@ -111,6 +111,7 @@ impl<A: App> AppHandle<A> {
     /// - [`ProposeError::RequestIdReused`]: a different command has used `id`. This one is not
     ///   applied.
     /// - [`ProposeError::Unknown`] with `ESTALE`: `id` is older than every ID that the group keeps.
+    /// - [`ProposeError::Rejected`] with `EINVAL`: `id` is too far ahead of the group time.
     ///
     /// # Examples
     ///

@@ -1,9 +1,6 @@
 //! Linearizable, read-your-writes and stale reads of an `App`.
 
-use std::time::Duration;
-
-use jraft_spi::{LogIndex, RaftError, Status};
-use tokio::sync::oneshot;
+use jraft_spi::{LogIndex, Status};
 
 use super::state::TryReadError;
 use super::{App, AppHandle};
@@ -31,7 +28,7 @@ impl<A: App> AppHandle<A> {
     /// another read.
     ///
     /// # Cancel safety
-    /// Cancel safe, but `f` may still run after the future is dropped.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn read<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -69,7 +66,7 @@ impl<A: App> AppHandle<A> {
     /// an error of [`Self::read_local`].
     ///
     /// # Cancel safety
-    /// Cancel safe, but `f` may still run after the future is dropped.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn read_after<T: Send + 'static>(
         &self,
         index: LogIndex,
@@ -79,18 +76,7 @@ impl<A: App> AppHandle<A> {
             return self.read_local(f).await;
         }
         self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        let shared = self.node().inner();
-        let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-        let timeout_elapsed = shared.env.sleep(timeout);
-        tokio::select! {
-            biased;
-            result = self.read_when_applied(index, f) => result.map_err(|error| self.rejection(error)),
-            () = timeout_elapsed => {
-                let applied = self.node().applied();
-                let message = format!("{} has not applied entry {index} yet (applied index {applied})", self.node().id());
-                Err(Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message)))
-            }
-        }
+        self.read_when_applied(index, f).await
     }
 
     /// Runs `f` on this node's current state, which may be stale.
@@ -108,12 +94,12 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the state machine has
-    /// [halted](crate::status::NodeStatus::halted), or if called from within [`App::apply`] or
-    /// another read.
+    /// Returns a [`Rejection`] if the state machine has [halted](crate::status::NodeStatus::halted)
+    /// or stays busy for `rpc_default_timeout`, or if called from within [`App::apply`] or another
+    /// read.
     ///
     /// # Cancel safety
-    /// Cancel safe, but `f` may still run after the future is dropped.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn read_local<T: Send + 'static>(
         &self,
         f: impl FnOnce(&A) -> T + Send + 'static,
@@ -133,12 +119,11 @@ impl<A: App> AppHandle<A> {
         if let Some(error) = self.node().inner().view.halt_reason() {
             return Err(self.rejection(error));
         }
-        let result = match self.state.try_read(f) {
+        match self.state.try_read(f) {
             Err(TryReadError::Locked(f)) => self.read_when_applied(index, f).await,
-            Err(TryReadError::Rejected(error)) => Err(error),
+            Err(TryReadError::Rejected(error)) => Err(self.rejection(error)),
             Ok(result) => Ok(result),
-        };
-        result.map_err(|error| self.rejection(error))
+        }
     }
 
     pub(super) fn rejection(&self, error: Status) -> Rejection {
@@ -146,24 +131,13 @@ impl<A: App> AppHandle<A> {
     }
 
     /// Runs `f` on the state machine's worker, once this node has applied the entry at `index`.
-    pub(super) async fn read_when_applied<T: Send + 'static>(
+    async fn read_when_applied<T: Send + 'static>(
         &self,
         index: LogIndex,
         f: impl FnOnce(&A) -> T + Send + 'static,
-    ) -> Result<T, Status> {
-        let (sender, result) = oneshot::channel();
-        let state = self.state.clone();
-        self.node().when_applied(index, move |wait_result| {
-            // `wait_result` is an error if the entry will never be applied. Sending fails if the
-            // caller has dropped its future, which is harmless.
-            drop(sender.send(wait_result.and_then(|()| state.lock().read(f))));
-        });
-        let on_dropped = |_| {
-            Err(Status::new(
-                RaftError::ESHUTDOWN,
-                "the node has stopped, or the read closure panicked",
-            ))
-        };
-        result.await.unwrap_or_else(on_dropped)
+    ) -> Result<T, Rejection> {
+        let (shared, state) = (self.node().inner(), self.state.clone());
+        let query = move || state.lock().read(f);
+        shared.query_when_applied(index, shared.read_limit(), query).result().await
     }
 }

@@ -12,8 +12,12 @@ impl<A: App> AppHandle<A> {
     /// Waits until `f` returns `Some` for this node's state, and returns that value.
     ///
     /// This suits long polls and watches: `f` runs once at the start and again after each batch of
-    /// commands. If this node has already returned the reply to a command, the state that `f` sees
-    /// includes that command. The wait continues across snapshot installation.
+    /// commands. The first call is a linearizable [`read`](Self::read), so `f` never sees a state
+    /// that lacks a command acknowledged before the wait started. The wait continues across
+    /// elections and snapshot installation.
+    ///
+    /// The wait has no timeout, but fails if this member cannot follow the log. To detect that, a
+    /// member with waiting calls performs one linearizable read per election timeout.
     ///
     /// Keep `f` short, because no command is applied while it runs. To serve thousands of watchers,
     /// use one `wait_for` and fan out the result.
@@ -29,30 +33,22 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the node stops, its state machine has halted, or the call is made
-    /// from within [`App::apply`] or the closure of a read.
+    /// - [`Rejection::Timeout`]: this member has had no leader, or has lagged behind its leader,
+    ///   for `rpc_default_timeout`. Retry, preferably on another member.
+    /// - [`Rejection::NotMember`]: this node was removed from the group, or is not added yet.
+    /// - [`Rejection::ShuttingDown`] or [`Rejection::Failed`]: the node has stopped, or its state
+    ///   machine has halted.
+    /// - [`Rejection::Invalid`]: the call was made from within [`App::apply`] or a read.
     ///
     /// # Cancel safety
-    /// Cancel safe, but `f` may run once more after the future is dropped.
+    /// Cancel safe. Dropping the future drops `f`, unless the state machine is about to run it.
     pub async fn wait_for<T: Send + 'static>(
         &self,
         mut f: impl FnMut(&A) -> Option<T> + Send + 'static,
     ) -> Result<T, Rejection> {
-        // A follower may return the leader's reply to a command before it has applied that command
-        // itself. Delay the first call of `f` until it has.
-        let mut next_index = self.raw.last_replied_index();
         self.state.check_not_reentrant().map_err(|error| self.rejection(error))?;
-        loop {
-            let node = self.node().clone();
-            let query = move |app: &A| (f(app), f, node.applied());
-            let result = self.read_when_applied(next_index, query).await;
-            let (value, predicate, applied) = result.map_err(|error| self.rejection(error))?;
-            if let Some(value) = value {
-                return Ok(value);
-            }
-            f = predicate;
-            next_index = applied.next();
-        }
+        let state = self.state.clone();
+        self.raw.watch_state(move || state.lock().read(&mut f)).await
     }
 
     /// Runs a future each time this node becomes leader.
@@ -87,18 +83,24 @@ impl<A: App> AppHandle<A> {
     ) -> Status {
         let mut watch = self.node().watch();
         loop {
-            let status = watch.until(|node| is_active_leader(node) || has_stopped(node.role)).await;
+            let is_due = |node: &NodeStatus| is_active_leader(node) || has_stopped(node.role);
+            let status = watch.until_or_shutdown(is_due).await;
             if has_stopped(status.role) {
                 let shut_down = || Status::new(RaftError::ESHUTDOWN, "the node has shut down");
                 return status.error.unwrap_or_else(shut_down);
             }
-            // A new leader may not yet have applied its predecessor's commands. An empty
-            // linearizable read waits until it has.
-            if self.read(|_| ()).await.is_err() {
-                continue;
+            // A new leader may not yet have applied its predecessor's commands.
+            match self.raw.confirm_following().await {
+                Ok(_) => {}
+                Err(Rejection::Timeout(_)) => continue,
+                // The error is final, but the status may not show its cause yet.
+                Err(_) => {
+                    drop(watch.changed().await);
+                    continue;
+                }
             }
-            let leadership_lost =
-                watch.until(|node| has_lost_leadership(node) || node.term != status.term);
+            let leadership_lost = watch
+                .until_or_shutdown(|node| has_lost_leadership(node) || node.term != status.term);
             tokio::pin!(leadership_lost);
             tokio::select! {
                 biased;

@@ -1,17 +1,42 @@
 //! The dedup table, which makes requests with a [`RequestId`] idempotent.
 //!
-//! The table is part of the replicated state. When it is full, every member evicts the smallest ID,
-//! which is the oldest because IDs start with their creation time. Eviction reads no clock, so all
-//! members hold the same IDs. The greatest evicted ID is the *horizon*. A request whose ID is at or
-//! below the horizon is never applied, because it may have been applied before.
+//! The table is part of the replicated state, so its decisions depend only on the log. IDs start
+//! with their creation time, and the table always evicts the smallest one. The greatest evicted ID
+//! is the *horizon*. A request whose ID is at or below the horizon is never applied, because it may
+//! have been applied before.
+//!
+//! The table evicts an ID when it is full. Two *time limits* take effect at the log entry that
+//! records protocol version [`TIME_LIMITS_VERSION`]. Older binaries do not have them, so they must
+//! not apply to earlier entries, even during a replay.
+//!
+//! - An ID is evicted once it is [`RETENTION`] older than the group time.
+//! - *Future IDs*, which are more than [`MAX_HORIZON_LEAD`] ahead of the group time, may fill only
+//!   a quarter of the table. The smallest ID of a full table is therefore not a future ID, and the
+//!   horizon cannot move far enough ahead to reject other clients' requests for long.
+//!
+//! Fingerprints and replies determine only the response to a duplicate, which is never applied.
+//! They may therefore differ between members.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_spi::{LogIndex, RaftError, Status};
+use jraft_spi::{LogEntry, LogIndex, RaftError, Status};
 
 use super::command_result::CommandResult;
 use super::request_id::RequestId;
+use crate::fsm::GroupTime;
+
+/// The protocol version that introduced the time limits, and fingerprints in snapshots.
+pub(super) const TIME_LIMITS_VERSION: u32 = 3;
+/// How far the horizon may be ahead of the group time.
+const MAX_HORIZON_LEAD: Duration = Duration::from_secs(5);
+/// The minimum age of an ID that is evicted from a table that is not full.
+const RETENTION: Duration = Duration::from_secs(600);
+/// IDs that were created within the same minute expire together, so that an idle group appends at
+/// most one entry per minute to evict them.
+const EXPIRY_STEP_MS: u64 = 60_000;
 
 /// Returns the capacity of the table. It must never change between versions, because members with
 /// different capacities would evict different requests and diverge.
@@ -52,63 +77,142 @@ pub(super) struct DedupTable {
     /// The greatest request ID whose reply was evicted. No replies are stored for IDs up to this
     /// one.
     last_evicted_reply: Option<RequestId>,
+    /// The group time at the last applied entry.
+    time: GroupTime,
+    has_time_limits: bool,
+    /// The number of future IDs.
+    future_ids: usize,
+    /// The total size of the stored replies of future IDs.
+    future_reply_bytes: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 struct DedupEntry {
     index: LogIndex,
-    /// The command's [`fingerprint`]. `None` if the entry was loaded from a snapshot, which stores
-    /// no fingerprints.
-    command_hash: Option<u32>,
+    /// `None` if the entry was loaded from a snapshot that stores no fingerprints.
+    fingerprint: Option<Fingerprint>,
     reply: Option<Box<[u8]>>,
 }
 
-/// Returns a hash of an encoded command. The hash ignores the order of the bytes, so a retry still
-/// matches if a `HashMap` in the command is encoded in a different order.
-pub(super) fn fingerprint(command: &[u8]) -> u32 {
-    let mix = |byte: &u8| (u32::from(*byte) + 1).wrapping_mul(0x9e37_79b1).rotate_left(13);
-    let mix = |byte: &u8| mix(byte).wrapping_mul(mix(byte) | 1);
-    command.iter().map(mix).fold(0, u32::wrapping_add)
+impl DedupEntry {
+    fn reply_len(&self) -> usize {
+        self.reply.as_ref().map_or(0, |reply| reply.len())
+    }
+}
+
+/// A hash of an encoded command. Snapshots store it, so the function must not change.
+pub(super) type Fingerprint = NonZeroU64;
+
+pub(super) fn fingerprint(command: &[u8]) -> Fingerprint {
+    // This CRC ignores leading zero bytes, so add the length.
+    let hash = LogEntry::data_checksum(command).wrapping_add(command.len() as u64);
+    NonZeroU64::new(hash).unwrap_or(NonZeroU64::MAX)
+}
+
+/// Returns the group time at which `id` expires.
+fn expiry(id: RequestId) -> GroupTime {
+    GroupTime((id.created_at().0 / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS) + RETENTION
 }
 
 impl DedupTable {
-    /// Returns the result for a request that was or may have been applied, or `None` if it is new.
-    /// `command_hash` is the command's [`fingerprint`].
-    pub(super) fn lookup(&self, id: RequestId, command_hash: u32) -> Option<CommandResult> {
+    /// Returns the result of a request that must not be applied, or `None` if it may be applied.
+    pub(super) fn lookup(&self, id: RequestId, fingerprint: Fingerprint) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
-            return Some(CommandResult::Unknown(evicted_error(id, horizon)));
+            return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
-        let DedupEntry { index, command_hash: stored_hash, reply } = self.requests.get(&id)?;
-        if stored_hash.is_some_and(|stored_hash| stored_hash != command_hash) {
-            return Some(CommandResult::IdReused(*index));
+        let Some(entry) = self.requests.get(&id) else {
+            let has_no_room =
+                self.has_time_limits && self.future_ids >= max_requests() / 4 && self.is_future(id);
+            return has_no_room.then(|| CommandResult::Rejected(self.future_id_error(id)));
+        };
+        if entry.fingerprint.is_some_and(|stored| stored != fingerprint) {
+            return Some(CommandResult::IdReused(entry.index));
         }
-        Some(match reply {
-            Some(reply) => CommandResult::Committed(*index, Bytes::copy_from_slice(reply)),
-            None => CommandResult::ReplyEvicted(*index),
+        Some(match &entry.reply {
+            Some(reply) => CommandResult::Committed(entry.index, Bytes::copy_from_slice(reply)),
+            None => CommandResult::ReplyEvicted(entry.index),
         })
     }
 
-    /// Records that a request is applied at `index`, and evicts the oldest request if the table is
-    /// full.
-    pub(super) fn insert(&mut self, id: RequestId, index: LogIndex, command_hash: Option<u32>) {
-        self.requests.insert(id, DedupEntry { index, command_hash, reply: None });
-        if self.requests.len() > max_requests()
-            && let Some((oldest, entry)) = self.requests.pop_first()
-        {
-            self.reply_bytes -= entry.reply.map_or(0, |reply| reply.len());
-            self.horizon = Some(oldest);
+    /// Records that a new request is applied at `index`, and evicts the oldest request if the table
+    /// is full.
+    pub(super) fn insert(
+        &mut self,
+        id: RequestId,
+        index: LogIndex,
+        fingerprint: Option<Fingerprint>,
+    ) {
+        self.requests.insert(id, DedupEntry { index, fingerprint, reply: None });
+        self.future_ids += usize::from(self.is_future(id));
+        if self.requests.len() > max_requests() {
+            self.evict_oldest();
         }
     }
 
+    fn evict_oldest(&mut self) {
+        let Some((oldest, entry)) = self.requests.pop_first() else { return };
+        self.reply_bytes -= entry.reply_len();
+        if self.is_future(oldest) {
+            self.future_ids -= 1;
+            self.future_reply_bytes -= entry.reply_len();
+        }
+        self.horizon = Some(oldest);
+    }
+
+    /// Enables the time limits for all later entries.
+    pub(super) const fn enable_time_limits(&mut self) {
+        self.has_time_limits = true;
+    }
+
+    /// Advances the group time, and evicts the IDs that have expired.
+    pub(super) fn advance_time(&mut self, time: GroupTime) {
+        let old_first_future_id = self.first_future_id();
+        self.time = self.time.max(time);
+        if self.future_ids > 0 {
+            for (_, entry) in self.requests.range(old_first_future_id..self.first_future_id()) {
+                self.future_ids -= 1;
+                self.future_reply_bytes -= entry.reply_len();
+            }
+        }
+        while self.next_expiry().is_some_and(|expiry| expiry <= time) {
+            self.evict_oldest();
+        }
+    }
+
+    fn next_expiry(&self) -> Option<GroupTime> {
+        let (oldest, _) = self.requests.first_key_value().filter(|_| self.has_time_limits)?;
+        Some(expiry(*oldest))
+    }
+
+    /// Returns the group time at which [`Self::advance_time`] will next evict an ID.
+    pub(super) fn wake_at(&self) -> Option<GroupTime> {
+        // An ID that had already expired when it was inserted is evicted when the time advances.
+        Some(self.next_expiry()?.max(self.time + Duration::from_millis(1)))
+    }
+
+    fn first_future_id(&self) -> RequestId {
+        RequestId::first_after(self.time + MAX_HORIZON_LEAD)
+    }
+
+    fn is_future(&self, id: RequestId) -> bool {
+        id >= self.first_future_id()
+    }
+
     /// Stores the reply to a request, within the size limits.
+    ///
+    /// Future IDs may use a quarter of the space. Their replies therefore never have to be evicted,
+    /// which would prevent the replies of all smaller IDs from being stored.
     pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_evicted = self.last_evicted_reply.is_some_and(|last| id <= last);
-        if is_evicted || reply.len() > MAX_REPLY_LEN {
+        let future_bytes = if self.is_future(id) { reply.len() } else { 0 };
+        let has_room = self.future_reply_bytes + future_bytes <= max_reply_bytes() / 4;
+        if is_evicted || !has_room || reply.len() > MAX_REPLY_LEN {
             return;
         }
         let Some(entry) = self.requests.get_mut(&id) else { return };
         entry.reply = Some(reply.into());
         self.reply_bytes += reply.len();
+        self.future_reply_bytes += future_bytes;
         if self.reply_bytes > max_reply_bytes() {
             self.evict_replies();
         }
@@ -127,19 +231,23 @@ impl DedupTable {
         }
     }
 
-    /// Appends the snapshot encoding: the horizon (16 bytes, zero if none), then
-    /// `id, index u64, length u32, reply` for each request. A length of `u32::MAX` marks a reply
-    /// that is not stored.
+    /// Appends the encoding: the horizon (16 bytes, zero if none), then
+    /// `id, index u64, [fingerprint u64], length u32, reply` for each request. A fingerprint of 0
+    /// is unknown, and a length of `u32::MAX` marks a reply that is not stored. Fingerprints are
+    /// present only if the time limits are enabled.
     ///
-    /// `with_replies` is `false` when the table is hashed to compare the members' states. Members
-    /// may store different replies, whereas the rest of the table is identical on all of them.
+    /// `with_replies` is `false` when the table is hashed to compare the members' states. Replies
+    /// and fingerprints are then omitted, because only the rest is identical on all members.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
-        const ENTRY_HEADER_LEN: usize = 16 + 8 + 4;
-        bytes.reserve(16 + self.requests.len() * ENTRY_HEADER_LEN + self.reply_bytes);
+        const MAX_ENTRY_HEADER_LEN: usize = 16 + 8 + 8 + 4;
+        bytes.reserve(16 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
-        for (id, DedupEntry { index, reply, .. }) in &self.requests {
+        for (id, DedupEntry { index, fingerprint, reply }) in &self.requests {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&index.0.to_be_bytes());
+            if with_replies && self.has_time_limits {
+                bytes.extend_from_slice(&fingerprint.map_or(0, NonZeroU64::get).to_be_bytes());
+            }
             let reply = reply.as_ref().filter(|_| with_replies);
             let len = reply.map_or(u32::MAX, |reply| reply.len() as u32);
             bytes.extend_from_slice(&len.to_be_bytes());
@@ -147,8 +255,9 @@ impl DedupTable {
         }
     }
 
-    /// Decodes a table. Returns `None` if `bytes` is truncated.
-    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    /// Decodes a table that was encoded with replies at group time `time`. Returns `None` if
+    /// `bytes` is truncated or its IDs are not in ascending order.
+    pub(super) fn decode(mut bytes: &[u8], time: GroupTime, has_time_limits: bool) -> Option<Self> {
         fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
             let (first, rest) = bytes.split_first_chunk()?;
             *bytes = rest;
@@ -156,12 +265,16 @@ impl DedupTable {
         }
         let horizon = take(&mut bytes)?;
         let horizon = (horizon != [0; 16]).then(|| RequestId::from_bytes(horizon));
-        let mut dedup = Self { horizon, ..Self::default() };
+        let mut dedup = Self { horizon, time, has_time_limits, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
+            if dedup.requests.last_key_value().is_some_and(|(last, _)| id <= *last) {
+                return None;
+            }
             let index = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
+            let fingerprint = if has_time_limits { take(&mut bytes)? } else { [0; 8] };
             let len = u32::from_be_bytes(take(&mut bytes)?);
-            dedup.insert(id, index, /* command_hash */ None);
+            dedup.insert(id, index, NonZeroU64::new(u64::from_be_bytes(fingerprint)));
             if len != u32::MAX {
                 let (reply, rest) = bytes.split_at_checked(usize::try_from(len).ok()?)?;
                 dedup.store_reply(id, reply);
@@ -170,39 +283,50 @@ impl DedupTable {
         }
         Some(dedup)
     }
-}
 
-fn evicted_error(id: RequestId, horizon: RequestId) -> Status {
-    let age = horizon.duration_since(id);
-    let message = format!(
-        "request {id} is {age:?} older than the oldest request in the dedup table: it may \
-         or may not have been applied"
-    );
-    Status::new(RaftError::ESTALE, message)
+    fn evicted_error(&self, id: RequestId, horizon: RequestId) -> Status {
+        let message = format!(
+            "request {id} may or may not have been applied: it was created at {}, and the group no \
+             longer stores the IDs up to {}; the group time is {}",
+            id.created_at(),
+            horizon.created_at(),
+            self.time
+        );
+        Status::new(RaftError::ESTALE, message)
+    }
+
+    fn future_id_error(&self, id: RequestId) -> Status {
+        let message = format!(
+            "{}, and the group stores too many IDs that are more than {MAX_HORIZON_LEAD:?} ahead",
+            id.describe_lead(self.time)
+        );
+        Status::new(RaftError::EINVAL, message)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fsm::GroupTime;
+
+    const HASH: Fingerprint = NonZeroU64::MIN;
 
     fn id(number: u64) -> RequestId {
         RequestId::new(GroupTime(number), /* origin */ 1, /* counter */ 0)
     }
 
-    /// Returns a table with a request for each of `ids`. All have the command hash 0 and this
-    /// `reply`.
+    /// Returns a table with a request for each of `ids`. All have the fingerprint `HASH` and
+    /// this `reply`.
     fn table_with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
         let mut dedup = DedupTable::default();
         for number in ids {
-            dedup.insert(id(number), LogIndex(number), Some(0));
+            dedup.insert(id(number), LogIndex(number), Some(HASH));
             dedup.store_reply(id(number), reply);
         }
         dedup
     }
 
     fn is_evicted(dedup: &DedupTable, number: u64) -> bool {
-        matches!(dedup.lookup(id(number), 0), Some(CommandResult::Unknown(error)) if error.is(RaftError::ESTALE))
+        matches!(dedup.lookup(id(number), HASH), Some(CommandResult::Unknown(error)) if error.is(RaftError::ESTALE))
     }
 
     #[test]
@@ -210,18 +334,18 @@ mod tests {
         let max = max_requests() as u64;
         let mut dedup = table_with(1..=max, b"");
         assert_eq!(
-            dedup.lookup(id(0), 0),
+            dedup.lookup(id(0), HASH),
             None,
             "an old ID must be accepted until the first eviction"
         );
-        dedup.insert(id(max + 1), LogIndex(1), Some(0));
+        dedup.insert(id(max + 1), LogIndex(1), Some(HASH));
         assert!(is_evicted(&dedup, 1) && is_evicted(&dedup, 0));
         let second = CommandResult::Committed(LogIndex(2), Bytes::new());
-        assert_eq!(dedup.lookup(id(2), 0), Some(second));
+        assert_eq!(dedup.lookup(id(2), HASH), Some(second));
         // The horizon survives a snapshot.
         let mut bytes = Vec::new();
         dedup.encode(&mut bytes, /* with_replies */ true);
-        assert!(is_evicted(&DedupTable::decode(&bytes).unwrap(), 1));
+        assert!(is_evicted(&DedupTable::decode(&bytes, GroupTime(0), false).unwrap(), 1));
     }
 
     #[test]
@@ -231,42 +355,79 @@ mod tests {
         let mut dedup = table_with(1..=max_replies + 3, &reply);
         for number in 1..=3 {
             assert_eq!(
-                dedup.lookup(id(number), 0),
+                dedup.lookup(id(number), HASH),
                 Some(CommandResult::ReplyEvicted(LogIndex(number)))
             );
         }
         let fourth = CommandResult::Committed(LogIndex(4), reply.clone().into());
-        assert_eq!(dedup.lookup(id(4), 0), Some(fourth));
+        assert_eq!(dedup.lookup(id(4), HASH), Some(fourth));
         assert!(dedup.reply_bytes <= max_reply_bytes());
-        dedup.insert(id(1000), LogIndex(1000), Some(0));
+        dedup.insert(id(1000), LogIndex(1000), Some(HASH));
         dedup.store_reply(id(1000), &[reply, vec![7]].concat());
-        assert_eq!(dedup.lookup(id(1000), 0), Some(CommandResult::ReplyEvicted(LogIndex(1000))));
+        assert_eq!(dedup.lookup(id(1000), HASH), Some(CommandResult::ReplyEvicted(LogIndex(1000))));
     }
 
     #[test]
     fn dedup_table_round_trips() {
-        let mut dedup = table_with([5, 3, 9].into_iter(), b"reply");
-        dedup.insert(id(10), LogIndex(10), Some(0));
-        dedup.horizon = Some(id(2));
-        dedup.requests.values_mut().for_each(|entry| entry.command_hash = None);
-        let mut bytes = Vec::new();
-        dedup.encode(&mut bytes, /* with_replies */ true);
-        assert_eq!(DedupTable::decode(&bytes), Some(dedup));
-        assert_eq!(DedupTable::decode(&bytes[..bytes.len() - 1]), None);
+        for has_time_limits in [false, true] {
+            let mut dedup = table_with([5, 3, 9, 9_000].into_iter(), b"reply");
+            dedup.insert(id(10), LogIndex(10), None);
+            dedup.advance_time(GroupTime(7));
+            (dedup.horizon, dedup.has_time_limits) = (Some(id(2)), has_time_limits);
+            if !has_time_limits {
+                dedup.requests.values_mut().for_each(|entry| entry.fingerprint = None);
+            }
+            let mut bytes = Vec::new();
+            dedup.encode(&mut bytes, /* with_replies */ true);
+            let decode = |bytes| DedupTable::decode(bytes, GroupTime(7), has_time_limits);
+            assert_eq!(decode(&bytes), Some(dedup));
+            assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
+        }
+    }
+
+    /// Members compare this encoding during a rolling upgrade, and load it from old snapshots.
+    #[test]
+    fn encoding_of_protocol_version_2_is_stable() {
+        let mut dedup = table_with([5].into_iter(), b"ok");
+        let header = [&[0; 16][..], &id(5).to_bytes(), &5_u64.to_be_bytes()].concat();
+        let encode = |dedup: &DedupTable, with_replies| {
+            let mut bytes = Vec::new();
+            dedup.encode(&mut bytes, with_replies);
+            bytes
+        };
+        assert_eq!(encode(&dedup, true), [&header[..], b"\0\0\0\x02ok"].concat());
+        let loaded = DedupTable::decode(&encode(&dedup, true), GroupTime(5), false).unwrap();
+        let reply = CommandResult::Committed(LogIndex(5), "ok".into());
+        assert_eq!(loaded.lookup(id(5), fingerprint(b"any command")), Some(reply));
+        for _ in 0..2 {
+            assert_eq!(encode(&dedup, false), [&header[..], &[0xff; 4]].concat());
+            dedup.enable_time_limits();
+        }
     }
 
     #[test]
-    fn detects_reused_request_id() {
-        let mut dedup = DedupTable::default();
-        let command_hash = fingerprint(b"reserve seat 12 for ann");
-        dedup.insert(id(1), LogIndex(1), Some(command_hash));
-        let result = dedup.lookup(id(1), fingerprint(b"pay seat 12 for ann"));
-        assert_eq!(result, Some(CommandResult::IdReused(LogIndex(1))));
-        // The original command and a reordering of its bytes both match the stored fingerprint. The
-        // result is `ReplyEvicted` because this test stored no reply.
-        for command in ["reserve seat 12 for ann", "for ann reserve seat 12"] {
-            let result = dedup.lookup(id(1), fingerprint(command.as_bytes()));
-            assert_eq!(result, Some(CommandResult::ReplyEvicted(LogIndex(1))));
-        }
+    fn fingerprint_is_stable_and_depends_on_order_and_length() {
+        // The check value of CRC-64/ECMA-182, plus the length.
+        assert_eq!(fingerprint(b"123456789").get(), 0x6c40_df5f_0b49_7347 + 9);
+        assert_ne!(fingerprint(b"seat12"), fingerprint(b"seat21"));
+        assert_ne!(fingerprint(&[0, 1]), fingerprint(&[1]));
+    }
+
+    #[test]
+    fn future_ids_free_their_room_as_time_advances() {
+        let quarter = max_requests() as u64 / 4;
+        let mut dedup = table_with(5_001..=5_000 + quarter, b"reply");
+        dedup.enable_time_limits();
+        assert_eq!(dedup.lookup(id(5_000), HASH), None);
+        assert!(matches!(dedup.lookup(id(9_000), HASH), Some(CommandResult::Rejected(_))));
+        assert!(matches!(dedup.lookup(id(5_001), HASH), Some(CommandResult::Committed(..))));
+        dedup.advance_time(GroupTime(1));
+        assert_eq!(dedup.lookup(id(9_000), HASH), None);
+        dedup.advance_time(GroupTime(659_999));
+        assert_eq!((dedup.future_ids, dedup.future_reply_bytes), (0, 0));
+        assert_eq!((dedup.horizon, dedup.wake_at()), (None, Some(GroupTime(660_000))));
+        dedup.advance_time(GroupTime(660_000));
+        assert_eq!((dedup.requests.len(), dedup.reply_bytes, dedup.wake_at()), (0, 0, None));
+        assert!(is_evicted(&dedup, 5_000 + quarter));
     }
 }

@@ -22,12 +22,12 @@
 
 use bytes::Bytes;
 use jraft_spi::Term;
+use jraft_spi::message::SupportedVersions;
 
 use super::request_id::RequestId;
 use crate::fsm::GroupTime;
 
-/// The encoding version. It is the first byte of every envelope, of every encoded command result
-/// and of the snapshot's metadata file.
+/// The encoding version. It is the first byte of every envelope and every encoded command result.
 pub(super) const ENCODING_VERSION: u8 = 1;
 /// The lowest version of the protocol between members that supports all envelope fields. Members
 /// with an older version can decode only fences, and commands that have neither a request ID nor a
@@ -41,7 +41,10 @@ const CONTROL: u8 = 0x80;
 /// The kind byte of a control entry that only carries the group time.
 const TICK: u8 = 0;
 const HASH_CHECK: u8 = 3;
+/// Followed by the application version. Implies [`PROTOCOL_VERSION`].
 const RAISE_VERSION: u8 = 4;
+/// Followed by the application version and the protocol version. Since protocol version 3.
+const RAISE_VERSIONS: u8 = 5;
 
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,8 +87,8 @@ pub(super) enum Content {
     Tick,
     /// Makes every member hash its state at this index.
     HashCheck,
-    /// Records that all members run this application version.
-    RaiseVersion(u32),
+    /// Records that all members run these versions.
+    RaiseVersion(SupportedVersions),
 }
 
 impl Envelope {
@@ -116,8 +119,14 @@ impl Envelope {
             [TICK] => Content::Tick,
             [HASH_CHECK] => Content::HashCheck,
             [RAISE_VERSION, a, b, c, d] => {
-                Content::RaiseVersion(u32::from_be_bytes([*a, *b, *c, *d]))
+                let app_version = u32::from_be_bytes([*a, *b, *c, *d]);
+                let protocol_version = PROTOCOL_VERSION;
+                Content::RaiseVersion(SupportedVersions { protocol_version, app_version })
             }
+            [RAISE_VERSIONS, a, b, c, d, e, f, g, h] => Content::RaiseVersion(SupportedVersions {
+                app_version: u32::from_be_bytes([*a, *b, *c, *d]),
+                protocol_version: u32::from_be_bytes([*e, *f, *g, *h]),
+            }),
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
@@ -167,10 +176,14 @@ pub(super) fn tick(time: GroupTime) -> Vec<u8> {
     with_time(&[ENCODING_VERSION, CONTROL, TICK], time)
 }
 
-/// Returns a control entry that records that all members run application version `version`.
-pub(super) fn raise_version(version: u32, time: GroupTime) -> Vec<u8> {
-    let [a, b, c, d] = version.to_be_bytes();
-    with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time)
+/// Returns a control entry that records that all members run `versions`.
+pub(super) fn raise_version(versions: SupportedVersions, time: GroupTime) -> Vec<u8> {
+    let [a, b, c, d] = versions.app_version.to_be_bytes();
+    if versions.protocol_version <= PROTOCOL_VERSION {
+        return with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time);
+    }
+    let [e, f, g, h] = versions.protocol_version.to_be_bytes();
+    with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSIONS, a, b, c, d, e, f, g, h], time)
 }
 
 /// Returns a control entry that starts a state hash check. The entry carries `time`, so that a
@@ -281,10 +294,22 @@ mod tests {
             extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),
             Ok(Some("body".into()))
         );
-        for payload in [fence(FORWARD_ID), tick(time), hash_check(time), raise_version(2, time)] {
+        let raise = raise_version(SupportedVersions::from_numbers(2, 2), time);
+        for payload in [fence(FORWARD_ID), tick(time), hash_check(time), raise] {
             assert_eq!(extract(payload), Ok(None));
         }
         assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));
+    }
+
+    #[test]
+    fn version_entry_uses_oldest_encoding_that_can_express_it() {
+        let bodies = [(2, &b"\x04\0\0\0\x07"[..]), (3, b"\x05\0\0\0\x07\0\0\0\x03")];
+        for (protocol_version, body) in bodies {
+            let versions = SupportedVersions { protocol_version, app_version: 7 };
+            let entry = raise_version(versions, GroupTime(9));
+            assert_eq!(entry, [&b"\x01\x84\0\0\0\0\0\0\0\x09"[..], body].concat());
+            assert_eq!(Envelope::decode(&entry).unwrap().content, Content::RaiseVersion(versions));
+        }
     }
 
     #[test]

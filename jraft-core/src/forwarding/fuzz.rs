@@ -29,13 +29,15 @@ pub fn fuzz_forwarding(input: &[u8]) {
     if let Ok(request) = ForwardRequest::decode(&Bytes::copy_from_slice(input)) {
         assert_eq!(request.encode(), input);
     }
-    if let Some(table) = DedupTable::decode(input) {
+    for has_time_limits in [false, true] {
+        let decode = |bytes: &[u8]| DedupTable::decode(bytes, Default::default(), has_time_limits);
+        let Some(table) = decode(input) else { continue };
         let encode = |table: &DedupTable| {
             let mut encoded = Vec::new();
             table.encode(&mut encoded, /* with_replies */ true);
             encoded
         };
         let encoded = encode(&table);
-        assert_eq!(DedupTable::decode(&encoded).as_ref().map(encode), Some(encoded));
+        assert_eq!(decode(&encoded).as_ref().map(encode), Some(encoded));
     }
 }

@@ -5,9 +5,6 @@ use std::fmt;
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
-#[cfg(feature = "app")]
-use jraft_spi::LogIndex;
-
 use super::envelope;
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
@@ -82,8 +79,8 @@ impl RawHandle {
     /// Proposes a command with an idempotency key.
     ///
     /// The command is applied at most once. A retry with the same `id`, on any member and after any
-    /// restart, returns the original reply. The group keeps the last 262,144 IDs, and replies of up
-    /// to 64 KiB.
+    /// restart, returns the original reply. The group keeps an ID for ten minutes from its creation
+    /// time, unless 262,144 newer IDs arrive first. It keeps replies of up to 64 KiB.
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):
@@ -93,6 +90,8 @@ impl RawHandle {
     ///   `id`. This one is not applied.
     /// - [`Unknown`](crate::ProposeError::Unknown) with `ESTALE`: `id` is older than every ID that
     ///   the group keeps.
+    /// - [`Rejected`](crate::ProposeError::Rejected) with `EINVAL`: `id` is too far ahead of the
+    ///   group time.
     pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(Some(id), command.as_ref(), INITIAL_APP_VERSION)
     }
@@ -106,13 +105,6 @@ impl RawHandle {
     /// Generates a request ID from this member's wall clock.
     pub fn new_request_id(&self) -> RequestId {
         self.member.new_request_id()
-    }
-
-    /// Returns the highest log index among the commands for which this member has returned a reply.
-    /// The member may not have applied that entry yet.
-    #[cfg(feature = "app")]
-    pub(crate) fn last_replied_index(&self) -> LogIndex {
-        self.member.forwarding.last_replied_index()
     }
 
     /// Returns the highest application version that all members support, according to the log.
@@ -166,6 +158,11 @@ impl RawHandle {
         version: u32,
     ) -> RawProposal {
         self.send(id, command, version)
+    }
+
+    /// Returns the protocol version that all members run, according to the applied log.
+    pub fn recorded_protocol_version(&self) -> u32 {
+        self.member.forwarding.recorded_versions().protocol_version
     }
 
     /// Reports the start of a read to the interceptor. Returns a callback to run when the read

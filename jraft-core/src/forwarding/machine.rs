@@ -6,18 +6,20 @@
 //! result goes to the `tracker`, where the caller waits for it.
 //!
 //! It also owns the library's part of the replicated state: the group time (the latest timestamp in
-//! the log), the application version and the dedup table.
+//! the log), the recorded versions and the dedup table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{CommandResult, reply_bytes};
-use super::dedup::{DedupTable, fingerprint};
-use super::envelope::{Content, ENCODING_VERSION, Envelope};
+use super::dedup::{DedupTable, TIME_LIMITS_VERSION, fingerprint};
+use super::envelope::{Content, Envelope};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::ForwardingState;
+use super::metadata::{self, Metadata};
 use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
 use crate::closure::Reply;
@@ -26,11 +28,7 @@ use crate::fsm::{
     Slot, SnapshotReader, StateMachine,
 };
 use crate::node_status::LeaderChange;
-
-/// The snapshot file for the library's part of the state. It contains `ENCODING_VERSION`, the group
-/// time (`u64`), the application version (`u32`) and the dedup table. The file is omitted if the
-/// group time is 0, the application version is 1 and the dedup table is empty.
-const METADATA_FILE: &str = "jraft.state";
+use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
 /// Wraps the application's state machine.
 pub(super) struct EnvelopeMachine {
@@ -91,7 +89,7 @@ impl EnvelopeMachine {
         true
     }
 
-    /// Returns the earlier result from the dedup table if the entry repeats a request.
+    /// Returns the result from the dedup table if the entry is a request that must not be applied.
     fn previous_result(&self, entry: &LogEntry, envelope: &Envelope) -> Option<CommandResult> {
         let Content::Command(start) = envelope.content else { return None };
         self.dedup.lookup(envelope.request_id?, fingerprint(&entry.data[start..]))
@@ -155,8 +153,8 @@ impl EnvelopeMachine {
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
-        if let Content::RaiseVersion(version) = envelope.content {
-            self.raise_version(version)?;
+        if let Content::RaiseVersion(versions) = envelope.content {
+            self.raise_version(versions)?;
         }
         // A hash check entry calls `on_snapshot_save`, which may panic.
         if catch_panic("on_snapshot_save", || {
@@ -229,16 +227,24 @@ impl EnvelopeMachine {
         self.forwarding.clock.mark_protocol_version_recorded();
         if time > self.time {
             self.time = time;
+            self.dedup.advance_time(time);
             self.inner.on_time(&ApplyContext::new(id, time, self.version));
         }
     }
 
-    /// Records that all members run application version `version`.
+    /// Records that all members run `versions`.
     ///
     /// # Errors
-    /// Fails if this binary's application version is lower than `version`. That happens if the
-    /// binary was downgraded, or was started on another node's data.
-    fn raise_version(&mut self, version: u32) -> Result<(), ApplyError> {
+    /// Fails if this binary has a lower version. That happens if the binary was downgraded, or was
+    /// started on another node's data.
+    fn raise_version(&mut self, versions: SupportedVersions) -> Result<(), ApplyError> {
+        let SupportedVersions { protocol_version, app_version: version } = versions;
+        if protocol_version > PROTOCOL_VERSION {
+            return Err(ApplyError::new(format!(
+                "the group uses protocol version {protocol_version} of jraft, but this binary \
+                 supports only version {PROTOCOL_VERSION}: upgrade it"
+            )));
+        }
         let own_version = self.forwarding.app_info.version;
         if version > own_version {
             let message = format!(
@@ -249,12 +255,18 @@ impl EnvelopeMachine {
         }
         self.version = self.version.max(version);
         self.forwarding.set_recorded_app_version(self.version);
+        self.forwarding.raise_recorded_protocol_version(protocol_version);
+        if protocol_version >= TIME_LIMITS_VERSION {
+            self.dedup.enable_time_limits();
+        }
         Ok(())
     }
 
-    /// Schedules a wake-up for the group time that the application requests through `wake_at`.
+    /// Schedules a wake-up for the group time that the application requests through `wake_at`, or
+    /// for the next expiry of request IDs if that is earlier.
     fn set_alarm(&self) {
-        self.forwarding.set_alarm(self.inner.wake_at());
+        let times = [self.inner.wake_at(), self.dedup.wake_at()];
+        self.forwarding.set_alarm(times.into_iter().flatten().min());
     }
 }
 
@@ -307,26 +319,16 @@ impl StateMachine for EnvelopeMachine {
         if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
-        let mut metadata = vec![ENCODING_VERSION];
-        metadata.extend_from_slice(&self.time.0.to_be_bytes());
-        metadata.extend_from_slice(&self.version.to_be_bytes());
-        let with_replies = true;
-        self.dedup.encode(&mut metadata, with_replies);
+        let bytes = metadata::encode(self.time, self.forwarding.recorded_versions(), &self.dedup);
         Some(SaveSnapshot::new(move |writer| {
             save.run(writer)?;
-            Ok(writer.write(METADATA_FILE, &metadata)?)
+            Ok(writer.write(metadata::FILE, &bytes)?)
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let (time, version, dedup) = if snapshot.names().any(|name| name == METADATA_FILE) {
-            let metadata = snapshot.read(METADATA_FILE)?;
-            decode_metadata(&metadata)
-                .ok_or_else(|| ApplyError::new(format!("{METADATA_FILE} is corrupt")))?
-        } else {
-            (GroupTime(0), 1, DedupTable::default())
-        };
-        self.raise_version(version)?;
+        let Metadata { time, versions, dedup } = metadata::load(snapshot)?;
+        self.raise_version(versions)?;
         self.inner.on_snapshot_load(snapshot)?;
         (self.time, self.dedup) = (time, dedup);
         if time != GroupTime(0) {
@@ -352,15 +354,4 @@ impl StateMachine for EnvelopeMachine {
 /// Turns a panic in `method` of the application into an error.
 fn catch_panic<T>(method: &str, call: impl FnOnce() -> T) -> Result<T, ApplyError> {
     catch_unwind(AssertUnwindSafe(call)).map_err(|panic| ApplyError::from_panic(method, &*panic))
-}
-
-fn decode_metadata(bytes: &[u8]) -> Option<(GroupTime, u32, DedupTable)> {
-    let (encoding_version, rest) = bytes.split_first_chunk::<1>()?;
-    let (time, rest) = rest.split_first_chunk()?;
-    let (version, rest) = rest.split_first_chunk()?;
-    if encoding_version != &[ENCODING_VERSION] {
-        return None;
-    }
-    let time = GroupTime(u64::from_be_bytes(*time));
-    Some((time, u32::from_be_bytes(*version), DedupTable::decode(rest)?))
 }

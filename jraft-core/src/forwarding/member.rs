@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::SupportedVersions;
 
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
@@ -45,6 +46,8 @@ pub(crate) struct ForwardingState {
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
     recorded_app_version: AtomicU32,
+    /// The highest protocol version that a version entry in the applied log records.
+    recorded_protocol_version: AtomicU32,
     /// Whether startup replay has ended: this member has either applied the log that it had at
     /// startup, or stopped with an error.
     has_startup_replay_ended: AtomicBool,
@@ -56,8 +59,6 @@ pub(crate) struct ForwardingState {
     /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
     /// during that call.
     snapshot_encoding_nanos: AtomicU64,
-    /// The highest log index of a command whose reply was returned to a caller on this member.
-    last_replied_index: AtomicU64,
 }
 
 impl ForwardingState {
@@ -67,12 +68,12 @@ impl ForwardingState {
             clock: Arc::new(LeaderClock::new()),
             app_info,
             recorded_app_version: AtomicU32::new(1),
+            recorded_protocol_version: AtomicU32::new(1),
             has_startup_replay_ended: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
             snapshot_encoding_nanos: AtomicU64::new(0),
-            last_replied_index: AtomicU64::new(0),
         })
     }
 
@@ -94,21 +95,22 @@ impl ForwardingState {
         self.recorded_app_version.store(version, Ordering::Relaxed);
     }
 
+    /// Returns the versions that all members run, according to the applied log.
+    pub(super) fn recorded_versions(&self) -> SupportedVersions {
+        let protocol_version = self.recorded_protocol_version.load(Ordering::Relaxed);
+        SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
+    }
+
+    pub(super) fn raise_recorded_protocol_version(&self, version: u32) {
+        self.recorded_protocol_version.fetch_max(version, Ordering::Relaxed);
+    }
+
     pub(super) fn has_startup_replay_ended(&self) -> bool {
         self.has_startup_replay_ended.load(Ordering::Acquire)
     }
 
     pub(super) fn mark_startup_replay_ended(&self) {
         self.has_startup_replay_ended.store(true, Ordering::Release);
-    }
-
-    pub(super) fn record_replied_index(&self, index: LogIndex) {
-        self.last_replied_index.fetch_max(index.0, Ordering::Relaxed);
-    }
-
-    #[cfg(feature = "app")]
-    pub(super) fn last_replied_index(&self) -> LogIndex {
-        LogIndex(self.last_replied_index.load(Ordering::Relaxed))
     }
 
     pub(super) fn snapshot_encoding_time(&self) -> Duration {

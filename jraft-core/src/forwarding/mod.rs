@@ -33,6 +33,7 @@ pub(crate) mod hash_check;
 mod interceptor;
 mod machine;
 mod member;
+mod metadata;
 mod proposal;
 mod read;
 mod request_id;
@@ -44,6 +45,8 @@ mod start;
 pub(crate) mod tests;
 mod tracker;
 mod versions;
+#[cfg(feature = "app")]
+mod watch;
 
 #[cfg(feature = "app")]
 pub(crate) use self::command_result::AppliedReply;

@@ -147,21 +147,9 @@ impl Future for ReplyFuture {
     type Output = Result<AppliedReply, ProposeError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let response = ready!(self.poll_response(context));
-        if let Ok(AppliedReply { index, .. }) = response {
-            self.member.forwarding.record_replied_index(index);
-        }
-        Poll::Ready(response)
-    }
-}
-
-impl ReplyFuture {
-    fn poll_response(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Result<AppliedReply, ProposeError>> {
+        let this = &mut *self;
         loop {
-            match &mut self.state {
+            match &mut this.state {
                 State::Local(submitted, command) => {
                     match ready!(Pin::new(submitted).poll(context)) {
                         Outcome::Rejected(error) if is_final(&error) => {
@@ -169,14 +157,14 @@ impl ReplyFuture {
                         }
                         Outcome::Rejected(_) => {
                             let command = command.clone();
-                            self.state = State::Remote(spawn_forwarding(
-                                &self.member,
+                            this.state = State::Remote(spawn_forwarding(
+                                &this.member,
                                 command,
-                                self.requirements,
+                                this.requirements,
                             ));
                         }
                         outcome => {
-                            let to_rejection = |status| self.member.node.inner().rejection(status);
+                            let to_rejection = |status| this.member.node.inner().rejection(status);
                             return Poll::Ready(
                                 CommandResult::from_outcome(outcome).into_result(to_rejection),
                             );
@@ -187,7 +175,7 @@ impl ReplyFuture {
                     let response = ready!(Pin::new(response).poll(context));
                     let may_commit = may_commit.load(Ordering::Acquire);
                     return Poll::Ready(
-                        response.unwrap_or_else(|_| Err(self.loop_stopped_error(may_commit))),
+                        response.unwrap_or_else(|_| Err(this.loop_stopped_error(may_commit))),
                     );
                 }
                 State::Rejected(error) => {

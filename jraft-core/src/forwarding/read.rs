@@ -75,16 +75,20 @@ async fn retry_read_index(node: &Node) -> Result<LogIndex, Rejection> {
 /// Makes one attempt. Returns `Continue` if a retry may succeed.
 async fn try_read_index(node: &Node) -> ControlFlow<Result<LogIndex, Rejection>, Rejection> {
     match node.read_index().await {
-        Err(error @ (Rejection::ShuttingDown(_) | Rejection::NotMember { .. })) => {
-            ControlFlow::Break(Err(error))
-        }
-        Err(rejection) => {
-            let NodeStatus { error, halted, .. } = node.status();
-            match error.or_else(|| halted.map(|halted| halted.reason)) {
-                Some(error) => ControlFlow::Break(Err(Rejection::Failed(error))),
-                None => ControlFlow::Continue(rejection),
-            }
-        }
+        Err(error) => match final_error(node, &error) {
+            Some(error) => ControlFlow::Break(Err(error)),
+            None => ControlFlow::Continue(error),
+        },
         result => ControlFlow::Break(result),
     }
+}
+
+/// Returns the error to report for a read that failed with `error`, or `None` if a retry may
+/// succeed.
+pub(super) fn final_error(node: &Node, error: &Rejection) -> Option<Rejection> {
+    if matches!(error, Rejection::ShuttingDown(_) | Rejection::NotMember { .. }) {
+        return Some(error.clone());
+    }
+    let NodeStatus { error, halted, .. } = node.status();
+    error.or_else(|| halted.map(|halted| halted.reason)).map(Rejection::Failed)
 }

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -13,7 +12,9 @@ use crate::fsm::GroupTime;
 ///
 /// A client generates one ID per request and reuses it for retries. An HTTP service can take it
 /// from the `Idempotency-Key` header. Other UUID versions are rejected: the group stores a limited
-/// number of IDs and evicts the lowest first, so the lowest ID must also be the oldest.
+/// number of IDs and evicts the lowest first, so the lowest ID must also be the oldest. The
+/// [guide](crate::guide::commands) describes how long IDs are stored, and how accurate the client's
+/// clock must be.
 ///
 /// ```
 /// let id: jraft_core::RequestId = "01939c3e-6b00-7abc-8def-0123456789ab".parse()?;
@@ -61,9 +62,15 @@ impl RequestId {
         GroupTime((self.0 >> 80) as u64)
     }
 
-    /// Returns how much later than `other` this ID was created.
-    pub(super) fn duration_since(self, other: Self) -> Duration {
-        self.created_at() - other.created_at()
+    /// Returns a lower bound for the IDs that were created after `time`.
+    pub(super) fn first_after(time: GroupTime) -> Self {
+        Self((u128::from(time.0) + 1).saturating_mul(1 << 80))
+    }
+
+    /// Describes how far this ID is ahead of the group time `now`, for a rejection.
+    pub(super) fn describe_lead(self, now: GroupTime) -> String {
+        let lead = self.created_at() - now;
+        format!("request {self} is {lead:?} ahead of the group time, which is {now}")
     }
 
     pub(super) const fn to_bytes(self) -> [u8; 16] {

@@ -5,18 +5,19 @@
 
 use std::time::Duration;
 
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::{PeerId, RaftError, Status, Term};
 
 use super::envelope;
 use super::member::Member;
 use super::request_id::RequestId;
+use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
 /// clock that the members share through the log).
 ///
-/// When the table that deduplicates requests by ID is full, it evicts the IDs with the oldest
-/// timestamps. Without this limit, one client with a wrong clock could fill the table with
-/// far-future IDs, and every correct ID would then be evicted immediately.
+/// The dedup table cannot evict such an ID before its time has come, so this limits how long a
+/// client with a wrong clock can occupy a part of the table.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// What a member must support to apply a command.
@@ -59,9 +60,7 @@ impl Requirements {
         if let Some((id, now)) = self.request_id.zip(clock.group_time(&leader.node))
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
-            let skew = id.created_at() - now;
-            let message = format!("request {id} is {skew:?} ahead of the group time");
-            return Err(Status::new(RaftError::EINVAL, message));
+            return Err(Status::new(RaftError::EINVAL, id.describe_lead(now)));
         }
         if !clock.all_members_support_current_protocol(&leader.node) {
             check_protocol_is_known(leader)?;
@@ -136,16 +135,18 @@ fn not_reported_error(peer: &PeerId) -> Status {
     Status::new(RaftError::EBUSY, message)
 }
 
-/// Returns the application version to record in the log now. It exceeds the version already
-/// recorded only if all members are responding, because a member that is down may be in the middle
-/// of a rollback to the old binary.
-fn version_to_record(leader: &Member) -> u32 {
+/// Returns the versions to record in the log now. They exceed the versions already recorded only if
+/// all members are responding, because a member that is down may be in the middle of a rollback to
+/// the old binary.
+fn versions_to_record(leader: &Member, recorded: SupportedVersions) -> SupportedVersions {
     let node = &leader.node;
-    let recorded = leader.forwarding.recorded_app_version();
-    let supported = node.inner().cluster_app_version();
+    let supported = SupportedVersions {
+        protocol_version: recorded.protocol_version.max(node.inner().cluster_protocol_version()),
+        app_version: recorded.app_version.max(node.inner().cluster_app_version()),
+    };
     let timeout_ms = node.inner().options.election_timeout_ms;
     let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
-    if supported > recorded && all_respond() { supported } else { recorded }
+    if supported != recorded && all_respond() { supported } else { recorded }
 }
 
 /// How often the leader checks whether all members are upgraded.
@@ -155,27 +156,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// support them.
 ///
 /// With the versions in the log, a leader knows them even after a restart, when some members may be
-/// down and unable to report theirs. The protocol version needs no entry of its own: any entry with
-/// a timestamp proves that all members support timestamps. The task runs while this node is leader
+/// down and unable to report theirs. The entry also marks the position in the log from which the
+/// replicated state follows the rules of the new versions. The task runs while this node is leader
 /// in `term` and has a version to record.
 pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
     let env = leader.node.inner().env.clone();
     env.clone().spawn_on_loop("version recorder", async move {
         let forwarding = &leader.forwarding;
-        while !forwarding.clock.is_protocol_version_recorded()
+        while forwarding.recorded_versions().protocol_version < PROTOCOL_VERSION
             || forwarding.recorded_app_version() < forwarding.app_info.version
         {
             let status = leader.node.status();
             if !status.role.is_leader_like() || status.term != term {
                 return;
             }
-            let version = version_to_record(&leader);
+            let recorded = forwarding.recorded_versions();
+            let versions = versions_to_record(&leader, recorded);
             if let Some(time) = forwarding.clock.group_time(&leader.node)
-                && (version > forwarding.recorded_app_version()
-                    || !forwarding.clock.is_protocol_version_recorded())
+                && (versions != recorded || !forwarding.clock.is_protocol_version_recorded())
             {
                 // If the entry is rejected or lost, the next iteration retries.
-                drop(leader.node.submit(envelope::raise_version(version, time).into()).await);
+                drop(leader.node.submit(envelope::raise_version(versions, time).into()).await);
             }
             env.sleep(POLL_INTERVAL).await;
         }

@@ -383,11 +383,13 @@ fn run_handler(
 }
 
 impl Drop for NodeDriver {
-    /// Completes the pending tasks with an unknown outcome if the event loop is dropped before the
-    /// node has shut down.
+    /// Completes the pending tasks with an unknown outcome, and fails all waiters, if the event
+    /// loop is dropped before the node has shut down.
     fn drop(&mut self) {
         drop(self.node.inbox.close_and_drain());
         let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");
         self.abandon_pending(&status);
+        self.node.fsm.waiters.close(&status);
+        self.node.view.publish_abort(status).wake();
     }
 }

@@ -30,7 +30,8 @@ use crate::sync::atomic::Ordering;
 use crate::sync::thread;
 use crate::timer::Timer;
 use crate::worker::fsm::queue::FsmCommand;
-use crate::worker::fsm::{FsmHost, FsmWorker};
+use crate::worker::fsm::waiters::Limit;
+use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
 use crate::worker::log::reader::ReadThread;
 use crate::worker::log::{LogThread, OpenGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
@@ -135,14 +136,14 @@ impl NodeImpl {
     }
 
     /// Loads the latest snapshot into the state machine. This must precede applying entries.
-    async fn load_initial_snapshot(&self) -> Result<(), Status> {
+    async fn load_initial_snapshot(self: &Arc<Self>) -> Result<(), Status> {
         self.fsm.push(FsmCommand::LoadSnapshot(JobId::default()));
         let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
         // Every snapshot includes index 1, so that index counts as applied once the snapshot is
         // loaded. `notify` then receives the result of the load.
-        self.fsm.push(FsmCommand::WhenApplied(LogIndex(1), Box::new(notify)));
+        self.when_applied(LogIndex(1), Limit::None, Box::new(notify));
         let stopped_error =
             |_| Err(Status::new(RaftError::ESTATEMACHINE, "the FSM worker has stopped"));
         receiver.await.unwrap_or_else(stopped_error)
@@ -181,7 +182,7 @@ impl NodeImpl {
             threads.lock().push(thread::current().id());
             driver.run().await;
         });
-        self.watch_leader().until(|status| status.role != Role::Uninitialized).await;
+        self.watch_leader().until_or_shutdown(|status| status.role != Role::Uninitialized).await;
     }
 
     /// Returns whether the current thread is this node's event loop or FSM worker. These threads
@@ -193,7 +194,7 @@ impl NodeImpl {
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.
     pub(crate) async fn shutdown(self: &Arc<Self>) {
         self.start_shutdown();
-        self.watch_leader().until(|status| status.role == Role::Shutdown).await;
+        self.watch_leader().until_or_shutdown(|status| status.role == Role::Shutdown).await;
     }
 
     /// Starts the shutdown without waiting for it. Idempotent.
@@ -234,6 +235,8 @@ impl NodeImpl {
         self.await_shutdown_step("the state machine", async { drop(receiver.await) }).await;
         sim_point!("state machine stopped");
         self.warn_if_unapplied();
+        // The worker has not failed its waiters if it is blocked in the state machine.
+        self.fsm.waiters.close(&shutdown_status());
         self.fsm.thread.close();
     }
 
@@ -252,8 +255,8 @@ impl NodeImpl {
 
     /// Waits until the node fails or shuts down. Returns the error, or OK after a clean shutdown.
     pub(crate) async fn stopped(&self) -> Status {
-        let has_ended = |status: &NodeStatus| matches!(status.role, Role::Error | Role::Shutdown);
-        self.watch_leader().until(has_ended).await.error.unwrap_or_else(Status::ok)
+        let has_failed = |status: &NodeStatus| status.role == Role::Error;
+        self.watch_leader().until_or_shutdown(has_failed).await.error.unwrap_or_else(Status::ok)
     }
 
     /// Returns a watch that wakes when this node's role changes, or when the leader changes.

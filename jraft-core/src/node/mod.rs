@@ -6,6 +6,7 @@
 //! threads.
 
 pub(crate) mod api;
+mod applied;
 mod batching;
 mod callback_watchdog;
 mod driver;
@@ -17,7 +18,8 @@ pub(crate) mod metrics;
 mod node_impl;
 mod phase;
 mod proposal_queue;
-mod readers;
+#[cfg(feature = "app")]
+mod query;
 mod recovery;
 mod snapshots;
 mod timers;

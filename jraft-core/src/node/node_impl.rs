@@ -18,7 +18,6 @@ use super::metrics::node_metrics::NodeMetrics;
 use super::metrics::recorder::Recorder;
 use super::phase::Lifecycle;
 use super::proposal_queue::{ProposalQueue, WhenFull};
-use super::readers::Readers;
 use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::closure::{DoneQueue, NODE_SHUT_DOWN, RejectedTask, Rejection, Task};
@@ -27,6 +26,7 @@ use crate::raft::state::effect::Responder;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
+use crate::sync::atomic::AtomicUsize;
 use crate::timer::Timer;
 use crate::worker::Inbox;
 use crate::worker::fsm::queue::FsmThread;
@@ -72,8 +72,8 @@ pub(crate) struct NodeImpl {
     /// Events for the node driver.
     pub(crate) inbox: Arc<Inbox>,
     pub(super) metrics: NodeMetrics,
-    /// The linearizable reads that are pending.
-    pub(super) readers: Readers,
+    /// The number of linearizable reads that have not completed yet.
+    pub(super) pending_reads: Arc<AtomicUsize>,
     /// Limits the application's concurrent log reads from disk to `MAX_ENTRY_READS`.
     pub(super) entry_read_permits: Arc<Semaphore>,
     /// Keeps recent protocol events for diagnosis.
@@ -119,7 +119,7 @@ impl NodeImpl {
             client,
             storage,
             fsm,
-            readers: Readers::new(capacity),
+            pending_reads: Arc::default(),
             entry_read_permits: Arc::new(Semaphore::new(MAX_ENTRY_READS)),
             recorder: Recorder::default(),
             view: Arc::new(ViewCell::new(status, snapshot_bytes.unwrap_or_default())),

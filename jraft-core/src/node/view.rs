@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
+use crate::closure::Rejection;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::membership::cluster_version::GroupInfo;
 use crate::raft::state::node_state::NodeState;
@@ -148,6 +149,19 @@ impl ViewCell {
         wakers
     }
 
+    /// Publishes that the node has stopped because of `error`, unless it has already shut down.
+    pub(crate) fn publish_abort(&self, error: Status) -> Wakers {
+        let mut data = self.data.lock();
+        if data.status.role == Role::Shutdown {
+            return Wakers(Vec::new());
+        }
+        (data.status.role, data.status.leader) = (Role::Shutdown, None);
+        data.status.error.get_or_insert(error);
+        let mut wakers = data.all_changes.notify();
+        wakers.0.extend(data.leadership_changes.notify().0);
+        wakers
+    }
+
     /// Publishes the applied index.
     pub(crate) fn set_applied(&self, index: LogIndex) {
         // This method stores `applied` and then loads `is_watched`. A new watch stores `is_watched`
@@ -280,17 +294,27 @@ impl StatusWatch {
     /// Returns immediately if the status has changed since the previous call or, on the first call,
     /// since the watch was created.
     ///
+    /// # Errors
+    ///
+    /// Returns [`Rejection::ShuttingDown`] if the node has shut down and this watch has seen its
+    /// final status.
+    ///
     /// # Cancel safety
     ///
     /// This method is cancel safe. No change is marked as seen unless it is returned.
-    pub async fn changed(&mut self) -> NodeStatus {
+    pub async fn changed(&mut self) -> Result<NodeStatus, Rejection> {
         Changed(self).await
     }
 
     /// Waits until the status satisfies `predicate`, and returns that status.
     ///
-    /// The current status is checked first. The call never returns if the node shuts down without
-    /// satisfying `predicate`.
+    /// The current status is checked first. The wait continues while the node has no leader, or has
+    /// halted or failed, because the status reports these conditions: include them in `predicate`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Rejection::ShuttingDown`] if the node has shut down and its final status does not
+    /// satisfy `predicate`.
     ///
     /// # Cancel safety
     ///
@@ -299,32 +323,48 @@ impl StatusWatch {
     /// # Examples
     ///
     /// ```no_run
-    /// # async fn example(node: jraft_core::Node) {
-    /// let status = node.watch().until(|status| status.leader.is_some()).await;
+    /// # async fn example(node: jraft_core::Node) -> Result<(), jraft_core::Rejection> {
+    /// let status = node.watch().until(|status| status.leader.is_some()).await?;
     /// println!("leader: {:?}", status.leader);
+    /// # Ok(())
     /// # }
     /// ```
-    pub async fn until(&mut self, mut predicate: impl FnMut(&NodeStatus) -> bool) -> NodeStatus {
+    pub async fn until(
+        &mut self,
+        mut predicate: impl FnMut(&NodeStatus) -> bool,
+    ) -> Result<NodeStatus, Rejection> {
         let mut status = self.status();
         while !predicate(&status) {
-            status = self.changed().await;
+            status = self.changed().await?;
         }
-        status
+        Ok(status)
+    }
+
+    /// Like [`until`](Self::until), but returns the final status if the node shuts down.
+    pub(crate) async fn until_or_shutdown(
+        &mut self,
+        predicate: impl FnMut(&NodeStatus) -> bool,
+    ) -> NodeStatus {
+        self.until(predicate).await.unwrap_or_else(|_| self.status())
     }
 }
 
 struct Changed<'a>(&'a mut StatusWatch);
 
 impl Future for Changed<'_> {
-    type Output = NodeStatus;
+    type Output = Result<NodeStatus, Rejection>;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NodeStatus> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let watch = &mut self.0;
         let mut data = watch.cell.data.lock();
+        let has_shut_down = data.status.role == Role::Shutdown;
         let changes = (watch.select)(&mut data);
         if changes.version != watch.seen_version {
             watch.seen_version = changes.version;
-            return Poll::Ready(watch.cell.complete_status(&data));
+            return Poll::Ready(Ok(watch.cell.complete_status(&data)));
+        }
+        if has_shut_down {
+            return Poll::Ready(Err(Rejection::shutting_down()));
         }
         changes.register(watch.watch_id, context);
         Poll::Pending

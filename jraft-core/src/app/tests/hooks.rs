@@ -139,7 +139,7 @@ fn older_version_halts_on_newer_snapshot() {
         // With an empty initial configuration, the node waits to be added to a group.
         let older = host.builder("b:1", "").start_app(SumV1::default()).await.unwrap();
         newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
-        let status = older.node().watch().until(|status| status.halted.is_some()).await;
+        let status = older.node().watch().until(|status| status.halted.is_some()).await.unwrap();
         let error = status.halted.unwrap().reason.to_string();
         assert!(error.contains("the group runs version 2 of the application"), "{error}");
         host.runtime.shutdown().await;
@@ -180,7 +180,7 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
         leader.handle().propose(Acquire("other".to_owned(), 600_000)).await.unwrap();
         let fork_count = leader.handle().read(|locks| Arc::clone(&locks.fork_count)).await.unwrap();
         assert_eq!(fork_count.load(Ordering::Relaxed), 1);
-        // The snapshot replaces the new member's state. A pending `wait_for` must survive that.
+        // The snapshot replaces the new member's state.
         let joiner_fork_count = Arc::new(AtomicU64::new(0));
         // The initial token is an arbitrary wrong value, which loading the snapshot must overwrite.
         let state =
@@ -260,7 +260,7 @@ fn while_leading_runs_only_on_leader() {
             let leader = members.iter().find(|member| member.node().is_leader()).unwrap();
             assert_eq!(runs.lock().last().unwrap().0, leader.node().id().to_string());
             leader.node().transfer_leadership(None, Duration::from_secs(5)).await.unwrap();
-            leader.node().watch().until(|status| status.role == Role::Follower).await;
+            leader.node().watch().until(|status| status.role == Role::Follower).await.unwrap();
         }
         host.runtime.shutdown().await;
     });

@@ -1,6 +1,8 @@
 //! Tests of `App` groups in one process: rejections, replies and reentrant calls.
 
+pub(crate) mod faults;
 mod hooks;
+mod waiters;
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;
@@ -76,11 +78,16 @@ impl StateMachine for NoopMachine {
 }
 
 async fn wait_for_leader<H>(service: &RaftGroupService<H>, leader: &Node) {
-    service.node().watch().until(|status| status.leader.as_ref() == Some(leader.id())).await;
+    service
+        .node()
+        .watch()
+        .until(|status| status.leader.as_ref() == Some(leader.id()))
+        .await
+        .unwrap();
 }
 
 async fn wait_for_leadership<H>(service: &RaftGroupService<H>) {
-    service.node().watch().until(|status| status.role == Role::Leader).await;
+    service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
 }
 
 fn rejection_status(error: &ProposeError) -> &Status {

@@ -68,7 +68,7 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
         let mut delay = interval.min(MAX_RECHECK_DELAY);
         loop {
             let leadership_lost =
-                watch.until(|node| !node.role.is_leader_like() || node.term != term);
+                watch.until_or_shutdown(|node| !node.role.is_leader_like() || node.term != term);
             tokio::select! {
                 biased;
                 _ = leadership_lost => return,

@@ -3,6 +3,7 @@
 
 mod lossy_network;
 mod raw_handle;
+mod request_ids;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -134,7 +135,7 @@ fn snapshot_restores_dedup_table() {
         let joiner = host.builder("b:1", "").start_forwarding(Journal::default()).await.unwrap();
         leader.node().add_peer("b:1".parse().unwrap()).await.unwrap();
         leader.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
-        joiner.node().watch().until(|status| status.role == Role::Leader).await;
+        joiner.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(joiner.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
         host.runtime.shutdown().await;
     });
@@ -225,7 +226,8 @@ fn divergence_is_reported_until_check_passes() {
             .node()
             .watch()
             .until(|status| status.leader.as_ref().is_some_and(|current| *current != leader))
-            .await;
+            .await
+            .unwrap();
         // Only the leader reports a divergence, so the report must now come from the new leader.
         wait_for_reporters(1).await;
         lines.lock().retain(|line| line != "injected");
@@ -284,7 +286,7 @@ fn raw_state_machine_has_no_periodic_hash_check() {
             .start_app(Counter(0))
             .await
             .unwrap();
-        app.node().watch().until(|status| status.applied > LogIndex(2)).await;
+        app.node().watch().until(|status| status.applied > LogIndex(2)).await.unwrap();
         assert_eq!(raw_member.node().status().last_log.index, last_index);
         host.runtime.shutdown().await;
     });

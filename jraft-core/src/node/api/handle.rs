@@ -27,7 +27,6 @@ use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::handler::snapshot::job::validate_install_snapshot;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
-use crate::worker::fsm::queue::FsmCommand;
 
 /// A handle to one member of a Raft group.
 ///
@@ -218,9 +217,10 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// # async fn example(node: &jraft_core::Node) {
-    /// let status = node.watch_leader().changed().await;
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::Rejection> {
+    /// let status = node.watch_leader().changed().await?;
     /// println!("the leader is now {:?}", status.leader);
+    /// # Ok(())
     /// # }
     /// ```
     pub fn watch_leader(&self) -> StatusWatch {
@@ -403,16 +403,6 @@ impl Node {
     #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
     pub(crate) fn applied(&self) -> LogIndex {
         self.inner.view.applied()
-    }
-
-    /// Runs `callback` on the FSM worker once this node has applied `index`.
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
-    pub(crate) fn when_applied(
-        &self,
-        index: LogIndex,
-        callback: impl FnOnce(Result<(), Status>) + Send + 'static,
-    ) {
-        self.inner.fsm.push(FsmCommand::WhenApplied(index, Box::new(callback)));
     }
 
     /// Validates an incoming RPC, and either serves it or queues it for the event loop.

@@ -49,8 +49,8 @@ pub enum ProposeError {
     },
     /// The request ID was already used for a different command. This command was not applied.
     ///
-    /// The same command also counts as different if a new version of the application encodes it
-    /// differently.
+    /// Commands are compared by their encoding. An equal command therefore counts as different if
+    /// it contains a `HashMap`, or if a new version of the application encodes it differently.
     #[error(
         "request ID already used for a different command at index {at}; each command needs its own ID"
     )]

@@ -17,12 +17,11 @@ use tokio::sync::oneshot;
 
 use crate::closure::{NODE_SHUT_DOWN, ReadResult, Reader, Rejection};
 use crate::node::node_impl::NodeImpl;
-use crate::node::readers::Batch;
 use crate::raft::state::effect::ReadResponder;
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::worker::fsm::queue::FsmCommand;
+use crate::worker::fsm::waiters::Limit;
 
 /// How long a read waits for its index to be applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +50,8 @@ impl ReadIndex {
         let (sender, receiver) = oneshot::channel();
         // `Reader::new` increments the number of pending reads. If that number is already at its
         // maximum, the call fails and gives `sender` back.
-        match Reader::new(sender, option, &node.readers.pending, node.readers.max_pending) {
+        let max_pending = node.options.raft.disruptor_buffer_size as usize;
+        match Reader::new(sender, option, &node.pending_reads, max_pending) {
             Ok(reader) => {
                 let reads = Event::Reads(vec![ReadResponder::Local(reader)]);
                 // Concurrent reads are batched into one event, so they share one quorum check.
@@ -147,58 +147,12 @@ impl NodeImpl {
 
     /// Parks `readers` until `index` is applied or [`APPLY_TIMEOUT`] has passed.
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
-        let batch = Arc::new(Batch::new(readers));
-        let parked_batch = (self.env.clock.now() + APPLY_TIMEOUT, index, Arc::downgrade(&batch));
+        let timed_out = |index, applied| Reason::ApplyTimedOut(index, applied).status();
+        let limit = Limit::Deadline(self.env.clock.now() + APPLY_TIMEOUT, timed_out);
         let on_applied =
-            move |result: Result<(), Status>| complete_parked(&batch, &result.map(|()| index));
-        self.fsm.push(FsmCommand::WhenApplied(index, Box::new(on_applied)));
-        let mut parked = self.readers.parked.lock();
-        parked.push_back(parked_batch);
-        let is_first = parked.len() == 1;
-        drop(parked);
-        // The task that expires parked reads exits when none remain, so the first parked batch must
-        // start a new task.
-        if is_first {
-            let node = Arc::downgrade(self);
-            let env = self.env.clone();
-            self.env.spawn_on_loop("read timeouts", async move {
-                loop {
-                    env.sleep(APPLY_TIMEOUT / 4).await;
-                    if !node.upgrade().is_some_and(|node| node.expire_parked_reads()) {
-                        return;
-                    }
-                }
-            });
-        }
+            move |result: Result<(), Status>| complete_all(readers, &result.map(|()| index));
+        self.when_applied(index, limit, Box::new(on_applied));
     }
-
-    /// Fails the parked reads that have timed out. Returns `true` if any reads remain parked.
-    fn expire_parked_reads(&self) -> bool {
-        let now = self.env.clock.now();
-        let mut expired = Vec::new();
-        let mut parked = self.readers.parked.lock();
-        // Also remove finished batches. Such a batch has no strong references, because its
-        // `on_applied` callback has been dropped.
-        while let Some((_, read_index, batch)) = parked
-            .pop_front_if(|(deadline, _, batch)| *deadline <= now || batch.strong_count() == 0)
-        {
-            expired.extend(batch.upgrade().map(|batch| (batch, read_index)));
-        }
-        let any_parked = !parked.is_empty();
-        drop(parked);
-        let applied = self.view.applied();
-        for (batch, read_index) in expired {
-            complete_parked(&batch, &Err(Reason::ApplyTimedOut(read_index, applied).status()));
-        }
-        any_parked
-    }
-}
-
-/// Completes the reads of a parked batch (reads that wait for the same index). They are completed
-/// after the batch's lock is released, because completing a read wakes an application task.
-fn complete_parked(batch: &Batch, result: &ReadResult) {
-    let readers = std::mem::take(&mut *batch.lock());
-    complete_all(readers, result);
 }
 
 fn complete_all(readers: Vec<Reader>, result: &ReadResult) {

@@ -69,7 +69,7 @@ impl NodeImpl {
     /// Implements `Node::wait_for_leader`.
     pub(super) async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Rejection> {
         let mut watch = self.watch_leader();
-        let leader_known_or_node_inactive = watch.until(|status| match status.role {
+        let leader_known_or_node_inactive = watch.until_or_shutdown(|status| match status.role {
             Role::Transferring | Role::Uninitialized => false,
             role => {
                 status.leader.is_some() || !role.is_active() || removal_rejection(status).is_some()

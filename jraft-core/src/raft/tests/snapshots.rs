@@ -197,7 +197,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     );
     assert_eq!(
         snapshot_actions(&node.mark_durable(1)),
-        ["publish { installed: false }"],
+        ["publish { is_from_leader: false }"],
         "publishing must not wait for entry 5"
     );
     assert!(response.try_recv().is_err());
@@ -244,7 +244,7 @@ fn install_replaces_shorter_log_and_responds_when_durable() {
     let job_id = job_id(&effects);
     assert_eq!(
         snapshot_actions(&node.on_event(job_id, SnapshotEvent::Written(LogIndex(9)))),
-        ["publish { installed: true }"]
+        ["publish { is_from_leader: true }"]
     );
     let effects =
         node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(9, 3), bytes: 5 });

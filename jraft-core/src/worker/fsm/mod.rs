@@ -11,7 +11,6 @@
 //! An *orphan* is a task that was still uncommitted when this node stepped down as leader. The
 //! worker keeps it until later entries determine its outcome, or until it times out.
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, si
 
 use super::Inbox;
 use super::fsm::orphans::Orphans;
-use super::fsm::queue::{FsmCommand, FsmThread, WhenApplied};
+use super::fsm::queue::{FsmCommand, FsmThread};
 use super::snapshot::SnapshotThread;
 use super::thread::Worker;
 use crate::closure::{Context, Done, Outcome, Rejection};
@@ -79,8 +78,6 @@ pub(crate) struct FsmWorker {
     pub(super) halted: Option<Halted>,
     /// Whether `on_leader_start` was called without a matching `on_leader_stop`.
     is_leader: bool,
-    /// The callbacks that wait for an index to be applied, by that index.
-    applied_callbacks: BTreeMap<LogIndex, Vec<WhenApplied>>,
     /// The tasks that were still uncommitted when this node stepped down as leader.
     pub(super) orphans: Orphans,
     /// Sums the checksums of the applied entries.
@@ -114,7 +111,10 @@ impl Worker for FsmWorker {
                     worker.abandon_orphans(&reason, |id| id.term <= max_term)
                 });
             }
-            FsmCommand::WhenApplied(index, callback) => self.when_applied(index, callback),
+            FsmCommand::RunWaiters => {
+                self.handle.waiters.on_wakeup();
+                self.resolve_orphans_and_applied_callbacks();
+            }
             FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
@@ -129,7 +129,9 @@ impl Worker for FsmWorker {
     /// application's destructors.
     fn fail(&mut self) {
         let text = "the FSM worker has stopped or failed to start";
-        self.inbox.send(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text)));
+        let error = Status::new(RaftError::ESTATEMACHINE, text);
+        self.handle.waiters.close(&error);
+        self.inbox.send(Event::Failed(error));
     }
 }
 
@@ -156,7 +158,6 @@ impl FsmWorker {
             error: None,
             halted: None,
             is_leader: false,
-            applied_callbacks: BTreeMap::new(),
             orphans: Orphans::default(),
             hasher: AppliedHasher::default(),
         }
@@ -274,25 +275,16 @@ impl FsmWorker {
         self.error.clone().or_else(|| self.halted.as_ref().map(|halted| halted.reason.clone()))
     }
 
-    fn when_applied(&mut self, index: LogIndex, callback: WhenApplied) {
-        self.applied_callbacks.entry(index).or_default().push(callback);
-        self.resolve_orphans_and_applied_callbacks();
-    }
-
     /// Completes the orphaned tasks whose outcome is now decided. Then runs each callback that
     /// waits for an index, if that index has been applied or never will be.
     pub(super) fn resolve_orphans_and_applied_callbacks(&mut self) {
         self.resolve_orphans();
         let result = self.stop_reason().map_or(Ok(()), Err);
-        while let Some(entry) = self.applied_callbacks.first_entry() {
-            if *entry.key() > self.applied && result.is_ok() {
-                return;
-            }
-            for callback in entry.remove() {
-                sim_point!("before apply waiter");
-                let result = result.clone();
-                self.catch_panic(|| callback(result));
-            }
+        let last_index = if result.is_ok() { self.applied } else { LogIndex(u64::MAX) };
+        for callback in self.handle.waiters.take_up_to(last_index) {
+            sim_point!("before apply waiter");
+            let result = result.clone();
+            self.catch_panic(|| callback(result));
         }
     }
 
@@ -336,13 +328,14 @@ pub(super) fn halted_at_entry(index: LogIndex, cause: &str) -> Halted {
     Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
 }
 
-pub(super) fn shutdown_status() -> Status {
+pub(crate) fn shutdown_status() -> Status {
     Status::new(RaftError::ESHUTDOWN, "the node has shut down")
 }
 
 pub(super) fn replaced_by_snapshot_status() -> Status {
     let text = "the entry was replaced by an installed snapshot, so its reply is unavailable";
-    Status::new(RaftError::ESTALE, text)
+    // Not `ESTALE`, which means that the request ID is too old and that a retry cannot succeed.
+    Status::new(RaftError::ECANCELED, text)
 }
 
 pub(crate) mod apply;
@@ -352,3 +345,4 @@ pub(crate) mod snapshot;
 #[cfg(test)]
 #[cfg(not(feature = "shuttle"))]
 mod tests;
+pub(crate) mod waiters;

@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
+use super::waiters::Waiters;
 use crate::closure::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobId;
@@ -22,9 +23,6 @@ pub(crate) struct ApplyRange {
     /// The tasks that wait for these entries, in log order.
     pub(crate) tasks: Vec<AcceptedTask>,
 }
-
-/// A callback that runs when an index is applied, or with an error if it never will be.
-pub(crate) type WhenApplied = Box<dyn FnOnce(Result<(), Status>) + Send>;
 
 /// A command for the FSM worker.
 pub(crate) enum FsmCommand {
@@ -45,8 +43,8 @@ pub(crate) enum FsmCommand {
     AbandonOrphans(Term, Status),
     /// Run the callback of a task that was dropped.
     CompleteDroppedTask(Callback, Outcome),
-    /// Run the callback once all entries up to the index are applied.
-    WhenApplied(LogIndex, WhenApplied),
+    /// Run the [`Waiters`] whose index is already applied.
+    RunWaiters,
     /// Capture the state for a snapshot.
     SaveSnapshot(JobId),
     /// Load the latest snapshot.
@@ -75,7 +73,7 @@ impl Work for FsmCommand {
             | Self::Orphans(_)
             | Self::AbandonOrphans(..)
             | Self::Notice(_)
-            | Self::WhenApplied(..)
+            | Self::RunWaiters
             | Self::SaveSnapshot(_)
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}
@@ -87,6 +85,7 @@ impl Work for FsmCommand {
 /// A handle to the FSM worker.
 pub(crate) struct FsmThread {
     pub(crate) thread: WorkerThread<FsmCommand>,
+    pub(crate) waiters: Waiters,
     /// Number of `Complete` commands that are queued or running.
     pending_completions: AtomicUsize,
     /// Number of pending `Complete` commands at which backpressure applies.
@@ -99,6 +98,7 @@ impl FsmThread {
     pub(crate) fn new(max_completions: usize) -> Self {
         Self {
             thread: WorkerThread::default(),
+            waiters: Waiters::default(),
             pending_completions: AtomicUsize::new(0),
             max_completions,
         }

@@ -417,6 +417,9 @@ impl StateMachine for SimStateMachine {
 
 impl ForwardingStateMachine for SimStateMachine {
     fn on_time(&mut self, context: &ApplyContext) {
+        if let Some(requests) = &self.observer.request_tracker {
+            requests.record_group_time(context.time);
+        }
         self.advance_time(context.id, context.time);
         // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));

@@ -5,9 +5,10 @@
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jraft_core::storage::{LogId, LogIndex};
-use jraft_core::{RaftError, RequestId, Status};
+use jraft_core::{GroupTime, RaftError, RequestId, Status};
 use parking_lot::Mutex;
 
 use super::command::Output;
@@ -15,6 +16,8 @@ use crate::sim::executor::ProcessId;
 
 /// The capacity of the library's deduplication table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
+/// The age at which the deduplication table may evict an ID although it is not full.
+const DEDUP_RETENTION: Duration = Duration::from_secs(600);
 
 /// The attempts and results of all requests of a run. A request is identified by its operation
 /// number, which is the `request` argument of the methods.
@@ -37,6 +40,8 @@ struct TrackerState {
     /// The time since which the group has been healthy. From then on, a member must be able to
     /// determine the outcome of every new attempt.
     healthy_since: Option<u64>,
+    /// The highest group time that a state machine has received.
+    max_group_time: GroupTime,
 }
 
 /// One client operation, over all of its attempts.
@@ -178,9 +183,12 @@ impl RequestTracker {
         min_wait: u64,
     ) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
-        let has_id = state.by_number.get(&request).is_some_and(|tracked| tracked.id.is_some());
-        // The deduplication table may have evicted the request's ID.
-        let is_evicted = status.is(RaftError::ESTALE) && has_id && state.id_count > DEDUP_CAPACITY;
+        let id = state.by_number.get(&request).and_then(|tracked| tracked.id);
+        let may_be_evicted = |id: RequestId| {
+            state.id_count > DEDUP_CAPACITY
+                || state.max_group_time - id.created_at() >= DEDUP_RETENTION
+        };
+        let is_evicted = status.is(RaftError::ESTALE) && id.is_some_and(may_be_evicted);
         let snapshot_loaded_at = state.snapshot_loaded_at.get(&attempt.pid.node);
         let has_waited = now - attempt.started_at >= min_wait;
         let is_healthy = state.healthy_since.is_some_and(|since| attempt.started_at >= since);
@@ -196,6 +204,17 @@ impl RequestTracker {
         Err(format!(
             "I-40: node {node} reported request {request} as unknown after {millis} ms: {status}"
         ))
+    }
+
+    /// Records that a state machine received the group time `time`.
+    pub fn record_group_time(&self, time: GroupTime) {
+        let state = &mut *self.0.lock();
+        state.max_group_time = state.max_group_time.max(time);
+    }
+
+    /// Returns the highest group time that a state machine has received.
+    pub fn max_group_time(&self) -> GroupTime {
+        self.0.lock().max_group_time
     }
 
     /// Records that a node loaded a snapshot.

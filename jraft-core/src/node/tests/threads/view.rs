@@ -52,7 +52,7 @@ fn watch_sees_last_change_of_both_publishers() {
                     previous = current;
                     current == (Term(2), LogIndex(2))
                 }));
-                assert_eq!(last.term, Term(2));
+                assert_eq!(last.unwrap().term, Term(2));
             })
         };
         let (publisher, applier) = (Arc::clone(&view), Arc::clone(&view));
@@ -81,9 +81,9 @@ fn watch_reports_changes_since_its_creation() {
             Box::new(move || drop(block_on(other.changed()))),
             Box::new(move || {
                 // The changes may arrive separately or together.
-                let status = block_on(watch.changed());
+                let status = block_on(watch.changed()).unwrap();
                 if (status.term, status.applied) != (Term(1), LogIndex(1)) {
-                    let status = block_on(watch.changed());
+                    let status = block_on(watch.changed()).unwrap();
                     assert_eq!((status.term, status.applied), (Term(1), LogIndex(1)));
                 }
             }),

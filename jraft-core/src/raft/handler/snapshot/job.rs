@@ -53,6 +53,8 @@ impl NodeState {
             () if is_installing => Err(Reason::InstallingSnapshot),
             () if applied <= last.index && self.snapshots.is_idle() => Ok(last),
             () => {
+                // A save can take long, so forget the callers that have stopped waiting for it.
+                self.snapshots.responders.retain(|responder| !responder.0.is_closed());
                 self.snapshots.responders.push(responder);
                 if self.snapshots.is_idle() {
                     self.save_snapshot(step);

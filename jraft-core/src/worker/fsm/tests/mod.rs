@@ -160,20 +160,20 @@ fn halted_state_machine_only_receives_shutdown() {
     let mut fsm_worker = fsm_worker(&recorder);
     let (sender, mut receiver) = tokio::sync::oneshot::channel();
     let reads = Arc::new(Mutex::new(Vec::new()));
+    let handle = Arc::clone(&fsm_worker.handle);
     let read = |index| {
         let reads = Arc::clone(&reads);
         let callback = move |result: Result<(), Status>| reads.lock().push((index, result));
-        FsmCommand::WhenApplied(LogIndex(index), Box::new(callback))
+        handle.waiters.insert(LogIndex(index), waiters::Limit::None, Box::new(callback));
+        FsmCommand::RunWaiters
     };
     let conf_entry = LogEntry::configuration(id(5, 7), EntryPeers::default());
     let slices = vec![EntrySlice::new(EntryBatch::new(vec![conf_entry]))];
     let range = ApplyRange { from_disk: None, slices, upto: LogIndex(5), tasks: Vec::new() };
     let leader_start = |term| FsmCommand::Notice(FsmNotice::LeaderStart(Term(term)));
     // Entry 3 of term 7 is `FAILING_ENTRY`, so the first `apply` halts the state machine.
+    execute(&mut fsm_worker, [leader_start(7), read(3), apply(1, &[7, 7, 7, 7])]);
     let commands = [
-        leader_start(7),
-        read(3),
-        apply(1, &[7, 7, 7, 7]),
         read(1),
         FsmCommand::Apply(range),
         apply(6, &[7; 3]),

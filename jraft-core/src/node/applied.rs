@@ -1,0 +1,51 @@
+//! Waits for this node to apply an index. The waiters are stored in `worker::fsm::waiters`.
+//!
+//! Deadlines are enforced by one task on the event loop, so a caller needs no timer of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::LogIndex;
+
+use super::node_impl::NodeImpl;
+use crate::worker::fsm::queue::FsmCommand;
+use crate::worker::fsm::waiters::{Inserted, Limit, Monitor, WhenApplied};
+
+/// The maximum interval between two checks of the deadlines.
+const MAX_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+
+impl NodeImpl {
+    /// Runs `callback` on the FSM worker once `index` is applied. If the wait fails, the callback
+    /// runs with an error, on any thread.
+    pub(super) fn when_applied(
+        self: &Arc<Self>,
+        index: LogIndex,
+        limit: Limit,
+        callback: WhenApplied,
+    ) -> Inserted {
+        let inserted = self.fsm.waiters.insert(index, limit, callback);
+        if inserted.needs_wakeup {
+            self.fsm.push(FsmCommand::RunWaiters);
+        }
+        if inserted.needs_monitor && matches!(limit, Limit::Deadline(..)) {
+            self.spawn_deadline_monitor();
+        }
+        inserted
+    }
+
+    fn spawn_deadline_monitor(self: &Arc<Self>) {
+        let timeout = Duration::from_millis(self.options.rpc.rpc_default_timeout);
+        let interval = (timeout / 4).min(MAX_EXPIRY_INTERVAL);
+        let (node, env) = (Arc::downgrade(self), self.env.clone());
+        self.env.spawn_on_loop("read timeouts", async move {
+            loop {
+                env.sleep(interval).await;
+                let Some(node) = node.upgrade() else { return };
+                node.fsm.waiters.expire(env.clock.now(), node.view.applied());
+                if !node.fsm.waiters.keeps_monitor(Monitor::Deadlines) {
+                    return;
+                }
+            }
+        });
+    }
+}

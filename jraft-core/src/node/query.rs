@@ -1,0 +1,66 @@
+//! Queries: closures of the application that run on the FSM worker once an index is applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::{LogIndex, RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::node_impl::NodeImpl;
+use crate::closure::Rejection;
+use crate::worker::fsm::waiters::{Inserted, Limit, WaiterId};
+
+impl NodeImpl {
+    /// Returns the limit of a read that starts now: `rpc_default_timeout`.
+    pub(crate) fn read_limit(&self) -> Limit {
+        let timeout = Duration::from_millis(self.options.rpc.rpc_default_timeout);
+        Limit::Deadline(self.env.clock.now() + timeout, |index, applied| {
+            let message = if index > applied {
+                format!("this member has not applied entry {index} yet (applied index {applied})")
+            } else {
+                "the state machine of this member is busy, and has not run the read yet".to_owned()
+            };
+            Status::new(RaftError::ETIMEDOUT, message)
+        })
+    }
+
+    /// Runs `query` on the FSM worker once `index` is applied.
+    pub(crate) fn query_when_applied<T: Send + 'static>(
+        self: &Arc<Self>,
+        index: LogIndex,
+        limit: Limit,
+        query: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> PendingQuery<'_, T> {
+        let (sender, receiver) = oneshot::channel();
+        // Sending fails if the caller has just dropped its future.
+        let callback = move |result: Result<(), Status>| {
+            drop(sender.send(result.and_then(|()| query())));
+        };
+        let Inserted { id, needs_monitor, .. } =
+            self.when_applied(index, limit, Box::new(callback));
+        PendingQuery { node: self, id, receiver, needs_monitor }
+    }
+}
+
+/// A query that waits for its index. Dropping this value cancels the query and frees its memory.
+pub(crate) struct PendingQuery<'a, T> {
+    node: &'a NodeImpl,
+    id: WaiterId,
+    receiver: oneshot::Receiver<Result<T, Status>>,
+    /// See [`Inserted::needs_monitor`]. The monitor of deadlines has already been spawned.
+    pub(crate) needs_monitor: bool,
+}
+
+impl<T> PendingQuery<'_, T> {
+    pub(crate) async fn result(mut self) -> Result<T, Rejection> {
+        let panicked = |_| Err(Status::new(RaftError::EINTERNAL, "the closure has panicked"));
+        let result = (&mut self.receiver).await.unwrap_or_else(panicked);
+        result.map_err(|status| self.node.rejection(status))
+    }
+}
+
+impl<T> Drop for PendingQuery<'_, T> {
+    fn drop(&mut self) {
+        self.node.fsm.waiters.remove(self.id);
+    }
+}

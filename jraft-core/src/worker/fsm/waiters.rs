@@ -1,0 +1,165 @@
+//! The callbacks that wait for an index to be applied: reads and watches.
+//!
+//! The FSM worker runs them, but does not own them. A waiter can therefore be removed or failed
+//! while the worker is blocked in the state machine.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{LogIndex, Status};
+
+use crate::sync::Mutex;
+
+/// A callback that runs when an index is applied, or with an error if the wait has failed.
+pub(crate) type WhenApplied = Box<dyn FnOnce(Result<(), Status>) + Send>;
+
+/// Builds the error of a wait that has timed out, from the awaited index and the applied index.
+pub(crate) type TimeoutError = fn(LogIndex, LogIndex) -> Status;
+
+/// How long a waiter may wait.
+#[derive(Clone, Copy)]
+pub(crate) enum Limit {
+    /// Until the worker stops applying entries.
+    None,
+    /// Until this time.
+    Deadline(MonoTime, TimeoutError),
+    /// As long as the node follows the log.
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
+    WhileFollowing,
+}
+
+/// The tasks that enforce the limits. Each runs only while it has waiters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Monitor {
+    Deadlines,
+    Following,
+}
+
+impl Limit {
+    const fn monitor(self) -> Option<Monitor> {
+        match self {
+            Self::None => None,
+            Self::Deadline(..) => Some(Monitor::Deadlines),
+            Self::WhileFollowing => Some(Monitor::Following),
+        }
+    }
+}
+
+/// Identifies a waiter. Ordered by the awaited index, and then by the time of insertion.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct WaiterId(LogIndex, u64);
+
+/// The result of [`Waiters::insert`].
+pub(crate) struct Inserted {
+    pub(crate) id: WaiterId,
+    /// Whether the caller must wake the FSM worker.
+    pub(crate) needs_wakeup: bool,
+    /// Whether the caller must spawn the [`Monitor`] for the waiter's limit.
+    pub(crate) needs_monitor: bool,
+}
+
+/// The waiters of one node. Callbacks are run and dropped outside the lock.
+#[derive(Default)]
+pub(crate) struct Waiters(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    waiters: BTreeMap<WaiterId, (Limit, WhenApplied)>,
+    last_number: u64,
+    /// Whether the worker's queue holds a command to run the waiters. There is at most one, so the
+    /// queue of a blocked worker does not grow.
+    is_wakeup_queued: bool,
+    /// Whether each [`Monitor`] is running.
+    has_monitor: [bool; 2],
+    /// Set once the worker has stopped.
+    closed: Option<Status>,
+}
+
+impl Waiters {
+    /// Adds a waiter. If the worker has stopped, fails the waiter immediately instead.
+    pub(crate) fn insert(&self, index: LogIndex, limit: Limit, callback: WhenApplied) -> Inserted {
+        let mut state = self.0.lock();
+        state.last_number += 1;
+        let id = WaiterId(index, state.last_number);
+        if let Some(error) = state.closed.clone() {
+            drop(state);
+            fail(callback, error);
+            return Inserted { id, needs_wakeup: false, needs_monitor: false };
+        }
+        state.waiters.insert(id, (limit, callback));
+        let needs_wakeup = !std::mem::replace(&mut state.is_wakeup_queued, true);
+        let needs_monitor = limit.monitor().is_some_and(|monitor| {
+            !std::mem::replace(&mut state.has_monitor[monitor as usize], true)
+        });
+        Inserted { id, needs_wakeup, needs_monitor }
+    }
+
+    /// Drops a waiter without running its callback.
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
+    pub(crate) fn remove(&self, id: WaiterId) {
+        let waiter = self.0.lock().waiters.remove(&id);
+        drop(waiter);
+    }
+
+    /// Records that the worker has taken the command to run the waiters from its queue.
+    pub(super) fn on_wakeup(&self) {
+        self.0.lock().is_wakeup_queued = false;
+    }
+
+    /// Removes and returns the callbacks that wait for `index` or a lower index.
+    pub(super) fn take_up_to(&self, index: LogIndex) -> Vec<WhenApplied> {
+        let mut state = self.0.lock();
+        let reached = state.waiters.extract_if(..=WaiterId(index, u64::MAX), |_, _| true);
+        reached.map(|(_, (_, callback))| callback).collect()
+    }
+
+    /// Returns whether `monitor` has any waiters. If not, the monitor must exit.
+    pub(crate) fn keeps_monitor(&self, monitor: Monitor) -> bool {
+        let mut state = self.0.lock();
+        let is_needed = state.waiters.values().any(|(limit, _)| limit.monitor() == Some(monitor));
+        state.has_monitor[monitor as usize] = is_needed;
+        is_needed
+    }
+
+    /// Fails the waiters whose deadline has passed.
+    pub(crate) fn expire(&self, now: MonoTime, applied: LogIndex) {
+        let is_due = |limit| matches!(limit, Limit::Deadline(deadline, _) if deadline <= now);
+        for (WaiterId(index, _), (limit, callback)) in self.take_if(is_due) {
+            if let Limit::Deadline(_, timeout_error) = limit {
+                fail(callback, timeout_error(index, applied));
+            }
+        }
+    }
+
+    /// Fails the waiters whose limit is [`Limit::WhileFollowing`].
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
+    pub(crate) fn fail_watches(&self, error: &Status) {
+        for (_, (_, callback)) in self.take_if(|limit| matches!(limit, Limit::WhileFollowing)) {
+            fail(callback, error.clone());
+        }
+    }
+
+    /// Fails all current and future waiters.
+    pub(crate) fn close(&self, error: &Status) {
+        self.0.lock().closed.get_or_insert_with(|| error.clone());
+        for (_, (_, callback)) in self.take_if(|_| true) {
+            fail(callback, error.clone());
+        }
+    }
+
+    fn take_if(&self, predicate: impl Fn(Limit) -> bool) -> Vec<(WaiterId, (Limit, WhenApplied))> {
+        self.0.lock().waiters.extract_if(.., |_, (limit, _)| predicate(*limit)).collect()
+    }
+
+    #[cfg(all(test, feature = "app"))]
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().waiters.len()
+    }
+}
+
+/// Runs a callback with an error. The callback drops a closure of the application, whose destructor
+/// may panic. The panic hook has already reported such a panic.
+fn fail(callback: WhenApplied, error: Status) {
+    drop(catch_unwind(AssertUnwindSafe(|| callback(Err(error)))));
+}
