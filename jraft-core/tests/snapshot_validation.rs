@@ -27,15 +27,15 @@ use jraft_core::storage::{LogIndex, Term};
 use jraft_core::{NodeOptions, RaftError, RaftGroupService, Runtime, Status};
 use tokio::sync::{mpsc, oneshot};
 
-/// Returns all files under `dir`, except those that a rejected installation may change: the log,
-/// the `installing` marker, and the downloaded files that are kept in `fetched` for a retry.
+/// Returns all files under `dir`, except those that a rejected installation may change: the log
+/// and its `END`, the `installing` marker, and the files that are kept in `fetched` for a retry.
 fn read_files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() && !path.ends_with("log") && !path.ends_with("fetched") {
             files.extend(read_files(&path));
-        } else if path.is_file() && !path.ends_with("installing") {
+        } else if path.is_file() && !path.ends_with("installing") && !path.ends_with("END") {
             files.insert(path.display().to_string(), std::fs::read(&path).unwrap());
         }
     }

@@ -273,8 +273,10 @@ impl Clock for ThreadEnv {
     fn wall(&self) -> SystemTime {
         SystemTime::now()
     }
-    fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("the file worker only calls `sleep_blocking`")
+    fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
+        // Each task has its own thread, so it may block.
+        let time = deadline.since(self.now());
+        Box::pin(async move { std::thread::sleep(time) })
     }
     fn sleep_blocking(&self, time: Duration) {
         std::thread::sleep(time);

@@ -17,13 +17,14 @@ use crate::disk::{
 };
 use crate::meta::FileMetaStorage;
 use crate::snapshot::FileSnapshotStorage;
-use crate::wal::{WalEngine, WalOptions};
+use crate::wal::{END, WalEngine, WalOptions};
 
 /// The data directory of a node, which holds the state of one Raft group.
 ///
 /// ```text
 /// LOCK        locked by the process that has the directory open
 /// FORMAT      layout version and directory ID
+/// END         how far the log is durable
 /// log/        write-ahead log
 /// raft_meta/  term, vote and other Raft metadata
 /// snapshot/   state machine snapshots
@@ -72,7 +73,13 @@ impl DataDir {
     ) -> Result<WalEngine, StorageError> {
         self.check_log_not_lost()?;
         let options = WalOptions { directory_id: self.id, ..options };
-        WalEngine::open(Arc::clone(&self.disk), self.path.join(LOG), options, logger)
+        // The snapshot is not verified here. If it turns out to be corrupt, the node finds that its
+        // log starts too late.
+        let snapshot_index =
+            FileSnapshotStorage::newest_index(&self.disk, self.path.join(SNAPSHOT))?;
+        // `END` is outside of `log/`, so that it also reveals an old copy of that directory.
+        let paths = (self.path.join(LOG), self.path.join(END));
+        WalEngine::open_with(Arc::clone(&self.disk), paths, options, snapshot_index, logger)
     }
 
     /// Detects a lost log. The first log segment is made durable before `raft_meta` is written, so
@@ -206,10 +213,16 @@ fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> 
                 file.display()
             )));
         }
+        let end = path.join(END);
+        if disk.exists(&end).context("stat", &end)? {
+            disk.remove(&end).context("remove", &end)?;
+        }
         let id = disk.unique_id();
         replace_atomically(disk, &file, format!("{FORMAT_PREFIX}{id:016x}\n").as_bytes())?;
         return Ok(id);
     }
+    // The content needs no checksum of its own: the text is fixed, and the ID must match the
+    // segment headers.
     let bytes = read_small_file(disk, &file, 4096)?;
     // An earlier process may have been killed after it renamed `FORMAT` into place but before it
     // fsynced the directory. Make the ID durable before it is used.
@@ -219,7 +232,9 @@ fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> 
     let id = id.filter(|hex| hex.len() == 16);
     id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
         StorageError::Other(format!(
-            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}",
+            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}. \
+             If another version of jraft wrote it, use that version. If it is corrupt, \
+             {DATA_LOSS_REMEDY}",
             file.display(),
             text.chars().take(80).collect::<String>()
         ))
@@ -234,6 +249,8 @@ const SNAPSHOT: &str = "snapshot";
 const FORMAT_PREFIX: &str = "jraft data directory, format 1, number ";
 
 mod check;
+#[cfg(test)]
+mod corruption_tests;
 mod recover;
 #[cfg(test)]
 mod tests;

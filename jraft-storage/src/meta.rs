@@ -13,7 +13,8 @@ use crate::proto_file;
 /// A [`RaftMetaStorage`] that persists [`RaftMeta`] in `<dir>/raft_meta`, in SOFAJRaft's format.
 ///
 /// Each save replaces the file atomically and fsyncs both the file and its directory. After any
-/// error except [`StorageError::Full`], all later loads and saves fail with the same error.
+/// error except [`StorageError::Full`] and [`StorageError::Corrupt`], all later loads and saves
+/// fail with the same error. A save replaces a corrupt file.
 pub struct FileMetaStorage {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -83,7 +84,8 @@ impl FileMetaStorage {
         StorageError::Corrupt { file, offset: 0, group, index, reason }
     }
 
-    /// Runs `call` unless an earlier call failed. All errors except a full disk are permanent.
+    /// Runs `call` unless an earlier call failed. An error is permanent if it leaves the state of
+    /// the disk unknown.
     fn run_unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
@@ -92,7 +94,10 @@ impl FileMetaStorage {
             return Err(error.clone());
         }
         let result = call(self);
-        self.failure = result.as_ref().err().filter(|error| !error.is_full()).cloned();
+        self.failure = match &result {
+            Ok(_) | Err(StorageError::Full { .. } | StorageError::Corrupt { .. }) => None,
+            Err(error) => Some(error.clone()),
+        };
         result
     }
 }

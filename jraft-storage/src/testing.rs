@@ -67,6 +67,39 @@ pub(crate) fn null_logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }
 
+/// Returns a logger, and the lines that it has received.
+pub(crate) fn capturing_logger() -> (slog::Logger, Arc<Mutex<Vec<String>>>) {
+    let lines = Arc::default();
+    let drain = std::panic::AssertUnwindSafe(Arc::clone(&lines));
+    (slog::Logger::root(Lines(drain), slog::o!()), lines)
+}
+
+/// Collects log lines.
+struct Lines(std::panic::AssertUnwindSafe<Arc<Mutex<Vec<String>>>>);
+
+impl slog::Drain for Lines {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        struct Values(String);
+        impl slog::Serializer for Values {
+            fn emit_arguments(
+                &mut self,
+                key: slog::Key,
+                value: &std::fmt::Arguments<'_>,
+            ) -> slog::Result {
+                self.0.push_str(&format!(" {key}={value}"));
+                Ok(())
+            }
+        }
+        let mut values = Values(record.msg().to_string());
+        slog::KV::serialize(&record.kv(), record, &mut values).expect("formatting must succeed");
+        self.0.lock().push(values.0);
+        Ok(())
+    }
+}
+
 /// Returns an entry whose payload is derived from `index` and `term`.
 pub(crate) fn entry(index: u64, term: u64) -> LogEntry {
     sized_entry(index, term, 4 + (index % 5) as usize * 3)
@@ -129,7 +162,7 @@ pub(crate) fn shared<D: Disk>(disk: D) -> Arc<dyn Disk> {
 }
 
 /// An executor whose tasks run only when the test polls them. Its clock advances by one millisecond
-/// each time it is read.
+/// each time it is read, and its timers expire when they are first polled.
 #[derive(Clone, Default)]
 pub(crate) struct ManualExecutor(Arc<Mutex<ExecutorState>>);
 
@@ -185,7 +218,7 @@ impl Clock for ManualExecutor {
     }
 
     fn sleep_until(&self, _: MonoTime) -> BoxFuture<'static, ()> {
-        unreachable!("the file worker only calls `sleep_blocking`")
+        jraft_spi::env::ready(())
     }
 
     fn sleep_blocking(&self, time: Duration) {

@@ -56,13 +56,16 @@ fn failure_message(
     detector: &Detector,
     mutant: Option<&str>,
 ) -> Option<String> {
-    let Programs { sim, scripts, core } = programs;
+    let Programs { sim, scripts, core, storage } = programs;
     match detector.kind {
         DetectorKind::Plan => {
             replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant)
         }
         DetectorKind::Script => panic_message(scripts, &detector.name, mutant),
-        DetectorKind::Test => panic_message(core, &test_path(&detector.name), mutant),
+        DetectorKind::Test => match detector.name.strip_prefix("jraft_storage::") {
+            Some(test) => panic_message(storage, test, mutant),
+            None => panic_message(core, &test_path(&detector.name), mutant),
+        },
         DetectorKind::Schedules => panic_message(core, SCHEDULES_TEST, mutant),
     }
 }

@@ -20,6 +20,9 @@ pub(super) fn checked_meta(
     log: &Recovered,
     snapshot: &OpenedSnapshot,
 ) -> Result<RaftMeta, StorageError> {
+    if let Some(reason) = &log.data_loss {
+        return Err(data_loss(reason.clone()));
+    }
     check_log(id, log, snapshot)?;
     let last = log.last.max(snapshot.last.id.index);
     let meta = match meta {

@@ -8,7 +8,8 @@ use jraft_spi::conf::{Configuration, ConfigurationEntry};
 use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::snapshot::{SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable};
 use jraft_spi::storage::{
-    ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
+    ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, Recovered, StorageError,
+    SyncCallback,
 };
 use slog::Logger;
 
@@ -84,8 +85,15 @@ impl DataDir {
     /// Fails if the log has entries. Creates an empty log if there is none.
     fn ensure_empty_log(&self, group: &GroupId, logger: &Logger) -> Result<(), StorageError> {
         let mut wal = self.open_wal(WalOptions::default(), logger.clone())?;
-        let last = wal.open(group)?.recovered.last;
+        let Recovered { last, data_loss, .. } = wal.open(group)?.recovered;
         wal.close()?;
+        if let Some(reason) = data_loss {
+            return Err(StorageError::Other(format!(
+                "cannot restore a snapshot into {}: the directory must be empty, but it has a \
+                 corrupt log ({reason})",
+                self.path.display()
+            )));
+        }
         if last == LogIndex::ZERO {
             return Ok(());
         }

@@ -50,9 +50,11 @@ fn vectors() -> [(&'static [u8], RaftMeta); 7] {
 }
 
 #[test]
-fn matches_sofajraft_bytes() {
+fn matches_sofajraft_bytes_except_for_checksum() {
+    let message = |bytes: &[u8]| proto_file::decode(MESSAGE_NAME, bytes).unwrap().to_vec();
     for (bytes, expected) in vectors() {
-        assert_eq!(encode(&expected), bytes);
+        // The checksum field has a 2-byte key and a 4-byte value.
+        assert_eq!(message(&encode(&expected)).split_last_chunk::<6>().unwrap().0, message(bytes));
         if expected.term > Term::MAX {
             assert_eq!(decode(bytes), Err(DecodeMetaError::TermTooLarge(expected.term)));
             continue;
@@ -62,7 +64,7 @@ fn matches_sofajraft_bytes() {
         let mut storage = storage(&disk);
         assert_eq!(storage.load().unwrap(), None);
         save(&mut storage, &expected).unwrap();
-        assert_eq!(disk.bytes(storage.path()), bytes);
+        assert_eq!(disk.bytes(storage.path()), encode(&expected));
     }
 }
 
@@ -287,20 +289,28 @@ fn fields_unknown_to_sofajraft_round_trip() {
 }
 
 #[test]
-fn bit_flip_never_changes_checksummed_metadata() {
-    // The file has a checksum only if a field other than the term and vote is set.
-    let cluster_id = ClusterId { current: 300, parent: 0 };
-    let mut expected = meta(300, "a:1");
-    expected.cluster_id = cluster_id;
-    let bytes = encode(&expected);
-    for bit in 0..bytes.len() * 8 {
-        let mut flipped = bytes.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(
-            decode(&flipped).is_ok_and(|loaded_meta| loaded_meta == expected)
-                || decode(&flipped).is_err()
-        );
+fn bit_flip_never_changes_saved_metadata() {
+    for current in [0, 300] {
+        let mut expected = meta(300, "a:1");
+        expected.cluster_id = ClusterId { current, parent: 0 };
+        let bytes = encode(&expected);
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(decode(&flipped).ok().is_none_or(|loaded| loaded == expected), "{bit}");
+        }
     }
+}
+
+#[test]
+fn save_replaces_corrupt_file() {
+    let disk = new_disk();
+    let mut storage = storage(&disk);
+    save(&mut storage, &meta(1, "a:1")).unwrap();
+    disk.truncate(storage.path(), 9);
+    assert!(matches!(storage.load(), Err(StorageError::Corrupt { .. })));
+    save(&mut storage, &meta(2, "")).unwrap();
+    assert_eq!(storage.load().unwrap(), Some(meta(2, "")));
 }
 
 /// Earlier versions had the command `jraft-admin skip`, and listed the log entries to skip in this

@@ -45,7 +45,7 @@ const RECORDER: &str = "recorder";
 /// A [`SnapshotStorage`] that stores each snapshot as a directory, in SOFAJRaft's format.
 ///
 /// Snapshots are always fsynced before they are published. Opening the store verifies the newest
-/// snapshot, and falls back to an older one if it is corrupt.
+/// snapshot, and falls back to an older one, or to none, if it is corrupt.
 pub struct FileSnapshotStorage {
     root: SnapshotRoot,
     max_snapshots: usize,
@@ -77,6 +77,20 @@ impl FileSnapshotStorage {
         let draft_dir = root.draft_dir();
         let sealed_table = Arc::default();
         Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft_dir, sealed_table }
+    }
+
+    /// Returns the index in the name of the newest snapshot in `root`. Returns 0 if there is none,
+    /// or if an installation is unfinished, because the log may then conflict with the snapshot.
+    pub(crate) fn newest_index(
+        disk: &Arc<dyn Disk>,
+        root: PathBuf,
+    ) -> Result<LogIndex, StorageError> {
+        let exists = disk.exists(&root).context("stat", &root)?;
+        let root = SnapshotRoot::new(Arc::clone(disk), root);
+        if !exists || root.has_install_marker()? {
+            return Ok(LogIndex::ZERO);
+        }
+        Ok(root.indexes_newest_first(PUBLISHED_PREFIX)?.first().copied().unwrap_or_default())
     }
 
     /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.

@@ -1,8 +1,7 @@
-//! Finds the newest intact snapshot at startup. Corrupt snapshots are removed only after an intact
-//! one has been found.
+//! Finds the newest intact snapshot at startup, and quarantines the corrupt ones after it.
 
 use jraft_spi::entity::LogIndex;
-use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
+use jraft_spi::storage::StorageError;
 use slog::{Logger, warn};
 
 use super::published::{FileSnapshot, LoadError};
@@ -14,8 +13,8 @@ struct CorruptSnapshot {
     reason: String,
 }
 
-/// Returns the newest intact snapshot, or `None` if there are no snapshots. Fails if all are
-/// corrupt.
+/// Returns the newest intact snapshot, if any. The node determines whether its log makes up for
+/// the corrupt ones.
 pub(super) fn find_newest_intact(
     root: &SnapshotRoot,
     log: &Logger,
@@ -33,7 +32,8 @@ pub(super) fn find_newest_intact(
             Err(LoadError::Inaccessible(error)) => return Err(error),
         }
     }
-    corrupt_snapshots.first().map_or(Ok(None), |newest| Err(no_intact_snapshot_error(root, newest)))
+    quarantine(root, &corrupt_snapshots, log)?;
+    Ok(None)
 }
 
 /// Renames the newest corrupt snapshot so that the operator can inspect it. Removes the other
@@ -53,17 +53,7 @@ fn quarantine(
     let from = root.dir(PUBLISHED_PREFIX, newest.index);
     let to = root.dir(CORRUPT_PREFIX, newest.index);
     root.disk.rename(&from, &to).context("rename", &from)?;
-    warn!(log, "newest snapshot is corrupt, falling back to an older one";
+    warn!(log, "newest snapshot is corrupt, falling back to an older one or to none";
         "reason" => &newest.reason, "moved_to" => %to.display());
     Ok(())
-}
-
-fn no_intact_snapshot_error(root: &SnapshotRoot, newest: &CorruptSnapshot) -> StorageError {
-    StorageError::Other(format!(
-        "the newest snapshot is corrupt ({}), and {} has no intact one. If you have a copy \
-         of this snapshot, restore it to {}. Otherwise {DATA_LOSS_REMEDY}",
-        newest.reason,
-        root.path().display(),
-        root.dir(PUBLISHED_PREFIX, newest.index).display()
-    ))
 }

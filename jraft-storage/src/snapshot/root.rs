@@ -88,10 +88,15 @@ impl SnapshotRoot {
         self.sync()
     }
 
+    pub(super) fn has_install_marker(&self) -> Result<bool, StorageError> {
+        let marker = self.path.join(INSTALL_MARKER);
+        self.disk.exists(&marker).context("stat", &marker)
+    }
+
     /// Returns the index in the install marker, or `None` if the marker is missing or invalid.
     pub(super) fn read_install_marker(&self) -> Result<Option<LogIndex>, StorageError> {
         let marker = self.path.join(INSTALL_MARKER);
-        if !self.disk.exists(&marker).context("stat", &marker)? {
+        if !self.has_install_marker()? {
             return Ok(None);
         }
         let bytes = read_small_file(&*self.disk, &marker, 4096)?;
@@ -108,7 +113,7 @@ impl SnapshotRoot {
     /// Removes the install marker durably.
     pub(super) fn clear_install_marker(&self) -> Result<(), StorageError> {
         let marker = self.path.join(INSTALL_MARKER);
-        if self.disk.exists(&marker).context("stat", &marker)? {
+        if self.has_install_marker()? {
             self.disk.remove(&marker).context("remove", &marker)?;
         }
         self.sync()

@@ -11,21 +11,27 @@ use parking_lot::Mutex;
 use slog::{Logger, error};
 
 use super::WalOptions;
+use super::end::{END, EndFile};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
+use super::listing::CORRUPT_SUFFIX;
 use super::pool::Pool;
 use super::reader::GroupReader;
 use super::recover::{Recovery, recover};
+use super::replay::Replay;
 use super::segment::Segment;
 use super::shared::{Shared, Tail};
-use super::worker::FileWorker;
+use super::worker::{EndTimer, FileWorker};
 use super::writer::{Change, Writer};
 use crate::disk::{Context, Disk, create_dir_durable};
 
 /// A [`LogEngine`] backed by a segmented write-ahead log in one directory.
 ///
-/// It does not lock the directory or detect that the log has been deleted; prefer
+/// It does not lock the directory or detect that the whole directory has been deleted; prefer
 /// [`DataDirEngine`](crate::DataDirEngine), which does both.
+///
+/// If durable entries are corrupt or missing, the engine keeps the intact prefix of the log, sets
+/// the damaged files aside as `*.corrupt`, and reports [`Recovered::data_loss`].
 ///
 /// A directory holds the log of one Raft group. The file format allows several groups to share a
 /// log, but this engine does not, because the entries of an idle group would prevent old segments
@@ -40,9 +46,13 @@ pub struct WalEngine {
     /// Preallocates and recycles segment files. If `None`, the thread that calls `sync` does that
     /// work, after reporting the result of the sync.
     worker: Option<FileWorker>,
+    end_file: Arc<EndFile>,
+    /// If `None`, `END` is written only for a new segment, and when the log is opened or closed.
+    end_timer: Option<Arc<EndTimer>>,
     dir: PathBuf,
     /// For each recovered group that has not been opened yet, by name: the number that identifies
-    /// the group in WAL records, and a summary of its log.
+    /// the group in WAL records, and a summary of its log. The name is empty if the only record
+    /// that held it is corrupt.
     recovered_groups: BTreeMap<String, (u32, Recovered)>,
     open_group: Option<OpenGroup>,
     log: Logger,
@@ -71,12 +81,11 @@ impl WalEngine {
     ///
     /// # Errors
     ///
-    /// - [`StorageError::Corrupt`] if durable data is corrupt or missing, or if a segment belongs
-    ///   to another data directory.
+    /// - [`StorageError::Corrupt`] if records with valid checksums contradict each other.
     /// - [`StorageError::Other`] if `options.segment_bytes` is out of range, if `dir` contains an
-    ///   unknown file, or if the log has an unsupported format version.
+    ///   unknown file or a segment of another data directory, or if the log has an unsupported
+    ///   format version.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
-    #[expect(clippy::missing_panics_doc, reason = "`segments` is never empty")]
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
@@ -84,20 +93,44 @@ impl WalEngine {
         log: Logger,
     ) -> Result<Self, StorageError> {
         let dir = dir.into();
+        let end_path = dir.join(END);
+        Self::open_with(
+            disk,
+            (dir, end_path),
+            options,
+            /* snapshot_index */ LogIndex::ZERO,
+            log,
+        )
+    }
+
+    /// Like [`Self::open`], with the `END` file at `end_path`. Corruption of entries up to
+    /// `snapshot_index` is not a data loss: the recovered log starts after them.
+    pub(crate) fn open_with(
+        disk: Arc<dyn Disk>,
+        (dir, end_path): (PathBuf, PathBuf),
+        options: WalOptions,
+        snapshot_index: LogIndex,
+        log: Logger,
+    ) -> Result<Self, StorageError> {
         let options = validate_options(options)?;
         create_dir_durable(&*disk, &dir)?;
+        let (end_file, end_state) =
+            EndFile::open(Arc::clone(&disk), end_path, options.directory_id)?;
+        let end_file = Arc::new(end_file);
         let files = Arc::new(FileCache::new(disk));
-        // `replay` holds the recovered state of each group, and `spares` lists files that can be
-        // reused as segments. `end` is the position after the last record, and `chain` is the
-        // initial value for the checksum of the next record.
-        let Recovery { replay, mut segments, spares, mut end, mut chain } =
-            recover(&files, &dir, &options, &log)?;
+        let Recovery { kept, mut segments, spares } =
+            recover(&files, (&dir, &options), (&end_file, end_state), snapshot_index.0, &log)?;
         let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
-        if segments.is_empty() {
-            let first = pool.take_next_segment(/* min_bytes */ 0)?;
-            (end, chain) = (Position::new(1, DATA_START), first.checksum_seed);
-            segments.push_back(first);
-        }
+        // `end` is the position after the last record, and `chain` is the initial value for the
+        // checksum of the next record.
+        let (end, chain, replay) = if let Some(kept) = kept {
+            (kept.end(), kept.chain, kept.replay)
+        } else {
+            segments.push_back(pool.take_next_segment(/* min_bytes */ 0)?);
+            (Position::new(1, DATA_START), segments[0].checksum_seed, Replay::default())
+        };
+        end_file.advance(end);
+        end_file.write_both_slots_unless_full()?;
         let last = Arc::clone(segments.back().expect("the log has at least one segment"));
         let tail = Tail::new(last, end.offset, chain);
         let mut names = BTreeMap::new();
@@ -112,6 +145,7 @@ impl WalEngine {
         pool.record_write_progress(end.offset, /* new_bytes */ 0);
         let writer_pool = Arc::clone(&pool);
         let writer_shared = Arc::clone(&shared);
+        let end = (end, Arc::clone(&end_file));
         let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());
         let writer = Arc::new(Mutex::new(writer));
         Ok(Self {
@@ -119,6 +153,8 @@ impl WalEngine {
             shared,
             pool,
             worker: None,
+            end_file,
+            end_timer: None,
             dir,
             recovered_groups,
             open_group: None,
@@ -131,18 +167,25 @@ impl WalEngine {
     ///
     /// The thread exists only while there is work. If this method is not called, the work runs
     /// after each sync and delays the next one.
+    ///
+    /// `env` also runs the timer that records the durable end of the log once a second. Without it,
+    /// corruption of the last entries before a crash is mistaken for a torn write.
     pub fn preallocate_on(&mut self, env: Env) {
+        let end_file = Arc::clone(&self.end_file);
+        self.end_timer = Some(EndTimer::new(env.clone(), end_file, self.failure_handler()));
         self.worker = Some(FileWorker::new(env));
         self.schedule_file_work();
     }
 
-    /// Returns whether `dir` contains a segment, even an empty one.
+    /// Returns whether `dir` contains a segment, even an empty one, or the files that a repair has
+    /// set aside.
     pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
         if !disk.exists(dir).context("stat", dir)? {
             return Ok(false);
         }
         let names = disk.list(dir).context("list", dir)?;
-        Ok(names.iter().any(|name| name.to_str().and_then(Segment::parse_name).is_some()))
+        let mut names = names.iter().filter_map(|name| name.to_str());
+        Ok(names.any(|name| name.ends_with(CORRUPT_SUFFIX) || Segment::parse_name(name).is_some()))
     }
 
     /// Returns whether the log is empty and starts at index 1.
@@ -152,9 +195,12 @@ impl WalEngine {
         groups.values().all(|index| index.is_empty() && index.first() == 1)
     }
 
-    /// Releases compacted segments, and schedules the recycling and preallocation of files.
+    /// Releases compacted segments, and schedules the background work.
     fn run_maintenance(&self) {
         let result = self.writer.lock().run_maintenance();
+        if let Some(timer) = &self.end_timer {
+            timer.start();
+        }
         match result {
             Ok(()) => self.schedule_file_work(),
             Err(error) => self.failure_handler()(error),
@@ -181,7 +227,7 @@ impl WalEngine {
 
     /// Returns a handler for background errors. It marks the log as failed, so that the next
     /// operation on the log returns the error.
-    fn failure_handler(&self) -> impl FnOnce(StorageError) + Send + use<> {
+    fn failure_handler(&self) -> impl Fn(StorageError) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         let log = self.log.clone();
         let dir = self.dir.clone();
@@ -194,7 +240,8 @@ impl WalEngine {
     /// Enforces one group per directory and one writer per group.
     fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
         let dir = self.dir.display();
-        let other_group = self.recovered_groups.keys().find(|name| *name != group.as_str());
+        let other_group =
+            self.recovered_groups.keys().find(|name| !name.is_empty() && *name != group.as_str());
         match (&self.open_group, other_group) {
             (Some(open_group), _) if open_group.name != *group => {
                 Err(wrong_group_error(&self.dir, open_group.name.as_str(), group))
@@ -220,8 +267,11 @@ impl WalEngine {
             let recovered = Recovered::scan(&self.reader(group, number), first, last)?;
             return Ok((number, recovered));
         }
-        if let Some(recovered) = self.recovered_groups.remove(group.as_str()) {
-            return Ok(recovered);
+        // `check_can_open` has ensured that a recovered group is this one.
+        if let Some((number, recovered)) = self.recovered_groups.values().next().cloned() {
+            self.writer.lock().resume_group(number, group.as_str(), recovered.first.0)?;
+            self.recovered_groups.clear();
+            return Ok((number, recovered));
         }
         self.writer.lock().register_group(FIRST_GROUP, group.as_str())?;
         Ok((FIRST_GROUP, Recovered::empty()))
@@ -235,7 +285,8 @@ impl WalEngine {
 impl LogEngine for WalEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         self.check_can_open(group)?;
-        let (number, recovered) = self.load_group(group)?;
+        let (number, mut recovered) = self.load_group(group)?;
+        recovered.data_loss = self.end_file.data_loss();
         let in_use = Arc::new(());
         self.open_group =
             Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
@@ -274,8 +325,9 @@ impl LogEngine for WalEngine {
 }
 
 impl Drop for WalEngine {
-    /// Stops the file worker, so that another engine can safely open the directory.
+    /// Stops the background work, so that another engine can safely open the directory.
     fn drop(&mut self) {
+        self.end_file.close();
         self.pool.close();
     }
 }
@@ -295,6 +347,10 @@ impl LogStorage for GroupWriter {
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         self.writer.lock().apply_change(self.group, Change::Reset(next.0))
+    }
+
+    fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+        self.writer.lock().clear_data_loss()
     }
 }
 

@@ -14,6 +14,8 @@ pub(super) const BATCH_HEADER_BYTES: usize = 48;
 /// Alignment of batches in bytes.
 pub(super) const ALIGN: u64 = 8;
 pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTGRP";
+/// Starts each slot of `END`. It also follows the segment header if the log has such a file.
+pub(super) const END_MAGIC: [u8; 8] = *b"JRAFTEND";
 /// The only format version that this code reads and writes.
 pub(super) const VERSION: u32 = 1;
 
@@ -80,12 +82,12 @@ impl SegmentHeader {
         if bytes[..8] != SEGMENT_MAGIC {
             return Err(HeaderError::Magic);
         }
+        if crc32fast::hash(&bytes[..60]) != get_u32(bytes, 60) {
+            return Err(HeaderError::Checksum);
+        }
         let version = get_u32(bytes, 8);
         if version != VERSION {
             return Err(HeaderError::Version(version));
-        }
-        if crc32fast::hash(&bytes[..60]) != get_u32(bytes, 60) {
-            return Err(HeaderError::Checksum);
         }
         Ok(Self {
             sequence: get_u64(bytes, 16),
@@ -204,7 +206,6 @@ mod tests {
             flipped[offset] ^= 1;
             let expected = match offset {
                 0..8 => HeaderError::Magic,
-                8..12 => HeaderError::Version(VERSION ^ 1 << (8 * (offset - 8))),
                 _ => HeaderError::Checksum,
             };
             assert_eq!(SegmentHeader::decode(&flipped), Err(expected), "{offset}");

@@ -12,17 +12,20 @@
 //! # Recovery
 //!
 //! Each batch header carries a *durable watermark*: the position up to which the log had been
-//! fsynced when the batch was written. Recovery replays batches until one fails verification. If a
-//! later batch has a watermark beyond the failed position, the damaged data had been fsynced. The
-//! log is then corrupt, and opening it fails. Otherwise, recovery treats the rest of the log as an
-//! incomplete write from a crash, and discards it.
+//! fsynced when the batch was written. A separate file, `END`, records such a position about once a
+//! second. Recovery replays batches until one fails verification. If a watermark or `END` is beyond
+//! the failed position, the damaged data had been fsynced: recovery keeps the intact prefix and
+//! reports a data loss, unless only entries that a snapshot covers are affected. Otherwise, it
+//! treats the rest of the log as an incomplete write from a crash, and discards it.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
 
+mod end;
 mod engine;
 mod file_cache;
 mod format;
 mod index;
+mod listing;
 mod pool;
 mod reader;
 mod record;
@@ -31,12 +34,14 @@ mod replay;
 mod scan;
 mod segment;
 mod shared;
+mod verify;
 mod worker;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use end::END;
 pub use engine::WalEngine;
 
 /// Options for a [`WalEngine`].

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::WalOptions;
 use super::file_cache::FileCache;
-use super::format::SegmentHeader;
+use super::format::{END_MAGIC, SegmentHeader};
 use super::segment::Segment;
 use crate::disk::{Context, Disk, DiskFile};
 
@@ -292,7 +292,8 @@ impl Pool {
         let salt = self.disk.unique_id();
         let directory_id = self.options.directory_id;
         let header = SegmentHeader { sequence, file_size: bytes, salt, directory_id, zeroed };
-        file.write_at(0, &header.encode()).context_or_disk_full("write", spare_path)?;
+        let header_and_marker = [&header.encode()[..], &END_MAGIC].concat();
+        file.write_at(0, &header_and_marker).context_or_disk_full("write", spare_path)?;
         file.sync_data().context_or_disk_full("fsync", spare_path)?;
         let path = self.dir.join(Segment::file_name(sequence));
         self.disk.rename(spare_path, &path).context_or_disk_full("rename", spare_path)?;

@@ -1,301 +1,238 @@
-//! Crash recovery: verifies and replays the log from its oldest segment, and distinguishes a torn
-//! tail from corruption.
+//! Recovery: makes the files match the part of the log that [`verify`] has decided to keep.
+//!
+//! A data loss is persisted in `END` before any segment is changed. If the repair is interrupted,
+//! the next recovery therefore still reports the loss, although the evidence may be gone.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
-use slog::{Logger, info, warn};
+use slog::{Logger, error, info, warn};
 
 use super::WalOptions;
+use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
-use super::format::{DATA_START, Position};
-use super::pool::{SPARE_SUFFIX, ZEROS, new_spare_path, retire_segment};
-use super::replay::{Replay, ScannedRecord, decode_link};
-use super::scan::{Batch, SegmentReader, TailScan};
-use super::segment::{Segment, corruption_error};
+use super::format::{DATA_START, END_MAGIC, Position, SEGMENT_HEADER_BYTES};
+use super::listing::{Listing, PARTIAL_COPY_NAME};
+use super::pool::{ZEROS, new_spare_path, retire_segment};
+use super::scan::SegmentReader;
+use super::segment::Segment;
+use super::verify::{Stretch, verify};
 use crate::disk::{Context, Disk};
 
 /// The recovered state. All of it is durable.
 pub(super) struct Recovery {
-    pub(super) replay: Replay,
-    /// The segments, oldest first. Appends continue in the last one. Empty if the directory is new.
+    /// The state at the end of the log. `None` if there are no segments.
+    pub(super) kept: Option<Stretch>,
+    /// The segments, oldest first. Appends continue in the last one.
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// Files that are not part of the log and can be reused as segments.
     pub(super) spares: Vec<PathBuf>,
-    /// The end of the log.
-    pub(super) end: Position,
-    /// The initial value for the next record's checksum. Checksums are chained from record to
-    /// record.
-    pub(super) chain: u32,
 }
 
 /// The state of a recovery in progress.
-struct Scan<'a> {
+struct Repair<'a> {
     disk: &'a dyn Disk,
     files: &'a FileCache,
-    dir: &'a Path,
-    segments: Vec<Arc<Segment>>,
-    replay: Replay,
-    /// Index into `segments` of the segment being read.
-    current: usize,
-    offset: u64,
-    /// The initial value for the next record's checksum, as in [`Recovery::chain`].
-    chain: u32,
-    /// The highest *durable watermark* in the batches replayed so far. A batch's watermark is the
-    /// position up to which the log was durable when the batch was written.
-    durable: Position,
+    listing: Listing,
     log: &'a Logger,
 }
 
-/// Recovers the log in `dir`.
+/// Recovers the log in `dir`, and records any data loss in `end`. A snapshot covers the entries up
+/// to `snapshot_index`.
 pub(super) fn recover(
     files: &Arc<FileCache>,
-    dir: &Path,
-    options: &WalOptions,
+    (dir, options): (&Path, &WalOptions),
+    (end, end_state): (&EndFile, EndState),
+    snapshot_index: u64,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
-    let (segments, mut spares) = list_files(files, dir, options)?;
-    let Some(first) = segments.first() else {
-        let replay = Replay::default();
-        let segments = VecDeque::new();
-        let end = Position::default();
-        return Ok(Recovery { replay, segments, spares, end, chain: 0 });
+    let listing = Listing::read(files, dir, options)?;
+    let path = end.path().display();
+    let (recorded, end_loss) = match end_state {
+        EndState::Valid(record) => (Some(record), None),
+        EndState::Corrupt => (None, Some(format!("{path} is corrupt: no valid slot"))),
+        // A new log has no `END` yet, and neither has one that an earlier version wrote.
+        EndState::Missing => (None, requires_end(&listing)?.then(|| format!("{path} is missing"))),
     };
-    let chain = first.checksum_seed;
-    let durable = Position::default();
-    let replay = Replay::default();
-    let current = 0;
-    let offset = DATA_START;
-    let disk = &*files.disk;
-    let mut scan =
-        Scan { disk, files, dir, segments, replay, current, offset, chain, durable, log };
-    let reason = scan.replay_all()?;
-    scan.check_end_and_zero_torn_tail(reason)?;
-    scan.retire_unused_segments(&mut spares, options.segment_bytes)?;
-    scan.remove_excess_spares(&mut spares, options)?;
-    scan.persist_tail()?;
-    let end = scan.position();
-    info!(log, "log recovered"; "segments" => scan.segments.len(), "end" => %end);
-    let Scan { replay, segments, chain, .. } = scan;
-    Ok(Recovery { replay, segments: segments.into(), spares, end, chain })
+    let has_end = recorded.is_some();
+    let EndRecord { durable, data_loss: earlier_loss } = recorded.unwrap_or_default();
+    let mut verdict = verify(&listing, durable, snapshot_index)?;
+    let is_corrupt = verdict.data_loss.is_some();
+    let mut repair = Repair { disk: &*files.disk, files, listing, log };
+    if is_corrupt && earlier_loss.is_none() {
+        repair.remove_files_of_earlier_repair()?;
+    }
+    if let Some(reason) = &verdict.harmless_corruption {
+        warn!(log, "skipped corrupt log entries that are no longer needed"; "reason" => reason);
+    }
+    let data_loss = earlier_loss.or(verdict.data_loss).or(end_loss);
+    if let Some(reason) = &data_loss {
+        error!(log, "the log may have lost durable entries"; "reason" => reason);
+    }
+    if data_loss.is_some() || !has_end {
+        end.store(EndRecord { durable, data_loss })?;
+    }
+    if is_corrupt {
+        repair.set_aside_corrupt_files(verdict.kept.as_ref())?;
+    }
+    repair.remove_unreadable_segments()?;
+    if let Some(kept) = &mut verdict.kept {
+        repair.zero_tail(kept, is_corrupt)?;
+        repair.retire_segments_after(kept, options.segment_bytes)?;
+        repair.remove_excess_spares(options)?;
+        repair.persist_tail(kept)?;
+        let segments = repair.listing.segments.len();
+        info!(log, "log recovered"; "segments" => segments, "end" => %kept.end());
+    } else if is_corrupt {
+        // Otherwise, after another crash, the new first segment would count as corrupt and replace
+        // the one that was set aside.
+        end.store(EndRecord { durable: Position::default(), data_loss: end.data_loss() })?;
+    }
+    let Listing { segments, spares, .. } = repair.listing;
+    Ok(Recovery { kept: verdict.kept, segments: segments.into(), spares })
 }
 
-/// Opens all segments in order, checking for gaps, and collects the spare files. Removes unusable
-/// spares, and fails if the directory contains an unknown file.
-fn list_files(
-    files: &Arc<FileCache>,
-    dir: &Path,
-    options: &WalOptions,
-) -> Result<(Vec<Arc<Segment>>, Vec<PathBuf>), StorageError> {
-    let disk = &*files.disk;
-    let (mut segments, mut spares): (Vec<Arc<Segment>>, Vec<PathBuf>) = (Vec::new(), Vec::new());
-    for name in disk.list(dir).context("list", dir)? {
-        let path = dir.join(&name);
-        let name = name.to_string_lossy();
-        if let Some(sequence) = Segment::parse_name(&name) {
-            if let Some(last) = segments.last()
-                && last.sequence() + 1 != sequence
-            {
-                let missing = dir.join(Segment::file_name(last.sequence() + 1));
-                return Err(corruption_error(
-                    &missing,
-                    /* offset */ 0,
-                    /* group */ "",
-                    /* index */ 0,
-                    "segment is missing, but later segments exist",
-                ));
-            }
-            segments.push(Arc::new(Segment::open(files, dir, sequence, options.directory_id)?));
-        } else if name == LEGACY_SPARE_NAME {
-            disk.remove(&path).context("remove", &path)?;
-        } else if name.ends_with(SPARE_SUFFIX) {
-            let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
-            // A spare of another size was only partially filled, or was created before the segment
-            // size option changed.
-            if size == options.segment_bytes {
-                spares.push(path);
-            } else {
-                disk.remove(&path).context("remove", &path)?;
-            }
-        } else if name != LOST_AND_FOUND {
-            return Err(StorageError::Other(format!(
-                "unexpected file in log directory: {}",
-                path.display()
-            )));
+/// Returns whether any segment was written by a version that maintains `END`.
+fn requires_end(listing: &Listing) -> Result<bool, StorageError> {
+    for segment in &listing.segments {
+        if segment.has_end_marker()? {
+            return Ok(true);
         }
     }
-    Ok((segments, spares))
+    Ok(false)
 }
 
-impl Scan<'_> {
-    fn segment(&self) -> &Arc<Segment> {
-        &self.segments[self.current]
-    }
-
-    fn position(&self) -> Position {
-        Position::new(self.segment().sequence(), self.offset)
-    }
-
-    /// Replays batches until one fails verification, and returns the reason for that failure.
-    fn replay_all(&mut self) -> Result<&'static str, StorageError> {
-        let mut reader = SegmentReader::new(Arc::clone(self.segment()));
-        loop {
-            let reason = match reader.read_batch(self.offset, self.chain)? {
-                Ok(batch) => {
-                    self.replay_batch(&batch, &mut reader)?;
-                    continue;
-                }
-                Err(reason) => reason,
-            };
-            let Some(next) = self.segments.get(self.current + 1).cloned() else {
-                return Ok(reason);
-            };
-            let mut next_reader = SegmentReader::new(Arc::clone(&next));
-            let Ok(batch) = next_reader.read_batch(DATA_START, next.checksum_seed)? else {
-                return Ok(reason);
-            };
-            self.check_link(&batch, &mut next_reader, reason)?;
-            (self.current, self.offset, self.chain) =
-                (self.current + 1, DATA_START, next.checksum_seed);
-            reader = next_reader;
+impl Repair<'_> {
+    /// Removes the files that an earlier repair set aside, which bounds the space that they use.
+    fn remove_files_of_earlier_repair(&self) -> Result<(), StorageError> {
+        for path in &self.listing.set_aside {
+            self.disk.remove(path).context("remove", path)?;
         }
+        self.sync_dir()
     }
 
-    fn replay_batch(
-        &mut self,
-        batch: &Batch,
-        reader: &mut SegmentReader,
-    ) -> Result<(), StorageError> {
-        let segment = Arc::clone(self.segment());
-        for (offset, record) in &batch.records {
-            let bytes = reader.record_bytes(*offset, record)?;
-            let scanned = ScannedRecord { segment: &segment, offset: *offset, record, bytes };
-            if let Err(reason) = self.replay.apply(&scanned) {
-                return Err(self.corruption_error(*offset, reason));
+    fn sync_dir(&self) -> Result<(), StorageError> {
+        self.disk.sync_dir(&self.listing.dir).context("fsync", &self.listing.dir)
+    }
+
+    /// Renames the unreadable segments and those after `kept` to `*.corrupt`, and copies the
+    /// segment in which `kept` ends. They may hold the only copy of some entries.
+    fn set_aside_corrupt_files(&mut self, kept: Option<&Stretch>) -> Result<(), StorageError> {
+        if let Some(kept) = kept {
+            self.copy_unless_full(&kept.segment)?;
+        }
+        let mut sequences: Vec<u64> =
+            std::mem::take(&mut self.listing.unreadable).into_keys().collect();
+        while let Some(segment) = self.pop_segment_after(kept) {
+            segment.mark_retired();
+            sequences.push(segment.sequence());
+        }
+        for sequence in sequences {
+            let (from, to) = (self.listing.path(sequence), self.listing.set_aside_path(sequence));
+            self.disk.rename(&from, &to).context_or_disk_full("rename", &from)?;
+        }
+        self.sync_dir()
+    }
+
+    /// Sets aside a copy of `segment`, unless an interrupted repair has already done so. The copy
+    /// is only for inspection, so it is omitted if the disk is full.
+    fn copy_unless_full(&self, segment: &Arc<Segment>) -> Result<(), StorageError> {
+        let to = &self.listing.set_aside_path(segment.sequence());
+        if self.disk.exists(to).context("stat", to)? {
+            return Ok(());
+        }
+        let temporary = self.listing.dir.join(PARTIAL_COPY_NAME);
+        let result = self.copy(segment, &temporary).and_then(|()| {
+            self.disk.rename(&temporary, to).context_or_disk_full("rename", &temporary)
+        });
+        match result {
+            Err(error) if error.is_full() => {
+                warn!(self.log, "cannot keep a copy of the corrupt segment"; "error" => %error);
+                // The file does not exist if its creation failed.
+                drop(self.disk.remove(&temporary));
+                Ok(())
             }
+            result => result,
         }
-        self.offset = batch.header.end();
-        self.chain = batch.chain;
-        self.durable = self.durable.max(batch.header.durable);
+    }
+
+    fn copy(&self, segment: &Arc<Segment>, to: &Path) -> Result<(), StorageError> {
+        let file = self.disk.create(to).context_or_disk_full("create", to)?;
+        let mut reader = SegmentReader::new(Arc::clone(segment));
+        for offset in (0..segment.size()?).step_by(ZEROS.len()) {
+            let bytes = reader.slice(offset, ZEROS.len() as u64)?;
+            file.write_at(offset, bytes).context_or_disk_full("write", to)?;
+        }
+        file.sync_data().context_or_disk_full("fsync", to)
+    }
+
+    /// Removes the segments with a corrupt header. [`verify`] has found that they are not needed.
+    fn remove_unreadable_segments(&self) -> Result<(), StorageError> {
+        for (&sequence, reason) in &self.listing.unreadable {
+            let path = self.listing.path(sequence);
+            warn!(self.log, "removing a corrupt log segment that is not needed";
+                "file" => %path.display(), "reason" => reason);
+            self.disk.remove(&path).context("remove", &path)?;
+        }
         Ok(())
     }
 
-    /// Checks that replay of the current segment stopped at that segment's true end. The first
-    /// record of the next segment, its *link record*, stores that position. A segment is started
-    /// only after the previous one is durable, so a mismatch is corruption.
-    fn check_link(
-        &self,
-        first: &Batch,
-        reader: &mut SegmentReader,
-        reason: &str,
-    ) -> Result<(), StorageError> {
-        let link = match first.records.first() {
-            Some((offset, record)) => decode_link(record, reader.record_bytes(*offset, record)?),
-            None => None,
-        };
-        if link == Some((self.position(), self.chain)) {
-            return Ok(());
-        }
-        let expected_end =
-            link.map_or_else(|| "unknown".to_owned(), |(position, _)| position.to_string());
-        Err(self.corruption_error(
-            self.offset,
-            format!("{reason}; according to the next segment, this one ends at {expected_end}"),
-        ))
-    }
-
-    /// Decides whether replay stopped at corruption or at the end of the log. It is corruption if
-    /// any batch has a durable watermark beyond that position. Otherwise, any torn tail is zeroed.
-    /// `reason` describes why the batch at that position failed verification.
-    fn check_end_and_zero_torn_tail(&mut self, reason: &'static str) -> Result<(), StorageError> {
-        let position = self.position();
-        let mut watermark = self.durable;
-        for segment in &self.segments[self.current + 1..] {
-            let tail = SegmentReader::new(Arc::clone(segment)).scan_tail(DATA_START)?;
-            watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
-        }
-        let tail = SegmentReader::new(Arc::clone(self.segment())).scan_tail(self.offset)?;
-        watermark = watermark.max(tail.durable_watermark.unwrap_or_default());
-        if position < watermark {
-            return Err(self.corruption_error(
-                self.offset,
-                format!("{reason}, but the log was durable up to {watermark}"),
-            ));
-        }
-        if position.offset == DATA_START && position.segment != 1 {
-            // No batch was replayed, yet older segments once existed. Older segments are removed
-            // only once this segment has a durable record. This segment has therefore lost a
-            // durable record.
-            return Err(
-                self.corruption_error(self.offset, format!("{reason} in the oldest segment"))
-            );
-        }
-        for group in self.replay.groups.values() {
-            // `group.index` maps the group's log indexes to positions on disk.
-            let first = group.index.first();
-            let first_index_on_disk = group.index.first_index_on_disk();
-            if first < first_index_on_disk {
-                let reason = format!(
-                    "entries {first} to {} are missing because older segments were lost",
-                    first_index_on_disk - 1
-                );
-                return Err(self.corruption_error(/* offset */ 0, reason));
-            }
-        }
-        self.zero_torn_tail(&tail)
-    }
-
-    /// Overwrites the torn tail, if any, with zeros.
-    fn zero_torn_tail(&self, tail: &TailScan) -> Result<(), StorageError> {
-        let segment = self.segment();
+    /// Overwrites with zeros whatever follows `kept` in its segment, and restores the size of a
+    /// truncated file.
+    fn zero_tail(&self, kept: &mut Stretch, is_corrupt: bool) -> Result<(), StorageError> {
+        let tail = kept.scan_tail()?;
+        let segment = &kept.segment;
         // A segment file was either zero-filled at creation (`header.zeroed`) or recycled. A
         // recycled file contains stale bytes from its previous use. They can stay, because they
         // never pass verification. In such a file, only the batches written with this segment's
         // checksum seed must be erased.
         let is_recycled = !segment.header.zeroed;
         let end = if is_recycled { tail.batches_end } else { tail.nonzero_bytes_end };
-        if end <= self.offset {
-            return Ok(());
-        }
+        let size = segment.size()?;
         let file = segment.file()?;
-        let mut offset = self.offset;
-        while offset < end {
-            let chunk = (end - offset).min(ZEROS.len() as u64);
-            file.write_at(offset, &ZEROS[..chunk as usize]).context("write", &segment.path)?;
-            offset += chunk;
+        for range in [kept.offset..end.min(size), size..segment.header.file_size] {
+            for offset in range.clone().step_by(ZEROS.len()) {
+                let zeros = &ZEROS[..(range.end - offset).min(ZEROS.len() as u64) as usize];
+                file.write_at(offset, zeros).context_or_disk_full("write", &segment.path)?;
+            }
         }
-        warn!(self.log, "discarded torn tail of the log, which was never durable";
-            "file" => %segment.path.display(), "offset" => self.offset, "bytes" => end - self.offset);
+        if end > kept.offset && !is_corrupt {
+            warn!(self.log, "discarded torn tail of the log, which was never durable";
+                "file" => %segment.path.display(), "offset" => kept.offset,
+                "bytes" => end - kept.offset);
+        }
         Ok(())
+    }
+
+    /// Removes and returns the newest segment, if it is after `kept`.
+    fn pop_segment_after(&mut self, kept: Option<&Stretch>) -> Option<Arc<Segment>> {
+        let last_kept = kept.map(|kept| kept.segment.sequence());
+        self.listing.segments.pop_if(|segment| Some(segment.sequence()) > last_kept)
     }
 
     /// Retires (removes from the log) the segments after the end of the log. Each of them was
     /// either prepared in advance and never used, or its first batch is torn. Those of the
     /// configured size become spares, and the others are deleted.
-    fn retire_unused_segments(
+    fn retire_segments_after(
         &mut self,
-        spares: &mut Vec<PathBuf>,
+        kept: &Stretch,
         segment_bytes: u64,
     ) -> Result<(), StorageError> {
-        while self.segments.len() > self.current + 1 {
-            let segment = self.segments.pop().expect("a later segment exists");
-            let spare = (segment.header.file_size == segment_bytes)
-                .then(|| new_spare_path(self.dir, spares));
-            retire_segment(self.files, self.dir, &segment, spare.as_deref())?;
+        while let Some(segment) = self.pop_segment_after(Some(kept)) {
+            let Listing { dir, spares, .. } = &mut self.listing;
+            let spare = (segment.size()? == segment_bytes).then(|| new_spare_path(dir, spares));
+            retire_segment(self.files, dir, &segment, spare.as_deref())?;
             spares.extend(spare);
         }
         Ok(())
     }
 
     /// Removes the spares that exceed the total size limit.
-    fn remove_excess_spares(
-        &self,
-        spares: &mut Vec<PathBuf>,
-        options: &WalOptions,
-    ) -> Result<(), StorageError> {
-        let used_bytes: u64 = self.segments.iter().map(|segment| segment.header.file_size).sum();
+    fn remove_excess_spares(&mut self, options: &WalOptions) -> Result<(), StorageError> {
+        let Listing { segments, spares, .. } = &mut self.listing;
+        let used_bytes: u64 = segments.iter().map(|segment| segment.header.file_size).sum();
         let max_spares =
             options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
         for spare in spares.drain(spares.len().min(max_spares as usize)..) {
@@ -307,29 +244,23 @@ impl Scan<'_> {
     /// Persists everything that was replayed. The bytes after the last durable watermark are
     /// written again first: if an fsync failed before the restart, the kernel has marked their
     /// pages as clean, and another fsync alone would skip them.
-    fn persist_tail(&self) -> Result<(), StorageError> {
-        let segment = self.segment();
+    fn persist_tail(&self, kept: &Stretch) -> Result<(), StorageError> {
+        let segment = &kept.segment;
         let file = segment.file()?;
-        let durable_offset =
-            if self.durable.segment == segment.sequence() { self.durable.offset } else { 0 };
-        let mut offset = durable_offset.max(DATA_START);
+        let segment_start = Position::new(segment.sequence(), DATA_START);
+        let mut offset = kept.watermark.max(segment_start).offset;
         let mut reader = SegmentReader::new(Arc::clone(segment));
-        while offset < self.offset {
-            let bytes = reader.slice(offset, (self.offset - offset).min(ZEROS.len() as u64))?;
+        while offset < kept.offset {
+            let bytes = reader.slice(offset, (kept.offset - offset).min(ZEROS.len() as u64))?;
             file.write_at(offset, bytes).context("write", &segment.path)?;
             offset += bytes.len() as u64;
         }
-        file.sync_data().context("fsync", &segment.path)?;
-        self.disk.sync_dir(self.dir).context("fsync", self.dir)
-    }
-
-    fn corruption_error(&self, offset: u64, reason: impl Into<String>) -> StorageError {
-        let (group, index) = self.replay.group_and_next_index();
-        corruption_error(&self.segment().path, offset, group, index, reason)
+        self.sync_dir()?;
+        // `END` is durable now, so from now on its absence is a loss.
+        if !segment.has_end_marker()? {
+            file.write_at(SEGMENT_HEADER_BYTES as u64, &END_MAGIC)
+                .context("write", &segment.path)?;
+        }
+        file.sync_data().context("fsync", &segment.path)
     }
 }
-
-/// A directory that exists if the log directory is the root of a dedicated file system.
-const LOST_AND_FOUND: &str = "lost+found";
-/// Earlier versions preallocated a segment under this name.
-const LEGACY_SPARE_NAME: &str = "next.new";

@@ -18,9 +18,12 @@ use super::segment::Segment;
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) groups: BTreeMap<u32, ReplayedGroup>,
+    /// Whether replay started after corrupt records, and therefore without the state of the groups.
+    is_after_gap: bool,
 }
 
 pub(super) struct ReplayedGroup {
+    /// Empty if replay started after corrupt records, and has not reached a state record.
     pub(super) name: String,
     pub(super) index: GroupIndex,
     /// The log's terms and configurations, which save the node from reading the log again. The
@@ -38,16 +41,40 @@ pub(super) struct ScannedRecord<'a> {
 }
 
 impl Replay {
+    /// Creates the state for a replay that starts after corrupt records.
+    pub(super) fn after_gap() -> Self {
+        Self { is_after_gap: true, ..Self::default() }
+    }
+
+    pub(super) fn has_groups(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    /// If live entries precede the replayed records, returns the index after the last of them.
+    pub(super) fn first_after_gap(&self) -> Option<u64> {
+        let indexes = self.groups.values().map(|group| &group.index);
+        let with_gap = indexes.filter(|index| index.first() < index.first_index_on_disk());
+        with_gap.map(GroupIndex::first_index_on_disk).max()
+    }
+
     /// Applies the next record. An error means corruption: the record has a valid checksum but is
     /// inconsistent with the records before it.
     pub(super) fn apply(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let record = scanned.record;
         // A link record starts a segment and identifies the previous one. It belongs to no group.
         if record.kind == Kind::Link {
-            return Ok(()); // Checked by `Scan::check_link`.
+            return Ok(()); // Checked by `Stretch::replay`.
         }
         if record.kind == Kind::State {
             return self.apply_state(scanned);
+        }
+        if self.is_after_gap && !self.groups.contains_key(&record.group) {
+            // An entry or a reset shows where the log ends. A truncation does not, and can only
+            // affect entries that are unknown anyway.
+            if !matches!(record.kind, Kind::Entry(_) | Kind::Reset) {
+                return Ok(());
+            }
+            self.groups.insert(record.group, ReplayedGroup::new("", 1, record.index.max(1)));
         }
         let unknown_group = || format!("record refers to unregistered group {}", record.group);
         self.groups.get_mut(&record.group).ok_or_else(unknown_group)?.apply(scanned)
@@ -62,20 +89,22 @@ impl Replay {
         if first == 0 || first > next {
             return Err(format!("invalid log range: first index {first}, next index {next}"));
         }
-        let Some(existing) = self.groups.get(&group) else {
-            let name = name.to_owned();
-            let index = GroupIndex::new(first, next);
-            self.groups.insert(group, ReplayedGroup { name, index, summary: Recovered::empty() });
-            return Ok(());
-        };
-        let replayed = (existing.name.as_str(), existing.index.first(), existing.index.next());
-        if replayed == (name, first, next) {
-            return Ok(());
+        let new_group = || ReplayedGroup::new(name, first, next);
+        let existing = self.groups.entry(group).or_insert_with(new_group);
+        if existing.name.is_empty() {
+            name.clone_into(&mut existing.name);
         }
-        Err(format!(
-            "group state mismatch: replayed {replayed:?}, but the record has {:?}",
-            (name, first, next)
-        ))
+        let replayed = (existing.name.as_str(), existing.index.next());
+        if replayed != (name, next) {
+            return Err(format!(
+                "group state mismatch: replayed {replayed:?}, but the record has {:?}",
+                (name, next)
+            ));
+        }
+        // The first indexes differ if a truncation record was corrupt.
+        existing.index.truncate_prefix(first);
+        truncate_prefix(&mut existing.summary, LogIndex(existing.index.first()));
+        Ok(())
     }
 
     /// Returns the group's name and next log index, for error messages. Although the record format
@@ -87,6 +116,11 @@ impl Replay {
 }
 
 impl ReplayedGroup {
+    fn new(name: &str, first: u64, next: u64) -> Self {
+        let index = GroupIndex::new(first, next);
+        Self { name: name.to_owned(), index, summary: Recovered::empty() }
+    }
+
     fn apply(&mut self, scanned: &ScannedRecord<'_>) -> Result<(), String> {
         let index = scanned.record.index;
         match scanned.record.kind {
@@ -131,10 +165,10 @@ impl ReplayedGroup {
         Ok(())
     }
 
-    /// Returns the summary of the recovered log.
+    /// Returns the summary of the recovered log, which starts after any missing entries.
     pub(super) fn recovered(&self) -> Recovered {
         let mut recovered = self.summary.clone();
-        recovered.first = LogIndex(self.index.first());
+        recovered.first = LogIndex(self.index.first().max(self.index.first_index_on_disk()));
         recovered.last = LogIndex(self.index.next() - 1);
         recovered.bytes = self.index.bytes();
         recovered

@@ -82,7 +82,7 @@ impl SegmentReader {
         let checksum_seed = self.segment.checksum_seed;
         let head = self.slice(offset, BATCH_HEADER_BYTES as u64)?;
         let Some(header) = BatchHeader::decode(head, offset, checksum_seed) else {
-            return Ok(Err("no valid batch header"));
+            return Ok(Err(NO_BATCH));
         };
         if header.end() > self.segment.header.file_size {
             return Ok(Err("batch extends past the end of the segment"));
@@ -114,6 +114,24 @@ impl SegmentReader {
         record: &Record,
     ) -> Result<&[u8], StorageError> {
         self.slice(offset, record.length as u64)
+    }
+
+    /// Returns the first valid batch header at or after `start`, which must be aligned.
+    pub(super) fn find_header(&mut self, start: u64) -> Result<Option<BatchHeader>, StorageError> {
+        let checksum_seed = self.segment.checksum_seed;
+        // Chunks overlap, so that a header that spans a boundary is still found.
+        let step = CHUNK_BYTES as usize - BATCH_HEADER_BYTES;
+        for offset in (start..self.segment.header.file_size).step_by(step) {
+            let bytes = self.slice(offset, CHUNK_BYTES)?;
+            if bytes == &ZEROS[..bytes.len()] {
+                continue;
+            }
+            let decode = |i| BatchHeader::decode(&bytes[i..], offset + i as u64, checksum_seed);
+            if let Some(header) = (0..bytes.len()).step_by(ALIGN as usize).find_map(decode) {
+                return Ok(Some(header));
+            }
+        }
+        Ok(None)
     }
 
     /// Searches every aligned offset at or after `start` for valid batch headers.
@@ -179,6 +197,8 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     Ok(Batch { header: *header, records, chain })
 }
 
+/// The reason that [`SegmentReader::read_batch`] gives at the end of a segment's batches.
+pub(super) const NO_BATCH: &str = "no valid batch header";
 /// Minimum read size, which is large enough for several typical batches.
 const WINDOW_BYTES: u64 = 4 << 20;
 /// Bytes examined per step of `scan_tail`.

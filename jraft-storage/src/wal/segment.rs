@@ -9,8 +9,7 @@ use jraft_spi::storage::StorageError;
 
 use super::file_cache::FileCache;
 use super::format::{
-    ALIGN, BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader,
-    VERSION,
+    BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
 };
 use crate::disk::{Context, DiskFile, check_exists};
 
@@ -49,51 +48,63 @@ impl Segment {
         }
     }
 
-    /// Opens the segment `sequence` and verifies its header.
+    /// Opens the segment `sequence` and verifies its header. The inner error describes a corrupt
+    /// header. The outer error is fatal.
     pub(super) fn open(
         file_cache: &Arc<FileCache>,
         dir: &Path,
         sequence: u64,
         directory_id: u64,
-    ) -> Result<Self, StorageError> {
+    ) -> Result<Result<Self, String>, StorageError> {
         let path = dir.join(Self::file_name(sequence));
         let file = file_cache.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
-        let len = file.read_at(0, &mut bytes).context("read", &path)?;
-        let size = file.size().context("stat", &path)?;
-        // The header is at offset 0, and belongs to no group or log index.
-        let corrupt = |reason: &str| corruption_error(&path, 0, "", 0, reason);
-        if len < SEGMENT_HEADER_BYTES {
-            return Err(corrupt("file is shorter than the segment header"));
+        if file.read_at(0, &mut bytes).context("read", &path)? < SEGMENT_HEADER_BYTES {
+            return Ok(Err("file is shorter than the segment header".to_owned()));
         }
-        let header = SegmentHeader::decode(&bytes).map_err(|error| match error {
-            HeaderError::Magic => corrupt("not a log segment"),
-            HeaderError::Checksum => corrupt("segment header checksum mismatch"),
-            HeaderError::Version(version) => StorageError::Other(format!(
-                "{} has unsupported format version {version}, expected {VERSION}",
-                path.display()
-            )),
-        })?;
-        if header.sequence != sequence {
-            return Err(corrupt(&format!(
-                "expected segment {sequence}, but the header has {}",
-                header.sequence
-            )));
-        }
+        let header = match SegmentHeader::decode(&bytes) {
+            Ok(header) => header,
+            Err(HeaderError::Magic) => return Ok(Err("not a log segment".to_owned())),
+            Err(HeaderError::Checksum) => return Ok(Err("header checksum mismatch".to_owned())),
+            Err(HeaderError::Version(version)) => {
+                return Err(StorageError::Other(format!(
+                    "{} has unsupported format version {version}, expected {VERSION}",
+                    path.display()
+                )));
+            }
+        };
         if header.directory_id != directory_id {
-            return Err(corrupt(
-                "segment belongs to another data directory; if files were mixed up, move it back",
-            ));
-        }
-        if size < header.file_size
-            || !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size)
-        {
-            return Err(corrupt(&format!(
-                "size mismatch: expected {} bytes, found {size}",
-                header.file_size
+            return Err(StorageError::Other(format!(
+                "{} belongs to another data directory: it has the number {:016x}, but FORMAT has \
+                 {directory_id:016x}. If files were mixed up, move them back. If FORMAT is \
+                 corrupt, correct the number in it",
+                path.display(),
+                header.directory_id
             )));
         }
-        Ok(Self::new(header, path, file, file_cache))
+        if header.sequence != sequence {
+            let actual = header.sequence;
+            return Ok(Err(format!("expected segment {sequence}, but the header has {actual}")));
+        }
+        if !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size) {
+            return Ok(Err(format!("invalid size {}", header.file_size)));
+        }
+        Ok(Ok(Self::new(header, path, file, file_cache)))
+    }
+
+    /// Returns the size of the file. It is less than the size in the header if the file was
+    /// truncated.
+    pub(super) fn size(&self) -> Result<u64, StorageError> {
+        self.file()?.size().context("stat", &self.path)
+    }
+
+    /// Returns whether the header is followed by the marker that shows that the log has an `END`
+    /// file. Any non-zero bytes count, so that a flipped bit does not remove the marker.
+    pub(super) fn has_end_marker(&self) -> Result<bool, StorageError> {
+        let mut marker = [0; 8];
+        let offset = SEGMENT_HEADER_BYTES as u64;
+        self.file()?.read_at(offset, &mut marker).context("read", &self.path)?;
+        Ok(marker != [0; 8])
     }
 
     /// Returns the segment's file, reopening it if necessary.
@@ -119,12 +130,6 @@ impl Segment {
         self.header.sequence
     }
 
-    /// Returns the highest file offset at which a record may end. The space after it is reserved
-    /// for the empty batch that is written when the log is closed.
-    pub(super) fn max_record_end(&self) -> u64 {
-        self.header.file_size - Self::RESERVED_BYTES
-    }
-
     /// Returns the file name of segment `sequence`.
     pub(super) fn file_name(sequence: u64) -> String {
         format!("{sequence:020}.wal")
@@ -138,10 +143,9 @@ impl Segment {
 
     /// Returns the segment size needed to fit `record_bytes` bytes in the first batch.
     pub(super) fn required_bytes(record_bytes: u64) -> u64 {
-        DATA_START + BATCH_HEADER_BYTES as u64 + record_bytes + Self::RESERVED_BYTES
+        DATA_START + BATCH_HEADER_BYTES as u64 + record_bytes
     }
 
-    const RESERVED_BYTES: u64 = BATCH_HEADER_BYTES as u64 + ALIGN;
     /// Minimum size: the header page and one data page.
     pub(super) const MIN_BYTES: u64 = 2 * DATA_START;
     /// Maximum size: offsets are stored as `u32`.

@@ -64,7 +64,7 @@ impl State {
     ) -> Result<usize, StorageError> {
         let index = self.groups.get_mut(&group).expect("writer's group is registered");
         let tail = &mut self.tail;
-        let limit = tail.segment.max_record_end();
+        let limit = tail.segment.header.file_size;
         for (count, entry) in entries.iter().enumerate() {
             let length = record::entry_length(entry)?;
             let offset = tail.end();
@@ -110,7 +110,7 @@ impl Tail {
     }
 
     /// Starts a batch if none is pending.
-    pub(super) fn start_batch(&mut self) {
+    fn start_batch(&mut self) {
         if self.bytes.is_empty() {
             self.bytes.resize(BATCH_HEADER_BYTES, 0);
             // The rest of the header is filled in by `seal`, but its last field, the preceding

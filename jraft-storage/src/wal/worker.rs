@@ -1,5 +1,5 @@
-//! The file worker, which preallocates and recycles segments in the background. Its thread exists
-//! only while there is work.
+//! The file worker, which preallocates and recycles segments in the background, and the timer that
+//! updates `END`. Their threads exist only while there is work.
 //!
 //! Filling a new segment with zeros competes with the log for disk bandwidth. While entries are
 //! being appended, the worker therefore fills only the next segment, and just fast enough to finish
@@ -15,6 +15,7 @@ use std::time::Duration;
 use jraft_spi::env::Env;
 use jraft_spi::storage::StorageError;
 
+use super::end::EndFile;
 use super::pool::{FILL_CHUNK_BYTES, FILL_RATIO, Pool, Urgency};
 
 /// Runs the background work of a log's segment pool ([`Pool::run_step`]) on a worker thread.
@@ -63,6 +64,50 @@ impl FileWorker {
             /* thread name */ "log files",
             task,
         );
+    }
+}
+
+/// Writes `END` once per [`END_INTERVAL`] until it is up to date, without delaying the log.
+pub(super) struct EndTimer {
+    env: Env,
+    end_file: Arc<EndFile>,
+    on_error: Box<dyn Fn(StorageError) + Send + Sync>,
+    is_busy: Arc<AtomicBool>,
+}
+
+impl EndTimer {
+    pub(super) fn new(
+        env: Env,
+        end_file: Arc<EndFile>,
+        on_error: impl Fn(StorageError) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        Arc::new(Self { env, end_file, on_error: Box::new(on_error), is_busy: Arc::default() })
+    }
+
+    /// Starts the timer if `END` is outdated, unless it is running.
+    pub(super) fn start(self: &Arc<Self>) {
+        if !self.end_file.is_outdated() || self.is_busy.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let busy = BusyGuard(Arc::clone(&self.is_busy));
+        // A weak reference, so that the timer does not keep the files of a closed log open.
+        let timer = Arc::downgrade(self);
+        let env = self.env.clone();
+        // A worker thread has no timers, so the event loop does the waiting.
+        self.env.spawn_on_loop("log end timer", async move {
+            env.sleep(END_INTERVAL).await;
+            if let Some(timer) = timer.upgrade() {
+                env.spawn_on_thread("log files", "log end", async move { timer.write(busy) });
+            }
+        });
+    }
+
+    fn write(self: Arc<Self>, busy: BusyGuard) {
+        if let Err(error) = self.end_file.write_slot_unless_full() {
+            return (self.on_error)(error);
+        }
+        drop(busy);
+        self.start();
     }
 }
 
@@ -132,6 +177,8 @@ async fn yield_now() {
     .await;
 }
 
+/// The maximum time by which `END` lags behind the log, not counting its own write.
+const END_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without writes after which the log counts as idle, and the worker runs unthrottled.
 const IDLE_THRESHOLD: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

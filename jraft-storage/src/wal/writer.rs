@@ -12,7 +12,8 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use slog::{Logger, debug};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, DATA_START, Position};
+use super::end::{EndFile, EndRecord};
+use super::format::{ALIGN, DATA_START, Position};
 use super::index::GroupIndex;
 use super::pool::Pool;
 use super::record::{Kind, control_length, entry_length};
@@ -33,6 +34,9 @@ pub(super) struct Writer {
     written: Position,
     /// Everything before this position has been fsynced.
     durable: Position,
+    end_file: Arc<EndFile>,
+    /// The newest segment that `end_file` is known to have reached on disk.
+    segment_in_end_file: u64,
     /// The end position and the last checksum of the previous segment. Both are stored in the link
     /// record at the start of the active segment.
     previous_segment_end: (Position, u32),
@@ -55,13 +59,13 @@ pub(super) enum Change {
 
 impl Writer {
     /// Creates a writer that continues at `end`, in the last of `segments`. Everything before `end`
-    /// must be durable.
+    /// must be durable, and recorded in `end_file`.
     pub(super) fn new(
         pool: Arc<Pool>,
         shared: Arc<Shared>,
         segments: VecDeque<Arc<Segment>>,
         names: BTreeMap<u32, String>,
-        end: Position,
+        (end, end_file): (Position, Arc<EndFile>),
         log: Logger,
     ) -> Self {
         Self {
@@ -71,6 +75,8 @@ impl Writer {
             names,
             written: end,
             durable: end,
+            end_file,
+            segment_in_end_file: end.segment,
             previous_segment_end: (Position::default(), 0),
             unreported_bytes: 0,
             sync_count: 0,
@@ -96,6 +102,29 @@ impl Writer {
             // A `State` record holds the group's first and next index, and its name.
             state.tail.push_control((Kind::State, group_number), (1, 1), (&[], name.as_bytes()));
             Ok(())
+        })
+    }
+
+    /// Prepares a recovered group for writing. `first` is its first readable entry. If recovery has
+    /// skipped corrupt entries before it, they are removed durably.
+    pub(super) fn resume_group(
+        &mut self,
+        group_number: u32,
+        name: &str,
+        first: u64,
+    ) -> Result<(), StorageError> {
+        self.names.insert(group_number, name.to_owned());
+        if self.shared.lock().groups[&group_number].first() < first {
+            self.apply_change(group_number, Change::TruncatePrefix(first))?;
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Durably removes the data loss from `END`.
+    pub(super) fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+        self.run_unless_failed(|this| {
+            this.end_file.store(EndRecord { durable: this.durable, data_loss: None })
         })
     }
 
@@ -186,22 +215,11 @@ impl Writer {
         })
     }
 
-    /// Syncs, then writes an empty batch. The header of that batch contains the fsynced position,
-    /// which shows that all earlier batches are durable. If the last entries are later damaged,
-    /// recovery therefore reports corruption instead of discarding them as a torn write.
+    /// Syncs, and records the end of the log in `END`. If the last entries are later damaged,
+    /// recovery therefore reports a data loss instead of discarding them as a torn write.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         self.sync()?;
-        self.run_unless_failed(|this| {
-            this.sync_written()?;
-            let segment = this.segments.back().expect("the log has an active segment");
-            let end = this.written.offset + BATCH_HEADER_BYTES as u64;
-            if this.written.offset > DATA_START && end <= segment.header.file_size {
-                this.shared.lock().tail.start_batch();
-                this.write_batch()?;
-                this.sync_written()?;
-            }
-            Ok(())
-        })?;
+        self.run_unless_failed(|this| this.end_file.write_both_slots_unless_full())?;
         self.shared.lock().failure = Some(StorageError::Other("the log is closed".into()));
         Ok(())
     }
@@ -274,6 +292,14 @@ impl Writer {
             segment.file()?.sync_data().context("fsync", &segment.path)?;
             self.sync_count += 1;
             self.durable = self.written;
+            self.end_file.advance(self.durable);
+        }
+        // Nothing in a segment is acknowledged before `END` has reached it, so that the loss of a
+        // whole segment is always detected.
+        if self.segment_in_end_file < self.durable.segment
+            && self.end_file.write_slot_unless_full()?
+        {
+            self.segment_in_end_file = self.durable.segment;
         }
         Ok(())
     }
@@ -299,7 +325,7 @@ impl Writer {
         loop {
             let end = self.shared.lock().tail.end() + length as u64;
             let current = Arc::clone(self.segments.back().expect("the log has an active segment"));
-            if end <= current.max_record_end() {
+            if end <= current.header.file_size {
                 return Ok(());
             }
             self.write_batch()?;

@@ -1,7 +1,8 @@
 //! Writes a valid log on a simulated disk, corrupts it, and runs recovery.
 //!
 //! - An intact log must be recovered exactly.
-//! - A corrupt log must be rejected, or yield only entries that were written.
+//! - A corrupt log must be rejected, or yield only entries that were written. If it was closed, it
+//!   must also be recovered exactly or report a data loss.
 //! - If the checksums are recomputed after the corruption, recovery parses arbitrary records. It
 //!   may return any entries, but must not panic.
 //!
@@ -100,6 +101,7 @@ fuzz_target!(|input: Input<'_>| {
         Err(error) => return assert!(!is_intact, "an intact log must be recovered: {error}"),
     };
     if is_intact {
+        assert_eq!(log.recovered.data_loss, None);
         assert_eq!(entries, expected);
     }
     // libFuzzer observes the operands of comparisons, so it can learn the expected checksum and
@@ -108,17 +110,23 @@ fuzz_target!(|input: Input<'_>| {
         input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
     if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
+        if input.close_before_crash && log.recovered.data_loss.is_none() {
+            assert_eq!(entries, expected);
+        }
     }
 
     if log.recovered.last.0 >= u64::MAX - 1 {
         return; // A forged record left no index for another entry.
     }
     let entry = LogEntry::no_op(LogId::new(log.recovered.last.next(), Term::MAX));
+    log.storage.clear_data_loss().unwrap();
     log.storage.append(std::slice::from_ref(&entry)).unwrap();
     sync(&mut engine);
     entries.push(entry);
     let (_engine, log) = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!(read_all(&log).unwrap(), entries);
+    // Forged batch headers can contain any watermark.
+    assert!(input.recompute_checksums || is_overwritten || log.recovered.data_loss.is_none());
 });
 
 fn open(disk: &SimDisk) -> Result<(WalEngine, OpenedLog), StorageError> {

@@ -34,6 +34,8 @@ pub struct Programs {
     pub scripts: PathBuf,
     /// The unit tests of `jraft-core`.
     pub core: PathBuf,
+    /// The unit tests of `jraft-storage`.
+    pub storage: PathBuf,
 }
 
 /// Returns the directory of the copy, `target/mutants`. The copy is built in its own `target`
@@ -52,9 +54,13 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let packages = ["-p", "jraft-core", "-p", "jraft-tests", "--lib", "--test", "scripts"];
-    let arguments =
-        [&["test", "--no-run", "--message-format=json-render-diagnostics"], &packages[..]];
+    let packages = ["-p", "jraft-core", "-p", "jraft-storage", "-p", "jraft-tests"];
+    let targets = ["--lib", "--test", "scripts"];
+    let arguments = [
+        &["test", "--no-run", "--message-format=json-render-diagnostics"],
+        &packages[..],
+        &targets,
+    ];
     let output = cargo_in(&dir, &dir.join("target"), &arguments.concat());
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -71,6 +77,7 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
         sim: program("bin", "sim")?,
         scripts: program("test", "scripts")?,
         core: program("lib", "jraft_core")?,
+        storage: program("lib", "jraft_storage")?,
     })
 }
 

@@ -216,6 +216,8 @@ pub struct LocalSnapshotPbMeta {
     pub meta: ::core::option::Option<SnapshotMeta>,
     #[prost(message, repeated, tag = "2")]
     pub files: ::prost::alloc::vec::Vec<local_snapshot_pb_meta::File>,
+    #[prost(uint32, optional, tag = "100")]
+    pub checksum: ::core::option::Option<u32>,
 }
 /// Nested message and enum types in `LocalSnapshotPbMeta`.
 pub mod local_snapshot_pb_meta {

@@ -30,10 +30,13 @@ use crate::storage::StorageError;
 pub trait SnapshotStorage: Send + 'static {
     /// Opens the newest complete snapshot, and removes any incomplete ones left by a crash.
     ///
+    /// A corrupt snapshot should be skipped. If the log does not continue the snapshot that is
+    /// returned instead, the node treats that as a data loss.
+    ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Io`] if the storage cannot be read, and [`StorageError::Corrupt`] or
-    /// [`StorageError::Other`] if snapshots exist but none is usable.
+    /// Returns [`StorageError::Io`] if the storage cannot be read. Any error keeps the node from
+    /// starting.
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError>;
 
     /// Starts a new snapshot, discarding any unpublished draft.

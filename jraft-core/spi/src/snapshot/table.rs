@@ -41,23 +41,32 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotTable {
-    /// Encodes the table as a `LocalSnapshotPbMeta` message.
+    /// Encodes the table as a `LocalSnapshotPbMeta` message. The message starts with a CRC-32,
+    /// which SOFAJRaft ignores.
     pub fn encode(&self) -> Vec<u8> {
         let files = self.files.iter().map(SnapshotFile::to_message).collect();
-        pb::LocalSnapshotPbMeta { meta: Some(snapshot_meta(&self.last)), files }.encode_to_vec()
+        let meta = Some(snapshot_meta(&self.last));
+        let content = pb::LocalSnapshotPbMeta { meta, files, checksum: None }.encode_to_vec();
+        [checksum_field(crc32(&content)), content].concat()
     }
 
     /// Decodes and validates a `LocalSnapshotPbMeta` message.
     ///
     /// # Errors
     ///
-    /// - [`InvalidSnapshot::Malformed`] if the message is invalid or lacks a required field.
+    /// - [`InvalidSnapshot::Malformed`] if the message is invalid, lacks a required field, or
+    ///   does not match its checksum. SOFAJRaft writes no checksum.
     /// - [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
     /// - [`InvalidSnapshot::FileName`] or [`InvalidSnapshot::TooManyFiles`] if [`check_names`]
     ///   rejects the files.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         check_size(bytes)?;
         let table = pb::LocalSnapshotPbMeta::decode(bytes).map_err(malformed)?;
+        if let Some(checksum) = table.checksum
+            && bytes.strip_prefix(&checksum_field(checksum)[..]).map(crc32) != Some(checksum)
+        {
+            return Err(malformed("checksum mismatch"));
+        }
         let last = table.meta.ok_or_else(|| malformed("missing snapshot meta"))?;
         let last = read_snapshot_meta(&last)?;
         let files: Vec<_> =
@@ -108,6 +117,16 @@ impl SnapshotFile {
         let checksum = meta.checksum;
         Ok(Self { name, size_and_crc, sha256, checksum, user_meta: meta.user_meta })
     }
+}
+
+/// Encodes the checksum field. It comes first, so that a corrupt length cannot hide it inside
+/// another field.
+fn checksum_field(checksum: u32) -> Vec<u8> {
+    pb::LocalSnapshotPbMeta { checksum: Some(checksum), ..Default::default() }.encode_to_vec()
+}
+
+fn crc32(bytes: &[u8]) -> u32 {
+    crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
 fn malformed(reason: impl std::fmt::Display) -> InvalidSnapshot {
@@ -297,6 +316,20 @@ mod tests {
     }
 
     #[test]
+    fn bit_flip_or_truncation_never_changes_table() {
+        let bytes = table().encode();
+        for bit in 0..bytes.len() * 8 {
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(
+                SnapshotTable::decode(&flipped).ok().is_none_or(|read| read == table()),
+                "{bit}"
+            );
+            assert!(SnapshotTable::decode(&bytes[..bit / 8]).is_err(), "{bit}");
+        }
+    }
+
+    #[test]
     fn decodes_sofajraft_table() {
         // A table written by SOFAJRaft: index 11, term 1, one peer, and the file "data" with the
         // checksum "1f".
@@ -308,6 +341,7 @@ mod tests {
     fn rejects_invalid_table() {
         let assert_rejected = |change: &dyn Fn(&mut pb::LocalSnapshotPbMeta)| {
             let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
+            message.checksum = None;
             change(&mut message);
             SnapshotTable::decode(&message.encode_to_vec()).expect_err("the table must be rejected")
         };
@@ -338,7 +372,9 @@ mod tests {
         let meta = [&[0x0a, 0xff, 0x7f][..], &[0x1a, 0].repeat(0x3fff / 2), &[0]].concat();
         assert!(decode_error(&meta.repeat(65)).ends_with("exceeds the limit of 1048576"));
         assert_eq!(decode_error(&[0x0a, 5, 0]), "a field is truncated");
-        let mut extended_table = table().encode();
+        let mut message = pb::LocalSnapshotPbMeta::decode(&*table().encode()).unwrap();
+        message.checksum = None;
+        let mut extended_table = message.encode_to_vec();
         // Unknown fields: number 3 is a varint, and number 4 is length-delimited.
         extended_table.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
         assert_eq!(

@@ -97,9 +97,8 @@ impl RaftMeta {
 
     /// Encodes all fields as a `StablePBMeta` message.
     ///
-    /// If only the term and the vote are set, the bytes are identical to SOFAJRaft's. Otherwise a
-    /// CRC-32 is appended. A term above [`Term::MAX`] is encoded, but [`decode`](Self::decode)
-    /// rejects it.
+    /// The message ends with a CRC-32, which SOFAJRaft ignores. A term above [`Term::MAX`] is
+    /// encoded, but [`decode`](Self::decode) rejects it.
     pub fn encode(&self) -> Vec<u8> {
         let vote = self.voted_for.clone().unwrap_or_else(PeerId::empty);
         let message = pb::StablePbMeta {
@@ -118,9 +117,7 @@ impl RaftMeta {
             ..Default::default()
         };
         let mut bytes = message.encode_to_vec();
-        if *self != Self::new(self.term, self.voted_for.clone()) {
-            bytes.extend(checksum_field(crc32(&bytes)));
-        }
+        bytes.extend(checksum_field(crc32(&bytes)));
         bytes
     }
 
@@ -212,7 +209,7 @@ mod tests {
     #[test]
     fn encoding_is_stable() {
         let plain_meta = RaftMeta::new(Term(3), Some("a:1".parse().unwrap()));
-        assert_eq!(plain_meta.encode(), b"\x08\x03\x12\x03a:1");
+        assert_eq!(plain_meta.encode(), b"\x08\x03\x12\x03a:1\xe5\x06\xef\xf7\xe0\x1d");
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";

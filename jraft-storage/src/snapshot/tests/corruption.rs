@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use super::contract::{FROM_LEADER, NO_INSTALL_PENDING, TAKEN_LOCALLY};
 use super::*;
 use crate::proto_file;
+use crate::testing::capturing_logger;
 
 type Corruption = fn(&SimDisk, &Path);
 
@@ -42,6 +43,13 @@ const CORRUPTIONS: &[(&str, Corruption)] = &[
     }),
     ("meta: table is too large: 2147483648 bytes", |disk, dir| {
         disk.open(&dir.join("__raft_snapshot_meta")).unwrap().set_len(1 << 31).unwrap();
+    }),
+    ("meta: checksum mismatch", |disk, dir| {
+        // Change the address of a member.
+        disk.edit(&dir.join("__raft_snapshot_meta"), |bytes| {
+            let colon = bytes.iter().rposition(|&byte| byte == b':').unwrap();
+            bytes[colon + 1] ^= 2;
+        });
     }),
     ("meta: expected snapshot index 20, found 7", |disk, dir| put_table(disk, dir, &table(7))),
     ("\"../x\": has a . or .. component", |disk, dir| {
@@ -101,28 +109,18 @@ fn quarantines_newest_corrupt_snapshot_and_deletes_older_corrupt_ones() {
 }
 
 #[test]
-fn open_fails_without_changes_if_all_snapshots_are_corrupt() {
+fn opens_without_snapshot_and_logs_reason_if_all_are_corrupt() {
     for (expected, corrupt) in CORRUPTIONS {
         let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
-        disk.put_file(&Path::new(ROOT).join("temp/data"), b"half a draft");
         disk.truncate(&dir(10).join("data"), 5);
         corrupt(&disk, &dir(20));
-        let (files, op_count_before) = (disk.files(), disk.ops().len());
-        let error = storage_on(&disk).open().map(drop).unwrap_err().to_string();
-        for part in [
-            expected,
-            "/data/snapshot/snapshot_20",
-            "a copy of this snapshot",
-            "move its data directory away",
-        ] {
-            assert!(error.contains(part), "{part}: {error}");
-        }
-        assert_eq!(disk.files(), files);
-        assert!(
-            disk.ops()[op_count_before..]
-                .iter()
-                .all(|op| matches!(op, crate::sim_disk::Op::SyncDir(_)))
-        );
+        let (log, lines) = capturing_logger();
+        let mut storage = FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, 2, log);
+        assert!(storage.open().unwrap().newest.is_none());
+        let text = lines.lock().concat();
+        assert!(text.contains(expected) && text.contains("/snapshot/snapshot_20"), "{text}");
+        assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20"]);
+        save(&mut storage, 20, FROM_LEADER).unwrap();
     }
 }
 

@@ -70,6 +70,6 @@ fn detects_missing_file_in_sofajraft_snapshot() {
         "a size change must go undetected, because SOFAJRaft records no sizes"
     );
     std::fs::remove_file(dir.path().join("snapshot_300/empty")).unwrap();
-    let error = storage(&dir).open().map(drop).unwrap_err().to_string();
-    assert!(error.contains("snapshot_300/empty: file is missing"), "{error}");
+    assert!(storage(&dir).open().unwrap().newest.is_none());
+    assert!(dir.path().join("damaged_300").exists());
 }

@@ -1,21 +1,19 @@
-//! Tests that corrupt bytes are either rejected or discarded as a torn tail, and never returned as
-//! an entry.
+//! Tests that corrupt bytes are either reported as a data loss or discarded as a torn tail, and
+//! never returned as an entry.
 //!
 //! Each batch header stores a *watermark*: the position up to which the log had been fsynced when
-//! that batch was written. Damage before a watermark is corruption, and damage after all watermarks
-//! is a torn tail.
+//! that batch was written. Damage before a watermark or before the position in `END` is corruption,
+//! and any other damage is a torn tail. The timer that updates `END` does not run in these tests.
 //!
 //! The tests edit raw bytes (see `FORMAT.md`). A segment has a 64-byte header, and its first batch
 //! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTGRP`, and holds the
 //! length of its records at offset 12 and the previous record's checksum at offset 44.
 
-use std::sync::Mutex;
-
 use super::super::format::{crc32, get_u32};
 use super::model::{Call, Crash, Runner, configuration};
 use super::*;
 use crate::Disk;
-use crate::testing::{entries, entry, new_disk, sample_size, sized_entry};
+use crate::testing::{capturing_logger, entries, entry, new_disk, sample_size, sized_entry};
 
 /// The minimum segment size: the header page and one data page.
 const TINY_SEGMENT: u64 = 8 * 1024;
@@ -51,7 +49,7 @@ fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     // The arguments of `sized_entry` are the index, the term and the payload size.
     written.push(sized_entry(5, 1, 3000));
     written.push(sized_entry(6, 2, 3000));
-    written.push(sized_entry(7, 2, 800));
+    written.push(sized_entry(7, 2, 900));
     written.push(entry(8, 2));
     for batch in [0..3, 3..6, 6..7, 7..8] {
         log.storage.append(&written[batch]).unwrap();
@@ -76,9 +74,14 @@ fn is_corrupt(error: &StorageError) -> bool {
     matches!(error, StorageError::Corrupt { .. })
 }
 
-/// Applies `change` to the file `path` on a copy of `disk`, and opens the log. Opening must either
-/// fail or recover a prefix of `written` with at least `min_entries` entries. Returns whether the
-/// log opened.
+/// Opens the log, and returns the data loss that it must report.
+fn data_loss(disk: &SimDisk) -> String {
+    open(disk).unwrap().recovered.data_loss.expect("a data loss must be reported")
+}
+
+/// Applies `change` to the file `path` on a copy of `disk`, and opens the log. It must contain a
+/// prefix of `written`, and report a data loss if that has fewer than `min_entries` entries.
+/// Returns whether it opened without a data loss.
 fn opens_after_change(
     disk: &SimDisk,
     path: &Path,
@@ -88,25 +91,16 @@ fn opens_after_change(
 ) -> bool {
     let disk = disk.fork();
     disk.edit(path, change);
-    let log = match open(&disk) {
-        Ok(log) => log,
-        Err(StorageError::Other(text)) => {
-            assert!(text.contains("format version"), "{text}");
-            return false;
-        }
-        Err(error) => {
-            assert!(is_corrupt(&error), "{error}");
-            return false;
-        }
-    };
+    let log = open(&disk).unwrap();
     let recovered = log.all_entries();
+    assert_eq!(recovered, written[..recovered.len()]);
+    let is_intact = log.recovered.data_loss.is_none();
     assert!(
-        recovered.len() as u64 >= min_entries,
+        !is_intact || recovered.len() as u64 >= min_entries,
         "recovered {} entries, expected at least {min_entries}",
         recovered.len()
     );
-    assert_eq!(recovered, written[..recovered.len()]);
-    true
+    is_intact
 }
 
 #[test]
@@ -132,7 +126,7 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
     let (disk, written) = closed_log();
     for path in segments(&disk) {
         for offset in offsets_to_corrupt(&disk, &path) {
-            // If the log opens, it must have all 9 entries.
+            // Without a data loss, the log must have all 9 entries.
             opens_after_change(&disk, &path, &written, 9, &|bytes| bytes[offset] ^= 0x80);
         }
     }
@@ -140,35 +134,35 @@ pub(super) fn bit_flip_after_close_never_drops_last_batch() {
 
 #[test]
 pub(super) fn zeroed_suffix_is_corruption_or_torn_tail() {
-    // Zeroing can erase the watermarks that would reveal the damage, so the log may open with as
-    // few as 4 entries. Even then, all recovered entries must be correct.
+    // Zeroing can erase the watermarks that would reveal the damage. `END` has reached the first
+    // batch of the last segment (entry 7) after the crash, and the last entry after the close.
     let (crashed, written, _) = crashed_log();
     let (closed, closed_entries) = closed_log();
-    for (disk, written) in [(&crashed, &written), (&closed, &closed_entries)] {
+    for (disk, written, min_entries) in [(&crashed, &written, 7), (&closed, &closed_entries, 9)] {
         for path in segments(disk) {
             for offset in offsets_to_corrupt(disk, &path) {
-                let has_opened =
-                    opens_after_change(disk, &path, written, 4, &|bytes| bytes[offset..].fill(0));
-                // In every segment but the last, zeroing that starts in the header or at the first
-                // batch must be detected.
-                assert!(
-                    !has_opened || path >= segment(3) || offset > 4096,
-                    "{} at {offset}",
-                    path.display()
-                );
+                let zero = |bytes: &mut Vec<u8>| bytes[offset..].fill(0);
+                opens_after_change(disk, &path, written, min_entries, &zero);
             }
         }
     }
 }
 
+/// A crash cannot truncate a file, so not even the last batch may be dropped silently.
 #[test]
-pub(super) fn rejects_truncated_segment() {
+pub(super) fn truncated_segment_is_intact_or_data_loss() {
     let (disk, written, _) = crashed_log();
     for path in segments(&disk) {
         for offset in offsets_to_corrupt(&disk, &path) {
-            assert!(!opens_after_change(&disk, &path, &written, 0, &|bytes| bytes.truncate(offset)));
+            opens_after_change(&disk, &path, &written, 8, &|bytes| bytes.truncate(offset));
         }
     }
+    let mut end = disk.bytes(&segment(3)).iter().rposition(|&byte| byte != 0).unwrap() as u64;
+    end += 100;
+    assert!(end < TINY_SEGMENT);
+    disk.truncate(&segment(3), end);
+    assert_eq!(open(&disk).unwrap().recovered.data_loss, None, "only zeros were removed");
+    assert_eq!(disk.bytes(&segment(3)).len() as u64, TINY_SEGMENT);
 }
 
 #[test]
@@ -198,12 +192,12 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
     for path in segments(&disk) {
         for offset in (0..disk.bytes(&path).len() - 512).step_by(512) {
             // One sector can hold two batches. Damage to it then also destroys the second batch's
-            // watermark, so both batches are discarded as a torn tail, and only 6 entries remain.
-            opens_after_change(&disk, &path, &written, 6, &|bytes| {
+            // watermark, but `END` still covers the first one.
+            opens_after_change(&disk, &path, &written, 7, &|bytes| {
                 bytes[offset..offset + 512].fill(0)
             });
             let from = (offset + 4096) % (TINY_SEGMENT as usize - 512);
-            opens_after_change(&disk, &path, &written, 6, &|bytes| {
+            opens_after_change(&disk, &path, &written, 7, &|bytes| {
                 bytes.copy_within(from..from + 512, offset)
             });
         }
@@ -211,29 +205,42 @@ fn zeroed_or_misdirected_sector_is_corruption_or_torn_tail() {
 }
 
 #[test]
-fn rejects_missing_unknown_or_swapped_file() {
+fn data_loss_names_missing_swapped_or_corrupt_file() {
     let (disk, _, _) = crashed_log();
-    let assert_rejected = |change: &dyn Fn(&SimDisk), expected: &str| {
+    let assert_lost = |change: &dyn Fn(&SimDisk), expected: &str| {
         let disk = disk.fork();
         change(&disk);
-        let text = open(&disk).err().expect("open must fail").to_string();
+        let text = data_loss(&disk);
         assert!(text.contains(expected), "{text}");
     };
-    assert_rejected(&|disk| disk.remove(&segment(2)).unwrap(), "segment is missing");
-    assert_rejected(&|disk| disk.remove(&segment(1)).unwrap(), "entries 1 to ");
-    assert_rejected(&|disk| drop(disk.create(&dir().join("strange")).unwrap()), "unexpected file");
-    assert_rejected(
+    assert_lost(&|disk| disk.remove(&segment(3)).unwrap(), "03.wal is missing");
+    assert_lost(&|disk| disk.remove(&segment(2)).unwrap(), "02.wal is missing");
+    assert_lost(&|disk| disk.remove(&segment(1)).unwrap(), "01.wal is missing; it held entries");
+    assert_lost(
         &|disk| disk.rename(&segment(3), &segment(2)).unwrap(),
-        "expected segment 2, but the header has 3",
+        "02.wal is corrupt: expected segment 2, but the header has 3",
     );
-    assert_rejected(
+    assert_lost(
         &|disk| drop(disk.create(&segment(3)).unwrap()),
-        "shorter than the segment header",
+        "03.wal is corrupt: file is short",
     );
-    assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "format version 9");
-    assert_rejected(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
-    // A watermark in the next segment proves that this batch was durable.
-    assert_rejected(&|disk| disk.edit(&segment(2), |bytes| bytes[6000] ^= 1), "durable up to");
+    assert_lost(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "header checksum mismatch");
+    assert_lost(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
+    assert_lost(&|disk| disk.flip_bit(&segment(2), 6000, 0), "02.wal is corrupt");
+}
+
+#[test]
+fn rejects_unknown_file_and_newer_segment() {
+    let (disk, _, _) = crashed_log();
+    disk.put_file(&dir().join("strange"), b"");
+    assert!(open(&disk).err().unwrap().to_string().contains("unexpected file"));
+    disk.remove_file(&dir().join("strange"));
+    disk.edit(&segment(1), |bytes| {
+        bytes[8] = 9;
+        let checksum = crc32(0, &bytes[..60]);
+        bytes[60..64].copy_from_slice(&checksum.to_le_bytes());
+    });
+    assert!(open(&disk).err().unwrap().to_string().contains("format version 9"));
 }
 
 /// The log directory may be the root of a dedicated file system, which contains `lost+found`.
@@ -273,7 +280,7 @@ fn rejects_newer_record_without_truncating() {
 }
 
 #[test]
-fn rejects_oldest_segment_without_first_batch() {
+fn oldest_segment_without_first_batch_is_data_loss() {
     let disk = new_disk();
     let mut log = open(&disk).unwrap();
     for index in 1..=3 {
@@ -282,12 +289,13 @@ fn rejects_oldest_segment_without_first_batch() {
     log.storage.truncate_prefix(3.into()).unwrap();
     log.sync().unwrap();
     assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // Zeroing erases all watermarks. Recovery can still infer that the segment's first batch was
-    // durable: compaction removed the earlier segments, which it does only after that batch is
-    // durable.
+    // Zeroing erases all watermarks. Even without `END`, recovery can infer that the segment's
+    // first batch was durable: compaction removed the earlier segments, which it does only after
+    // that batch is durable.
     disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
-    let error = open(&disk).err().unwrap();
-    assert!(is_corrupt(&error) && error.to_string().contains("in the oldest segment"), "{error}");
+    remove_end_as_in_earlier_version(&disk);
+    let text = data_loss(&disk);
+    assert!(text.contains("in the oldest segment"), "{text}");
 }
 
 #[test]
@@ -315,14 +323,14 @@ fn ignores_batch_from_other_checksum_chain() {
 }
 
 #[test]
-fn rejects_nonzero_padding() {
+fn nonzero_padding_is_data_loss() {
     let (disk, _) = closed_log();
     let bytes = disk.bytes(&segment(1));
     let length = u32::from_le_bytes(bytes[4096 + 12..][..4].try_into().unwrap()) as usize;
     assert!(!length.is_multiple_of(8), "the batch must have padding");
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + length] = 1);
-    let error = open(&disk).err().unwrap();
-    assert!(is_corrupt(&error) && error.to_string().contains("padding"), "{error}");
+    let text = data_loss(&disk);
+    assert!(text.contains("padding"), "{text}");
 }
 
 #[test]
@@ -341,21 +349,12 @@ fn rejects_segment_from_other_directory() {
 }
 
 #[test]
-fn corruption_error_names_location_and_remedy() {
+fn data_loss_names_byte_and_entry() {
     let (disk, _, _) = crashed_log();
     // Corrupt a record in the first batch.
     disk.edit(&segment(1), |bytes| bytes[4096 + 48 + 50 + 40] ^= 1);
-    let error = open(&disk).err().unwrap();
-    let StorageError::Corrupt { file, offset, group, index, .. } = &error else {
-        panic!("{error}")
-    };
-    assert_eq!((file, *offset), (&segment(1), 4096));
-    assert_eq!(
-        (group.as_str(), index.0),
-        ("", 0),
-        "the group must be unknown before the first batch"
-    );
-    assert!(error.to_string().contains(" is corrupt at byte 4096: "), "{error}");
+    let text = data_loss(&disk);
+    assert!(text.contains("01.wal is corrupt at byte 4096: "), "{text}");
     let (disk, _, _) = crashed_log();
     let batch_offset = {
         let bytes = disk.bytes(&segment(1));
@@ -363,15 +362,8 @@ fn corruption_error_names_location_and_remedy() {
         (4104..bytes.len()).step_by(8).find(magic).unwrap()
     };
     disk.edit(&segment(1), |bytes| bytes[batch_offset + 60] ^= 1);
-    let error = open(&disk).err().unwrap();
-    let text = error.to_string();
-    let StorageError::Corrupt { offset, group, index, .. } = error else { panic!("{text}") };
-    assert_eq!((offset, group.as_str(), index.0), (batch_offset as u64, "g", 4));
-    assert!(
-        text.contains(&format!(" is corrupt at byte {batch_offset} in group g at entry 4: ")),
-        "{text}"
-    );
-    assert!(text.contains("move its data directory away"), "{text}");
+    let text = data_loss(&disk);
+    assert!(text.contains(&format!("is corrupt at byte {batch_offset} at entry 4: ")), "{text}");
 }
 
 #[test]
@@ -429,32 +421,6 @@ fn bad_magic_drops_only_last_batch() {
     assert_eq!(open(&disk).unwrap().all_entries(), written[..7]);
 }
 
-/// Collects log lines.
-struct Lines(Arc<Mutex<Vec<String>>>);
-
-impl slog::Drain for Lines {
-    type Ok = ();
-    type Err = slog::Never;
-
-    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        struct Values(String);
-        impl slog::Serializer for Values {
-            fn emit_arguments(
-                &mut self,
-                key: slog::Key,
-                value: &std::fmt::Arguments<'_>,
-            ) -> slog::Result {
-                self.0.push_str(&format!(" {key}={value}"));
-                Ok(())
-            }
-        }
-        let mut values = Values(record.msg().to_string());
-        slog::KV::serialize(&record.kv(), record, &mut values).expect("formatting must succeed");
-        self.0.lock().expect("the lock must not be poisoned").push(values.0);
-        Ok(())
-    }
-}
-
 #[test]
 fn torn_tail_is_zeroed_and_logged_once() {
     let (disk, _, _) = crashed_log();
@@ -464,13 +430,10 @@ fn torn_tail_is_zeroed_and_logged_once() {
     disk.edit(&path, |bytes| bytes[end - 10] ^= 1);
     let mut lines = [Vec::new(), Vec::new()];
     for lines in &mut lines {
-        let captured = Arc::new(Mutex::new(Vec::new()));
-        let log = slog::Logger::root(Lines(Arc::clone(&captured)), slog::o!());
+        let (log, captured) = capturing_logger();
         let options = WalOptions { segment_bytes: TINY_SEGMENT, ..WalOptions::default() };
         drop(WalEngine::open(crate::testing::shared(disk.clone()), dir(), options, log).unwrap());
-        lines.extend(
-            captured.lock().unwrap().iter().filter(|line| line.contains("torn tail")).cloned(),
-        );
+        lines.extend(captured.lock().iter().filter(|line| line.contains("torn tail")).cloned());
     }
     assert_eq!(lines[0].len(), 1, "{lines:?}");
     let offset: usize =

@@ -1,5 +1,5 @@
 //! Tests recovery after a crash at any disk operation. The recovered log must equal the log as it
-//! was at the last completed sync, or at some later point.
+//! was at the last completed sync, or at some later point, and must not report a data loss.
 //!
 //! There are three crash modes. `Kill` stops only the process, so unsynced writes survive.
 //! `LoseUnsynced` is a power failure that drops all of them, and `Tear(seed)` is one that drops a

@@ -4,6 +4,7 @@ mod concurrent;
 mod contract;
 mod corruption;
 mod crash;
+mod data_loss;
 mod failure;
 mod file_cache;
 mod full_disk;
@@ -46,6 +47,23 @@ fn is_segment(path: &Path) -> bool {
 /// Returns the segment files, excluding spare files that are kept for future segments.
 fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().filter(|path| is_segment(path)).collect()
+}
+
+/// Returns the segment files and the spares.
+fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
+    disk.paths().into_iter().filter(|path| *path != end_file()).collect()
+}
+
+fn end_file() -> PathBuf {
+    dir().join("END")
+}
+
+/// Removes `END`, and the marker after each segment header which shows that the file must exist.
+fn remove_end_as_in_earlier_version(disk: &SimDisk) {
+    disk.remove_file(&end_file());
+    for path in segments(disk) {
+        disk.edit(&path, |bytes| bytes[64..72].fill(0));
+    }
 }
 
 fn open(disk: &SimDisk) -> Result<Log, StorageError> {
@@ -96,6 +114,7 @@ fn exhaustive_crashes_and_corruption() {
         corruption::bit_flip_is_corruption_or_torn_tail,
         corruption::bit_flip_after_close_never_drops_last_batch,
         corruption::zeroed_suffix_is_corruption_or_torn_tail,
-        corruption::rejects_truncated_segment,
+        corruption::truncated_segment_is_intact_or_data_loss,
+        data_loss::crash_during_repair_keeps_loss_and_prefix,
     ]);
 }

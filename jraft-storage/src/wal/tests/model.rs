@@ -77,6 +77,9 @@ impl Model {
 
     /// Checks that the recovered log matches one of the states, and makes that the only state.
     pub(super) fn check_recovery(&mut self, log: &Log) -> Result<(), String> {
+        if let Some(reason) = &log.recovered.data_loss {
+            return Err(format!("a crash alone caused a data loss: {reason}"));
+        }
         let actual = LogState { first: log.recovered.first.0, entries: log.all_entries() };
         if !self.states.contains(&actual) {
             return Err(format!(

@@ -119,7 +119,8 @@ fn open_with_small_target(disk: &SimDisk) -> Log {
 fn recycles_segments_within_target_size() {
     let disk = new_disk();
     let mut log = open_with_small_target(&disk);
-    let created_files = || disk.ops().iter().filter(|op| matches!(op, Op::Create(_))).count();
+    let creates_spare = |op: &&Op| matches!(op, Op::Create(path) if is_spare(path));
+    let created_files = || disk.ops().iter().filter(creates_spare).count();
     let mut initial_files = 0;
     for index in 1..=200 {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
@@ -127,7 +128,7 @@ fn recycles_segments_within_target_size() {
             log.storage.truncate_prefix(LogIndex(index - 2)).unwrap();
         }
         log.sync().unwrap();
-        assert!(disk.paths().len() <= 5, "{:?}", disk.paths());
+        assert!(log_files(&disk).len() <= 5, "{:?}", disk.paths());
         if index == 30 {
             initial_files = created_files();
         }
@@ -149,11 +150,11 @@ fn shrinks_to_target_size_after_compaction() {
     let mut files = Vec::new();
     for _ in 0..10 {
         log.sync().unwrap();
-        files.push(disk.paths().len());
+        files.push(log_files(&disk).len());
     }
     // Files are removed a few at a time, to bound the delay of the next sync.
     assert!(files.windows(2).all(|pair| pair[0].saturating_sub(pair[1]) <= 4), "{files:?}");
-    let paths = disk.paths();
+    let paths = log_files(&disk);
     assert_eq!(
         (paths.len(), segments(&disk).len()),
         (5, 2),
@@ -161,13 +162,13 @@ fn shrinks_to_target_size_after_compaction() {
     );
     let copy = disk.fork();
     drop(open(&copy).unwrap());
-    assert_eq!(copy.paths().len(), 5, "spares must survive a restart: {:?}", copy.paths());
+    assert_eq!(log_files(&copy).len(), 5, "spares must survive a restart: {:?}", copy.paths());
     // Reopening with a lower target size removes spares.
     let options =
         WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0, ..WalOptions::default() };
     let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
-    assert_eq!(disk.paths().len(), 3, "{:?}", disk.paths());
+    assert_eq!(log_files(&disk).len(), 3, "{:?}", disk.paths());
 }
 
 #[test]

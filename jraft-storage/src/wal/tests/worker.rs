@@ -22,15 +22,20 @@ fn open_with_large_segments(disk: &SimDisk) -> (Log, ManualExecutor) {
     (log, executor)
 }
 
+fn is_spare(path: &Path) -> bool {
+    !is_segment(path) && *path != end_file()
+}
+
 fn append_and_sync(log: &mut Log, index: u64, bytes: usize) {
     log.storage.append(&[sized_entry(index, /* term */ 1, bytes)]).unwrap();
     log.sync().unwrap();
 }
 
-/// Returns whether `op` creates, prepares or retires a file, rather than appending to a segment.
+/// Returns whether `op` creates, prepares or retires a file, rather than appending to a segment or
+/// updating `END`.
 fn is_file_management(op: &Op) -> bool {
     match op {
-        Op::Write(path, ..) | Op::Sync(path) | Op::Create(path) => !is_segment(path),
+        Op::Write(path, ..) | Op::Sync(path) | Op::Create(path) => is_spare(path),
         Op::Rename(..) | Op::Remove(_) | Op::SyncDir(_) | Op::SetLen(..) => true,
         _ => false,
     }
@@ -66,10 +71,10 @@ fn writer_uses_spare_when_worker_is_stalled() {
     let op_count = disk.ops().len();
     (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let ops = disk.ops().split_off(op_count);
-    // Ignore writes of up to 64 bytes to a spare: they write its segment header and do not fill it.
+    // Ignore writes of up to 72 bytes to a spare: they write its segment header and do not fill it.
     let is_fill = |op: &&Op| {
         matches!(op, Op::Create(_))
-            || matches!(op, Op::Write(path, _, length) if !is_segment(path) && *length > 64)
+            || matches!(op, Op::Write(path, _, length) if is_spare(path) && *length > 72)
     };
     assert_eq!(ops.iter().filter(is_fill).count(), 0, "{ops:?}");
     assert!(ops.iter().filter(|op| matches!(op, Op::Rename(..))).count() == 1, "{ops:?}");
@@ -82,10 +87,15 @@ fn preallocation_grows_with_write_volume() {
     executor.run_to_completion();
     (1..=100).for_each(|index| append_and_sync(&mut log, index, 100));
     executor.run_to_completion();
-    assert_eq!(disk.paths(), [segment(1)]);
+    assert_eq!(log_files(&disk), [segment(1)]);
     (101..=110).for_each(|index| append_and_sync(&mut log, index, 50 << 10));
     executor.run_to_completion();
-    assert_eq!(disk.paths().len(), 5, "a busy log must preallocate segments: {:?}", disk.paths());
+    assert_eq!(
+        log_files(&disk).len(),
+        5,
+        "a busy log must preallocate segments: {:?}",
+        disk.paths()
+    );
 }
 
 /// Appends the entry with index `next` on a second thread, which stands in for a node's log worker.
@@ -140,7 +150,7 @@ fn worker_fills_larger_chunks_when_segment_is_nearly_full() {
         executor.poll_once();
         let ops = disk.ops().split_off(op_count);
         let filled = ops.iter().filter_map(|op| match op {
-            Op::Write(path, _, length) if !is_segment(path) => Some(*length),
+            Op::Write(path, _, length) if is_spare(path) => Some(*length),
             _ => None,
         });
         filled.sum()
@@ -171,14 +181,15 @@ fn recovery_removes_partially_filled_spare() {
             (0..steps).for_each(|_| assert!(executor.poll_once()));
             let is_complete = steps == 4;
             let spares: Vec<_> =
-                disk.files().into_iter().filter(|(path, _)| !is_segment(path)).collect();
+                disk.files().into_iter().filter(|(path, _)| is_spare(path)).collect();
             assert_eq!(spares.len(), 1);
             assert_eq!(spares[0].1 == LARGE_SEGMENT_BYTES, is_complete, "{spares:?}");
             executor.kill();
             drop(log);
             let disk = disk.crash(mode);
             let (mut log, executor) = open_with_large_segments(&disk);
-            let files = disk.files();
+            let mut files = disk.files();
+            files.retain(|(path, _)| *path != end_file());
             assert!(
                 files.iter().all(|(_, length)| *length == LARGE_SEGMENT_BYTES),
                 "{mode:?}, {steps}: {files:?}"

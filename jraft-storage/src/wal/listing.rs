@@ -1,0 +1,89 @@
+//! Lists and classifies the files of a log directory.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jraft_spi::storage::StorageError;
+
+use super::WalOptions;
+use super::file_cache::FileCache;
+use super::pool::SPARE_SUFFIX;
+use super::segment::Segment;
+use crate::disk::Context;
+
+/// The files of a log directory.
+#[derive(Default)]
+pub(super) struct Listing {
+    pub(super) dir: PathBuf,
+    /// The segments with a valid header, oldest first. Their sequence numbers may have gaps.
+    pub(super) segments: Vec<Arc<Segment>>,
+    /// For each segment with a corrupt header, by sequence number: what is wrong with it.
+    pub(super) unreadable: BTreeMap<u64, String>,
+    /// Files that are not part of the log and can be reused as segments.
+    pub(super) spares: Vec<PathBuf>,
+    /// The files that an earlier repair has set aside.
+    pub(super) set_aside: Vec<PathBuf>,
+}
+
+impl Listing {
+    /// Opens all segments and collects the spares. Removes unusable spares, and fails if the
+    /// directory contains an unknown file.
+    pub(super) fn read(
+        files: &Arc<FileCache>,
+        dir: &Path,
+        options: &WalOptions,
+    ) -> Result<Self, StorageError> {
+        let disk = &*files.disk;
+        let mut listing = Self { dir: dir.to_owned(), ..Self::default() };
+        for name in disk.list(dir).context("list", dir)? {
+            let path = dir.join(&name);
+            let name = name.to_string_lossy();
+            if let Some(sequence) = Segment::parse_name(&name) {
+                match Segment::open(files, dir, sequence, options.directory_id)? {
+                    Ok(segment) => listing.segments.push(Arc::new(segment)),
+                    Err(reason) => drop(listing.unreadable.insert(sequence, reason)),
+                }
+            } else if name.ends_with(CORRUPT_SUFFIX) {
+                listing.set_aside.push(path);
+            } else if name == LEGACY_SPARE_NAME || name == PARTIAL_COPY_NAME {
+                disk.remove(&path).context("remove", &path)?;
+            } else if name.ends_with(SPARE_SUFFIX) {
+                let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
+                // A spare of another size was only partially filled, or was created before the
+                // segment size option changed.
+                if size == options.segment_bytes {
+                    listing.spares.push(path);
+                } else {
+                    disk.remove(&path).context("remove", &path)?;
+                }
+            } else if !OTHER_NAMES.contains(&&*name) {
+                return Err(StorageError::Other(format!(
+                    "unexpected file in log directory: {}",
+                    path.display()
+                )));
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Returns the path of segment `sequence`, which need not exist.
+    pub(super) fn path(&self, sequence: u64) -> PathBuf {
+        self.dir.join(Segment::file_name(sequence))
+    }
+
+    /// Returns the path under which a repair keeps segment `sequence`.
+    pub(super) fn set_aside_path(&self, sequence: u64) -> PathBuf {
+        self.dir.join(Segment::file_name(sequence) + CORRUPT_SUFFIX)
+    }
+}
+
+/// Ends the name of a segment that a repair has set aside.
+pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";
+/// The name of the copy of a corrupt segment while it is being written.
+pub(super) const PARTIAL_COPY_NAME: &str = "copy.tmp";
+/// `lost+found` exists if the log directory is the root of a dedicated file system. `END` is in the
+/// log directory if the log is not part of a data directory.
+const OTHER_NAMES: [&str; 3] = ["lost+found", "END", "END.tmp"];
+/// Earlier versions preallocated a segment under this name.
+const LEGACY_SPARE_NAME: &str = "next.new";
