@@ -5,6 +5,7 @@
 mod calls;
 mod client;
 mod codec;
+mod dns;
 mod heartbeat_fields;
 mod limits;
 mod listen;

@@ -509,8 +509,8 @@ impl Net for SingleAddressNet {
         self.pipes.connect(&self.address.lock().parse().unwrap())
     }
 
-    fn addresses(&self, _: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
-        ready(vec![self.address.lock().parse().unwrap()])
+    fn addresses(&self, _: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        ready(Ok(vec![self.address.lock().parse().unwrap()]))
     }
 
     fn listen(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Accept>>> {

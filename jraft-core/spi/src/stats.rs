@@ -73,7 +73,7 @@ pub struct TlsStats {
     pub reloads: u64,
     /// Reloads that failed, for example because the new key did not match the certificate.
     pub failed_reloads: u64,
-    /// The expiry time of this node's certificate, in seconds since the Unix epoch.
+    /// The earliest expiry time in this node's certificate chain, in seconds since the Unix epoch.
     pub cert_expires: u64,
     /// The earliest expiry time of a CA certificate, in seconds since the Unix epoch.
     pub ca_expires: u64,

@@ -392,7 +392,7 @@ impl RaftGroupBuilder {
             (None, None) => Transport::BuiltIn,
         };
         if matches!(transport, Transport::BuiltIn) {
-            runtime.inner().net.warn_if_tls_misconfigured(id.peer.endpoint().host(), &env.log);
+            runtime.inner().net.register_member_host(id.peer.endpoint().host(), &env.log);
         }
         if let Some(network) = &self.network {
             storages = storages.or_in_memory();

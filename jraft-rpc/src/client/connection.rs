@@ -25,6 +25,7 @@ use tokio::sync::Notify;
 use super::backoff::Backoff;
 use super::failure::Failure;
 use super::pending_calls::{PendingCalls, Waiter};
+use super::resolver::Resolver;
 use crate::bolt::MAX_PART_LEN;
 use crate::convert::EncodedRequest;
 use crate::io::Net;
@@ -48,6 +49,7 @@ pub(super) struct Connection {
     /// The name of this connection's traffic class, for logging.
     traffic_class: &'static str,
     pub(super) shared: Arc<Shared>,
+    pub(super) resolver: Resolver,
     pub(super) state: Mutex<State>,
     writer_wakeup: Notify,
     /// Notified when a new call has an earlier deadline than all pending calls.
@@ -121,11 +123,13 @@ impl Connection {
         to: Endpoint,
         traffic_class: &'static str,
         [signals, sibling_signals]: [&Arc<LivenessSignals>; 2],
+        resolver: Resolver,
     ) -> Arc<Self> {
         Arc::new(Self {
             to,
             traffic_class,
             shared,
+            resolver,
             state: Mutex::new(State {
                 phase: Phase::Idle,
                 out_queue: OutQueue::default(),

@@ -11,6 +11,7 @@ mod failure;
 mod peer;
 mod pending_calls;
 mod probe;
+mod resolver;
 mod session;
 
 use std::collections::BTreeMap;

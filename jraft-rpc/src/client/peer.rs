@@ -17,6 +17,7 @@ use jraft_spi::stats::PeerStats;
 
 use super::connection::{Connection, LivenessSignals, Shared};
 use super::pending_calls::Waiter;
+use super::resolver::Resolver;
 use crate::convert::EncodedRequest;
 
 /// A remote endpoint and the connections to it.
@@ -58,11 +59,13 @@ impl Peer {
         // gets the array `[own signals, the other connection's signals]`.
         let bulk_signals = Arc::<LivenessSignals>::default();
         let urgent_signals = Arc::<LivenessSignals>::default();
-        let connection =
-            |label, signals| Connection::new(Arc::clone(shared), to.clone(), label, signals);
+        let [bulk_resolver, urgent_resolver] = Resolver::pair();
+        let connection = |label, signals, resolver| {
+            Connection::new(Arc::clone(shared), to.clone(), label, signals, resolver)
+        };
         Self {
-            bulk: connection("entries", [&bulk_signals, &urgent_signals]),
-            urgent: connection("heartbeats", [&urgent_signals, &bulk_signals]),
+            bulk: connection("entries", [&bulk_signals, &urgent_signals], bulk_resolver),
+            urgent: connection("heartbeats", [&urgent_signals, &bulk_signals], urgent_resolver),
         }
     }
 

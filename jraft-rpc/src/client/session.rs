@@ -25,7 +25,7 @@ use super::connection::{Connection, Shared};
 use super::failure::Failure;
 use super::pending_calls::Call;
 use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameError, FrameKind};
-use crate::io::Stream;
+use crate::io::{Stream, connect_any};
 use crate::stream_io::{Outbound, read_some, write_loop};
 
 /// The outcome of a session.
@@ -81,23 +81,44 @@ impl Connection {
     /// Opens a connection and performs the handshake. Returns the stream and the socket addresses
     /// that were tried.
     async fn connect(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
-        let Shared { net, options, observed_addrs, .. } = &*self.shared;
-        let timeout = Duration::from_millis(options.rpc_connect_timeout_ms);
+        let Shared { net, observed_addrs, .. } = &*self.shared;
         let (stream, addresses) = match observed_addrs.address_to_try(&self.to, self.now()) {
-            Some(observed_addr) => {
-                self.with_timeout(timeout, self.connect_to_observed(observed_addr)).await?
-            }
-            None => self.with_timeout(timeout, self.connect_by_name()).await?,
+            Some(observed_addr) => self.connect_to_observed(observed_addr).await?,
+            None => self.connect_by_name().await?,
         };
         let stream =
             self.with_timeout(HANDSHAKE_TIMEOUT, net.client_handshake(stream, &self.to)).await?;
         Ok((stream, addresses))
     }
 
-    async fn connect_by_name(&self) -> io::Result<(Box<dyn Stream>, Vec<SocketAddr>)> {
-        let net = &self.shared.net;
-        let addresses = net.addresses(&self.to).await;
-        Ok((net.connect(&self.to).await?, addresses))
+    /// Resolves the host name and connects. The connect timeout applies to each of the two steps.
+    async fn connect_by_name(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
+        let Shared { env, net, .. } = &*self.shared;
+        let timeout = self.connect_timeout();
+        let lookup = self.resolver.refresh((env, &**net), &self.to, timeout).await;
+        let addresses = self.resolver.addresses();
+        if addresses.is_empty() {
+            lookup?;
+            return Ok((self.with_timeout(timeout, net.connect(&self.to)).await?, addresses));
+        }
+        match (self.connect_to_addresses(&addresses).await, lookup) {
+            (Ok(stream), _) => Ok((stream, addresses)),
+            (Err(reason), Ok(())) => Err(reason),
+            (Err(reason), Err(problem)) => {
+                Err(format!("{problem}, and its last known address failed: {reason}").into())
+            }
+        }
+    }
+
+    async fn connect_to_addresses(
+        &self,
+        addresses: &[SocketAddr],
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let connect = |address: SocketAddr| async move {
+            let endpoint = address.to_string().parse().map_err(io::Error::other)?;
+            self.shared.net.connect(&endpoint).await
+        };
+        self.with_timeout(self.connect_timeout(), connect_any(addresses, connect)).await
     }
 
     /// Connects to `observed_addr`, the address from which the member recently sent a vote request.
@@ -106,18 +127,27 @@ impl Connection {
     async fn connect_to_observed(
         &self,
         observed_addr: SocketAddr,
-    ) -> io::Result<(Box<dyn Stream>, Vec<SocketAddr>)> {
-        let endpoint = observed_addr.to_string().parse().map_err(io::Error::other)?;
+    ) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
+        let addresses = [observed_addr];
+        let mut error_by_name = String::new();
         let attempt_by_name = async {
             self.shared.env.sleep(OBSERVED_ADDR_HEAD_START).await;
-            self.connect_by_name().await
+            self.connect_by_name().await.map_err(|reason| error_by_name = reason.to_string())
         };
         tokio::select! {
             biased;
-            Ok(stream) = self.shared.net.connect(&endpoint) => Ok((stream, vec![observed_addr])),
-            Ok(connection) = attempt_by_name => Ok(connection),
-            else => Err(io::Error::other(format!("unreachable by host name and at its observed address {observed_addr}"))),
+            Ok(stream) = self.connect_to_addresses(&addresses) => return Ok((stream, addresses.into())),
+            Ok(connection) = attempt_by_name => return Ok(connection),
+            else => {}
         }
+        Err(format!(
+            "unreachable at its observed address {observed_addr} and by host name: {error_by_name}"
+        )
+        .into())
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        Duration::from_millis(self.shared.options.rpc_connect_timeout_ms)
     }
 
     async fn with_timeout<T>(
@@ -311,7 +341,7 @@ impl Connection {
     async fn detect_address_change(&self, addresses: &[SocketAddr]) -> String {
         loop {
             self.node_not_found.notified().await;
-            let resolved_addrs = self.shared.net.addresses(&self.to).await;
+            let resolved_addrs = self.shared.net.addresses(&self.to).await.unwrap_or_default();
             if !resolved_addrs.is_empty()
                 && resolved_addrs.iter().all(|address| !addresses.contains(address))
             {

@@ -24,6 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use pending::{PendingConnections, PendingSlot};
 pub use pipe::PipeNet;
 pub use tcp::TcpNet;
+pub(crate) use tcp::connect_any;
 
 /// The payload of an [`io::Error`] that occurs when either side rejects the other's TLS
 /// certificate.
@@ -48,12 +49,16 @@ pub trait Net: Send + Sync + 'static {
     /// that the leader's process has exited.
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
-    /// Resolves the endpoint's host name.
+    /// Resolves the endpoint's host name. A client then calls [`connect`](Self::connect) with each
+    /// address, or with the endpoint itself if the list is empty.
     ///
-    /// Returns an empty list if the host is an IP address or cannot be resolved. The default
-    /// implementation always returns an empty list.
-    fn addresses(&self, _endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
-        ready(Vec::new())
+    /// Returns an empty list if the host is an IP address. The default implementation always
+    /// returns an empty list.
+    ///
+    /// # Errors
+    /// Fails if the name cannot be resolved.
+    fn addresses(&self, _endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        ready(Ok(Vec::new()))
     }
 
     /// Performs the client side of the handshake, such as a TLS handshake, on a new connection.

@@ -23,22 +23,15 @@ pub struct TcpNet;
 impl Net for TcpNet {
     fn connect(&self, to: &Endpoint) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let to = to.clone();
-        Box::pin(async move {
-            let addresses = resolve(&to).await?;
-            if addresses.is_empty() {
-                return Err(io::Error::other(format!("{to}: host name has no address")));
-            }
-            connect_any(addresses).await
-        })
+        Box::pin(async move { connect_any(&resolve(&to).await?, connect).await })
     }
 
-    /// Resolves the host name. Returns an empty list if the host is an IP address or is unknown.
-    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let endpoint = endpoint.clone();
         Box::pin(async move {
             let has_host_name =
                 port_number(&endpoint).is_ok_and(|port| literal_address(&endpoint, port).is_none());
-            if has_host_name { resolve(&endpoint).await.unwrap_or_default() } else { Vec::new() }
+            if has_host_name { resolve(&endpoint).await } else { Ok(Vec::new()) }
         })
     }
 
@@ -52,12 +45,17 @@ impl Net for TcpNet {
     }
 }
 
+/// Returns at least one address.
 async fn resolve(to: &Endpoint) -> io::Result<Vec<SocketAddr>> {
     let port = port_number(to)?;
-    match literal_address(to, port) {
-        Some(address) => Ok(vec![address]),
-        None => Ok(lookup_host((to.host(), port)).await?.collect()),
+    if let Some(address) = literal_address(to, port) {
+        return Ok(vec![address]);
     }
+    let addresses: Vec<_> = lookup_host((to.host(), port)).await?.collect();
+    if addresses.is_empty() {
+        return Err(io::Error::other(format!("{to}: host name has no address")));
+    }
+    Ok(addresses)
 }
 
 /// Returns the socket address if the host is an IP literal.
@@ -69,9 +67,13 @@ fn literal_address(endpoint: &Endpoint, port: u16) -> Option<SocketAddr> {
 /// With sequential attempts, one unresponsive address, such as a stale one or an IPv6 address
 /// without a route, would use up the timeout before the others were tried.
 ///
-/// If all attempts fail, the error is `ConnectionRefused` only if every attempt was refused.
-async fn connect_any(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Stream>> {
-    let attempts = addresses.into_iter().take(MAX_ADDRESSES);
+/// `addresses` must not be empty. If all attempts fail, the error is `ConnectionRefused` only if
+/// every attempt was refused.
+pub(crate) async fn connect_any<F: Future<Output = io::Result<Box<dyn Stream>>>>(
+    addresses: &[SocketAddr],
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<Box<dyn Stream>> {
+    let attempts = addresses.iter().copied().take(MAX_ADDRESSES);
     let mut attempts: Vec<_> = attempts.map(|address| Box::pin(connect(address))).collect();
     let mut previous_error = None;
     poll_fn(|context| {
@@ -244,17 +246,13 @@ mod tests {
             let _backlog_filler = connect(unresponsive_addr).await.unwrap();
             let closed_addr = "127.0.0.1:1".parse().unwrap();
             let live_listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let addresses = vec![
-                closed_addr,
-                unresponsive_addr,
-                live_listener.local_addr().unwrap(),
-                closed_addr,
-            ];
+            let addresses =
+                [closed_addr, unresponsive_addr, live_listener.local_addr().unwrap(), closed_addr];
             let timeout = std::time::Duration::from_secs(1);
             #[allow(clippy::disallowed_methods, reason = "test timeout")]
-            let result = tokio::time::timeout(timeout, connect_any(addresses)).await;
+            let result = tokio::time::timeout(timeout, connect_any(&addresses, connect)).await;
             assert!(result.expect("an unresponsive address must not block the others").is_ok());
-            assert!(connect_any(vec![closed_addr, closed_addr]).await.is_err());
+            assert!(connect_any(&[closed_addr, closed_addr], connect).await.is_err());
         });
     }
 

@@ -69,6 +69,17 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), certificate }
     }
 
+    /// Creates an intermediate CA that expires at the start of `expiry_year`.
+    pub fn intermediate(&self, expiry_year: i32) -> Self {
+        let mut params = certificate_params(&[]);
+        params.distinguished_name.push(DnType::CommonName, "intermediate");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
+        let key = Key::new();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
+        Self { issuer: Issuer::new(params, key), certificate }
+    }
+
     /// Returns the CA certificate in PEM format.
     pub fn pem(&self) -> String {
         self.certificate.pem()

@@ -254,11 +254,11 @@ fn reports_name_missing_from_own_certificate() {
         let fixture = TlsFixture::new();
         let files = fixture.issue_certificate(&["node1", "group"]);
         let net = fixture.net(&env(), files.clone());
-        // `missing_name(host)` returns `None` if our certificate has the name that clients expect
+        // `register_host(host)` returns `None` if our certificate has the name that clients expect
         // when they connect to `host`. Otherwise it returns the expected name.
-        assert_eq!(net.missing_name("node1"), None);
-        assert_eq!(net.missing_name("127.0.0.1").as_deref(), Some("127.0.0.1"));
+        assert_eq!(net.register_host("node1"), None);
+        assert_eq!(net.register_host("127.0.0.1").as_deref(), Some("127.0.0.1"));
         net.change(files.server_name("group")).unwrap();
-        assert_eq!(net.missing_name("127.0.0.1"), None);
+        assert_eq!(net.register_host("127.0.0.1"), None);
     });
 }

@@ -1,6 +1,6 @@
 //! Reloading certificates while connections are open.
 
-use rcgen::date_time_ymd;
+use rcgen::{ExtendedKeyUsagePurpose, date_time_ymd};
 
 use super::*;
 use crate::support::certificates::{certificate_params, write_tls_files};
@@ -119,4 +119,78 @@ fn closes_connection_when_certificate_expires() {
         assert!(ping(&client, &server.endpoint).await.is_err());
         server.expect_log("has expired").await;
     });
+}
+
+/// Issues a certificate for `name` from an intermediate CA that expires at the start of 2050.
+fn issue_with_intermediate(fixture: &TlsFixture, name: &str) -> TlsFiles {
+    let intermediate = fixture.authority.intermediate(2050);
+    let [certificate, key] = intermediate.sign(&certificate_params(&[name]));
+    let chain_and_key = [certificate + &intermediate.pem(), key];
+    write_tls_files(&fixture.create_dir(name), &chain_and_key, &fixture.authority.pem())
+}
+
+#[test]
+fn reports_earliest_expiry_in_chain() {
+    run_paused(async {
+        let fixture = TlsFixture::new();
+        let server = fixture.start_server(issue_with_intermediate(&fixture, "server")).await;
+        let expiry = date_time_ymd(2050, 1, 1).unix_timestamp().cast_unsigned();
+        assert_eq!(server.listener.stats().tls.unwrap().cert_expires, expiry);
+    });
+}
+
+#[test]
+fn closes_connection_when_intermediate_expires() {
+    run_paused(async {
+        let fixture = TlsFixture::new();
+        let mut wall_clock = None;
+        let server = TestServer::open(|env| {
+            wall_clock = Some(FakeWallClock::install(env, /* year */ 2030));
+            fixture.net(env, fixture.issue_certificate(&["server"]))
+        });
+        let server = server.await;
+        let client = fixture.client(issue_with_intermediate(&fixture, "b"));
+        ping(&client, &server.endpoint).await.unwrap();
+        wall_clock.unwrap().set_year(2050);
+        wait_ms(RELOAD_WAIT_MS).await;
+        assert!(ping(&client, &server.endpoint).await.is_err());
+    });
+}
+
+#[test]
+fn keeps_old_certificate_if_renewed_one_cannot_serve() {
+    const MEMBER: &str = "spiffe://orders/a";
+    let mut client_only = certificate_params(&["server", MEMBER]);
+    client_only.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    for (params, reason) in [
+        (certificate_params(&["other", MEMBER]), "has no subjectAltName server"),
+        (certificate_params(&["server"]), "is not listed in `members`"),
+        (client_only, "has the wrong extended key usage"),
+    ] {
+        run_paused(async {
+            let fixture = TlsFixture::new();
+            let dir = fixture.create_dir("server");
+            let files = fixture.authority.issue_certificate(&dir, &["server", MEMBER]);
+            let files = files.members([MEMBER]);
+            let mut server_net = None;
+            let server = TestServer::open(|env| {
+                Arc::clone(server_net.insert(fixture.net(env, files.clone())))
+            });
+            let (mut server, net) = (server.await, server_net.unwrap());
+            assert_eq!(net.register_host("server"), None);
+
+            let ca = fixture.authority.pem();
+            let _files = write_tls_files(&dir, &fixture.authority.sign(&params), &ca);
+            wait_ms(RELOAD_WAIT_MS).await;
+            let client = fixture.client(fixture.issue_certificate(&["b"]).members([MEMBER]));
+            ping(&client, &server.endpoint).await.unwrap();
+            server.expect_log(reason).await;
+            assert!(net.change(files).unwrap_err().to_string().contains(reason));
+
+            let _files = fixture.authority.issue_certificate(&dir, &["server", MEMBER, "extra"]);
+            wait_ms(RELOAD_WAIT_MS).await;
+            let stats = server.listener.stats().tls.unwrap();
+            assert_eq!((stats.reloads, stats.failed_reloads), (1, 1));
+        });
+    }
 }

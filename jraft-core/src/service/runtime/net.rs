@@ -54,10 +54,10 @@ pub(in crate::service) struct SharedNet {
 }
 
 impl SharedNet {
-    /// Warns if the TLS settings are likely to be wrong for a local member whose address has the
-    /// host name `host`.
+    /// Registers the host of a local member, which renewed certificates must be valid for. Warns if
+    /// the TLS settings are likely to be wrong for that member.
     #[cfg(feature = "tls")]
-    pub(in crate::service) fn warn_if_tls_misconfigured(&self, host: &str, log: &slog::Logger) {
+    pub(in crate::service) fn register_member_host(&self, host: &str, log: &slog::Logger) {
         // `lists_members` returns whether `TlsFiles::members` is set.
         if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
             slog::warn!(
@@ -66,8 +66,8 @@ impl SharedNet {
                  the CA can write to the Raft log"
             );
         }
-        // `missing_name` returns the name that peers expect, if the local certificate lacks it.
-        if let Some(name) = self.tls.as_ref().and_then(|tls| tls.missing_name(host)) {
+        // `register_host` returns the name that peers expect, if the local certificate lacks it.
+        if let Some(name) = self.tls.as_ref().and_then(|tls| tls.register_host(host)) {
             slog::warn!(
                 log,
                 "other members will reject connections to this process: its certificate has \
@@ -78,7 +78,7 @@ impl SharedNet {
     }
 
     #[cfg(not(feature = "tls"))]
-    pub(in crate::service) fn warn_if_tls_misconfigured(&self, _: &str, _: &slog::Logger) {}
+    pub(in crate::service) fn register_member_host(&self, _: &str, _: &slog::Logger) {}
 
     /// Returns the default transport.
     #[cfg(feature = "bolt")]

@@ -122,7 +122,7 @@ impl TlsAcceptor {
             self.limiter.record_member_host(client_addr);
         }
         self.successful_handshakes.add(1);
-        let expiry_secs = active_config.configs.trust_store.expiry_secs(&leaf);
+        let expiry_secs = active_config.configs.trust_store.earliest_expiry_secs(&certificates);
         let credentials = PeerCredentials::new(
             certificates,
             Side::Client,

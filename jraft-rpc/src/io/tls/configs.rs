@@ -14,6 +14,7 @@ use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 
 use super::files::{TlsError, TlsFiles};
+use super::names::{CertifiedHosts, identify};
 use super::pem::PemFiles;
 use super::provider::provider;
 use super::trust::{Side, TrustStore, unix_time};
@@ -25,11 +26,11 @@ pub(super) struct TlsConfigs {
     /// The server configuration for ports that also accept clients without a certificate.
     pub(super) optional_client_auth_server: Arc<ServerConfig>,
     pub(super) trust_store: TrustStore,
-    /// The certificate of this process.
-    pub(super) own_certificate: CertificateDer<'static>,
+    /// The certificate of this process, followed by its intermediates. Never empty.
+    pub(super) own_chain: Vec<CertificateDer<'static>>,
     /// The name of the cryptography provider.
     pub(super) provider_name: &'static str,
-    /// The expiry of `own_certificate`, in seconds since the Unix epoch.
+    /// The earliest expiry in `own_chain`, in seconds since the Unix epoch.
     pub(super) cert_expires: u64,
     /// The earliest expiry of a trusted CA, in seconds since the Unix epoch.
     pub(super) ca_expires: u64,
@@ -81,15 +82,33 @@ impl TlsConfigs {
             server: Arc::new(server),
             optional_client_auth_server: Arc::new(optional_client_auth_server),
             provider_name,
-            cert_expires: trust_store.expiry_secs(&chain[0]),
-            own_certificate: chain[0].clone(),
-            ca_expires: ca_certs
-                .iter()
-                .map(|ca_cert| trust_store.expiry_secs(ca_cert))
-                .min()
-                .unwrap_or(u64::MAX),
+            cert_expires: trust_store.earliest_expiry_secs(&chain),
+            ca_expires: trust_store.earliest_expiry_secs(&ca_certs),
+            own_chain: chain,
             trust_store,
         })
+    }
+
+    /// Returns the name that clients verify when they connect to `host`, if the certificate of this
+    /// process lacks that name.
+    pub(super) fn missing_name<'a>(&self, files: &'a TlsFiles, host: &'a str) -> Option<&'a str> {
+        let hosts = CertifiedHosts::new(self.own_chain[0].clone());
+        let mut names = [files.server_name.as_deref().unwrap_or(host)]
+            .into_iter()
+            .chain(files.bind_names.then_some(host));
+        names.find(|name| !hosts.contains(name))
+    }
+
+    /// Returns the reasons for which a peer with the settings `files` would reject this process as
+    /// the member at `host`. Each reason is a phrase that follows the word "certificate".
+    pub(super) fn serving_problems(&self, files: &TlsFiles, host: &str, env: &Env) -> Vec<String> {
+        let is_member = identify(&self.own_chain[0], files).is_member;
+        let problems = [
+            self.trust_store.check_chain(&self.own_chain, Side::Server, &*env.clock).err(),
+            self.missing_name(files, host).map(|name| format!("has no subjectAltName {name}")),
+            (!is_member).then(|| "is not listed in `members`".to_owned()),
+        ];
+        problems.into_iter().flatten().collect()
     }
 }
 

@@ -120,7 +120,8 @@ impl TlsFiles {
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read or parsed, or the private key does not match the certificate.
+    /// A file cannot be read or parsed, the private key does not match the certificate, or a new
+    /// certificate could not serve a local member.
     #[error("{}: {reason}", path.display())]
     File {
         /// The path of the file.

@@ -56,7 +56,8 @@ impl TlsNet {
     ///
     /// # Errors
     /// Returns [`TlsError::File`], [`TlsError::InvalidCertificate`], [`TlsError::InvalidName`] or
-    /// [`TlsError::InvalidServerName`] if `files` is invalid. The old configuration stays in use.
+    /// [`TlsError::InvalidServerName`] if `files` is invalid, or if its certificate could not serve
+    /// a [registered host](Self::register_host). The old configuration stays in use.
     pub fn change(&self, files: TlsFiles) -> Result<(), TlsError> {
         self.shared.change(files)
     }
@@ -67,14 +68,15 @@ impl TlsNet {
         !self.shared.active_config().files.members.is_empty()
     }
 
-    /// Checks that this process's certificate contains the name that clients verify when they
-    /// connect to `host`. Returns `None` if it does. Otherwise those clients cannot connect, and
-    /// the missing name is returned.
-    pub fn missing_name(&self, host: &str) -> Option<String> {
+    /// Declares that this process serves a member at `host`. From then on, a new certificate is
+    /// rejected if peers would accept the current one for `host`, but not the new one.
+    ///
+    /// Returns `None` if the current certificate contains the name that clients verify when they
+    /// connect to `host`. Otherwise those clients cannot connect, and the missing name is returned.
+    pub fn register_host(&self, host: &str) -> Option<String> {
+        self.shared.hosts.lock().insert(host.to_owned());
         let current = self.shared.active_config();
-        let name = current.files.server_name.as_deref().unwrap_or(host);
-        (!CertifiedHosts::new(current.configs.own_certificate.clone()).contains(name))
-            .then(|| name.to_owned())
+        current.configs.missing_name(&current.files, host).map(str::to_owned)
     }
 }
 
@@ -83,7 +85,7 @@ impl Net for TlsNet {
         self.net.connect(to)
     }
 
-    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, Vec<SocketAddr>> {
+    fn addresses(&self, endpoint: &Endpoint) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         self.net.addresses(endpoint)
     }
 
@@ -121,7 +123,7 @@ impl Net for TlsNet {
                     format!("`bind_names` is set, and the server has no certificate for {to}");
                 return Err(certificate_error(reason));
             }
-            let expiry_secs = current.configs.trust_store.expiry_secs(leaf);
+            let expiry_secs = current.configs.trust_store.earliest_expiry_secs(&certificates);
             // The identity is `None`, because only clients have one.
             let peer = PeerCredentials::new(certificates, Side::Server, None, expiry_secs);
             Ok(shared.register_revocable(&current, peer, Box::new(stream)))

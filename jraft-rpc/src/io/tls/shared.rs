@@ -1,6 +1,7 @@
 //! The active TLS configuration. Reloads the certificate files, and revokes connections that the
 //! new configuration does not allow.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ use crate::io::Stream;
 pub(super) struct Shared {
     pub(super) env: Env,
     current: Mutex<Arc<ActiveConfig>>,
+    /// The hosts of the members that this process serves.
+    pub(super) hosts: Mutex<BTreeSet<String>>,
     peers: Mutex<Vec<Weak<PeerCredentials>>>,
     reloads: Counter,
     failed_reloads: Counter,
@@ -82,6 +85,7 @@ impl Shared {
         let shared = Arc::new(Self {
             env: env.clone(),
             current: Mutex::new(current),
+            hosts: Mutex::default(),
             peers: Mutex::default(),
             reloads: Counter::default(),
             failed_reloads: Counter::default(),
@@ -111,13 +115,29 @@ impl Shared {
 
     /// Replaces the configuration. On error, the old one stays in use.
     pub(super) fn change(self: &Arc<Self>, files: TlsFiles) -> Result<(), TlsError> {
-        let new_config = ActiveConfig::load(files, &self.env)?;
+        let new_config = self.load_replacement(files)?;
         *self.current.lock() = new_config;
         let shared = Arc::clone(self);
         self.env.spawn_on_thread("certificates", "jraft-tls", async move {
             shared.recheck_peers(|_| true)
         });
         Ok(())
+    }
+
+    /// Loads `files`, and checks that the new certificate can serve the local members. A problem
+    /// that the current certificate also has is tolerated, because it must not block a renewal.
+    fn load_replacement(&self, files: TlsFiles) -> Result<Arc<ActiveConfig>, TlsError> {
+        let (old, new) = (self.active_config(), ActiveConfig::load(files, &self.env)?);
+        let hosts = self.hosts.lock().clone();
+        for host in &hosts {
+            let [old_problems, new_problems] = [&old, &new]
+                .map(|config| config.configs.serving_problems(&new.files, host, &self.env));
+            if let Some(problem) = new_problems.iter().find(|new| !old_problems.contains(new)) {
+                let reason = format!("peers would reject this certificate: it {problem}");
+                return Err(TlsError::file(&new.files.certificate, reason));
+            }
+        }
+        Ok(new)
     }
 
     fn poll_files(&self) {
@@ -134,7 +154,7 @@ impl Shared {
             return false;
         }
         let log = &self.env.log;
-        match ActiveConfig::load(current.files.clone(), &self.env) {
+        match self.load_replacement(current.files.clone()) {
             Ok(new_config) => {
                 if !self.replace_if_unchanged(&current, &new_config) {
                     return false;

@@ -94,11 +94,21 @@ impl TrustStore {
         }
     }
 
+    /// Returns the earliest expiry of `certificates`, in seconds since the Unix epoch. A chain is
+    /// valid only until then, even if its leaf expires later.
+    pub(super) fn earliest_expiry_secs(&self, certificates: &[CertificateDer<'_>]) -> u64 {
+        certificates
+            .iter()
+            .map(|certificate| self.expiry_secs(certificate))
+            .min()
+            .unwrap_or(u64::MAX)
+    }
+
     /// Returns the expiry of a certificate, in seconds since the Unix epoch.
     ///
     /// webpki exposes the expiry only in the error for an expired certificate. This function
     /// provokes that error by verifying the certificate at the latest representable time.
-    pub(super) fn expiry_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
+    fn expiry_secs(&self, certificate: &CertificateDer<'_>) -> u64 {
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
         match self.verify(std::slice::from_ref(certificate), Side::Client, time) {
             Err(Error::InvalidCertificate(CertificateError::ExpiredContext {
