@@ -240,18 +240,23 @@ impl<'a> TermEnd<'a> {
     }
 
     /// Returns whether the records of `member` show that its process ran from `start` to `end`: it
-    /// did not restart, and no stall (detected by timers that fired late) covered more than half of
-    /// the interval.
+    /// did not restart, and was not paused.
     pub(super) fn was_running(&self, member: &PeerId, start: u64, end: u64) -> bool {
-        let is_interruption = |record: &Record| match record.kind {
-            RecordKind::Started => (start..=end).contains(&record.at),
-            RecordKind::TimersLate { delay_ms, .. } => {
-                let stall = record.at.saturating_sub(delay_ms).max(start)..record.at.min(end);
-                2 * stall.end.saturating_sub(stall.start) > end - start
-            }
-            _ => false,
+        let is_restart = |record: &Record| {
+            record.kind == RecordKind::Started && (start..=end).contains(&record.at)
         };
-        let has_records = self.member_records(member).any(|record| record.at <= end);
-        has_records && !self.member_records(member).any(is_interruption)
+        self.member_records(member).any(|record| record.at <= end)
+            && !self.member_records(member).any(is_restart)
+            && !self.was_paused(member, start, end)
+    }
+
+    /// Returns whether a pause of `member`, detected by timers that fired late, covered more than
+    /// half of the interval from `start` to `end`.
+    pub(super) fn was_paused(&self, member: &PeerId, start: u64, end: u64) -> bool {
+        self.member_records(member).any(|record| {
+            let RecordKind::TimersLate { delay_ms, .. } = record.kind else { return false };
+            let pause = record.at.saturating_sub(delay_ms).max(start)..record.at.min(end);
+            2 * pause.end.saturating_sub(pause.start) > end - start
+        })
     }
 }

@@ -187,6 +187,11 @@ fn certificate_rejected(term_end: &TermEnd<'_>) -> Option<Finding> {
 fn asymmetric_partition(term_end: &TermEnd<'_>) -> Option<Finding> {
     let (step_down_at, step_down) = term_end.step_down_record()?;
     let unresponsive_peers = find_unresponsive_peers(step_down)?;
+    // A paused peer reads the leader's queued messages when it resumes. Its records then show
+    // recent contact with the leader, although no link was down.
+    if find_paused_peers(term_end, &unresponsive_peers).len() == unresponsive_peers.len() {
+        return None;
+    }
     let duration = Millis(longest_silence(step_down));
     // Decide whether a peer kept receiving from the leader after the responses had stopped. A
     // leader that gets no responses retries infrequently, so even a reachable peer may have
@@ -282,7 +287,22 @@ fn quorum_lost(term_end: &TermEnd<'_>) -> Option<Finding> {
         let text = format!("{text}, although they were running: the network was partitioned");
         return Some((Cause::Partitioned, text));
     }
+    let paused_peers = find_paused_peers(term_end, &unresponsive_peers);
+    if paused_peers.is_empty() {
+        return Some((Cause::QuorumLost, text));
+    }
+    let text = format!(
+        "{text}; {} had been paused (stopped, swapped out or starved of CPU)",
+        join_peers(paused_peers)
+    );
     Some((Cause::QuorumLost, text))
+}
+
+/// Returns those of `peers` that were paused while the leader waited for their responses.
+fn find_paused_peers<'a>(term_end: &TermEnd<'_>, peers: &[&'a PeerId]) -> Vec<&'a PeerId> {
+    let Some((end, step_down)) = term_end.step_down_record() else { return Vec::new() };
+    let start = end.saturating_sub(step_down.timeout_ms);
+    peers.iter().copied().filter(|peer| term_end.was_paused(peer, start, end)).collect()
 }
 
 /// Matches if the leader has no step-down record, and a follower lost contact with it.

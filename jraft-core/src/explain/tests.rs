@@ -289,6 +289,23 @@ fn detects_asymmetric_partition() {
     assert_eq!(no_outbound.cause(), Cause::AsymmetricPartition);
 }
 
+/// When a paused follower resumes, it reads the leader's queued heartbeats. Its last contact with
+/// the leader is therefore recent, as it would be after an asymmetric partition.
+#[test]
+fn paused_followers_are_not_diagnosed_as_partition() {
+    let mut scenario = Scenario::new().with_step_down(Cause::QuorumLost, 950);
+    for name in ["b:1", "c:1"] {
+        let pause = RecordKind::TimersLate { delay_ms: 1000, suspended: false };
+        scenario.add(name, TERM_END + 50, pause);
+        let (leader, cause) = ("a:1".parse().unwrap(), Cause::Unresponsive);
+        let stopped = RecordKind::StoppedFollowing { leader, term: 7, last_contact_ms: 450, cause };
+        scenario.add(name, TERM_END + 500, stopped);
+    }
+    let diagnosis = scenario.diagnose();
+    assert_eq!(diagnosis.code, Cause::QuorumLost);
+    assert!(diagnosis.text.contains("b:1 and c:1 had been paused"), "{}", diagnosis.text);
+}
+
 #[test]
 fn stopped_members_are_not_diagnosed_as_partition() {
     let mut scenario = Scenario::new().with_step_down(Cause::QuorumLost, 950);
