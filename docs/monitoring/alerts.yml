@@ -52,7 +52,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} will lose its quorum if one more voter fails."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the unreachable voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
+      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
 
   - alert: JraftMemberWithoutLeader
     expr: (jraft_has_leader == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_has_leader) == 1

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use jraft_core::admin::{CliService, MemberStatus};
+use jraft_core::admin::{CliService, check_same_group, leader_with_quorum};
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::status::NodeStatus;
 use jraft_core::storage::LogIndex;
 use jraft_core::{PeerId, RaftError, Runtime, Status};
 use serde_json::json;
@@ -103,7 +102,7 @@ impl Admin {
                 self.peers.contains(&member.peer) || self.peers.is_learner(&member.peer)
             });
         }
-        reject_split_brain(&statuses)
+        check_same_group(&statuses).map_err(|error| Failure::invalid(error.message()))
     }
 
     async fn check_hash(&self) -> Result<Output, Failure> {
@@ -259,13 +258,15 @@ impl Admin {
             // Fail on any other error, because the safety checks below need the status.
             Err(error) => return Err(Failure::rejected(error)),
         };
-        if let Some(leader) = self.leader_with_quorum(status.as_ref()).await {
+        let conf = status.as_ref().map_or(&self.peers, |status| &status.conf);
+        let statuses = self.cli.get_member_statuses(&self.group, conf).await;
+        if let Some(leader) = leader_with_quorum(&statuses, status.as_ref()) {
             // A leader's `members` is the group's current configuration.
-            if leader.members.is_some_and(|members| same_voters(&members, voters)) {
+            if leader.members.as_ref().is_some_and(|members| same_voters(members, voters)) {
                 let message = format!("the voters are already {voters}: nothing changed");
                 return Ok(Output::message(message));
             }
-            let leader = leader.peer;
+            let leader = &leader.peer;
             return Err(Failure::invalid(format!(
                 "the group has a leader, {leader}: use `change`"
             )));
@@ -288,46 +289,6 @@ impl Admin {
         result.map_err(Failure::from_admin_error)?;
         Ok(Output::message(format!("set the voters of {survivor} to {voters} without consensus")))
     }
-
-    /// Returns the current leader if a quorum follows it, in which case forcing a configuration
-    /// would split the group. `survivor` is the status of the member on which the configuration
-    /// would be forced.
-    async fn leader_with_quorum(&self, survivor: Option<&NodeStatus>) -> Option<MemberStatus> {
-        let conf = survivor.map_or(&self.peers, |status| &status.conf);
-        let statuses = self.cli.get_member_statuses(&self.group, conf).await;
-        // An unrelated group may now run at the addresses of the lost members, and its leader must
-        // be ignored. The cluster IDs, which distinguish groups with the same name, identify such a
-        // leader: it would reject RPCs from the survivor.
-        let is_in_other_group = |leader: &MemberStatus| match (leader.status(), survivor) {
-            (Some(leader), Some(survivor)) => !leader.cluster_id.accepts(survivor.cluster_id),
-            _ => false,
-        };
-        let has_quorum = |leader: &MemberStatus| {
-            let Some(members) = &leader.members else { return false };
-            let follows_leader = |member: &&MemberStatus| {
-                members.contains(&member.peer) && member.leader.as_ref() == Ok(&leader.peer)
-            };
-            statuses.iter().filter(follows_leader).count() >= members.quorum()
-        };
-        statuses.iter().find(|member| has_quorum(member) && !is_in_other_group(member)).cloned()
-    }
-}
-
-/// Fails if the nodes belong to different groups with the same name. A command would otherwise go
-/// to whichever leader responds first.
-fn reject_split_brain(members: &[MemberStatus]) -> Result<(), Failure> {
-    let statuses = || members.iter().filter_map(|member| Some((&member.peer, member.status()?)));
-    for (peer, status) in statuses() {
-        let conflict =
-            statuses().find(|(_, other)| other.cluster_id.conflicts_with(status.cluster_id));
-        if let Some((other_peer, _)) = conflict {
-            return Err(Failure::invalid(format!(
-                "{peer} and {other_peer} belong to different groups with the same name; \
-                 see \"Split brain\" in docs/operations.md"
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn same_voters(a: &Configuration, b: &Configuration) -> bool {

@@ -92,7 +92,7 @@ fn row_cells(member: &MemberRow) -> [String; 7] {
     [
         member.peer.clone(),
         member.label(), // the ROLE column
-        member.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+        member.describe_lag(|lag| lag.to_string()).unwrap_or_else(|| "-".to_owned()),
         duration(member.last_contact_ms.map(|millis| millis.saturating_mul(1000))),
         duration(member.round_trip_us),
         duration(member.fsync_p99_us),

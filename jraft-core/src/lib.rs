@@ -143,7 +143,10 @@ pub mod admin {
         CliService, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable, StateHash,
     };
     #[doc(hidden)]
-    pub use crate::cli::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
+    pub use crate::cli::{
+        LeaderLoad, MemberRole, MemberRow, Membership, Overview, check_same_group,
+        leader_with_quorum,
+    };
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
     pub use crate::node::NodeManager;
     #[doc(inline)]

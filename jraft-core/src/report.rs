@@ -8,6 +8,7 @@ use std::time::Duration;
 
 #[doc(inline)]
 pub use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::{Configuration, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
@@ -16,6 +17,12 @@ use crate::node_status::NodeStatus;
 #[doc(hidden)]
 pub fn in_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns how many healthy voters `conf` has beyond its quorum.
+pub(crate) fn spare_voters(conf: &Configuration, is_healthy: impl Fn(&PeerId) -> bool) -> u64 {
+    let healthy_count = conf.peers().iter().filter(|peer| is_healthy(peer)).count();
+    healthy_count.saturating_sub(conf.quorum()) as u64
 }
 
 /// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
@@ -40,8 +47,8 @@ pub struct NodeReport {
     pub leader_last_contact_ms: Option<u64>,
     /// The number of leader changes that this node has observed.
     pub leader_changes: u64,
-    /// The number of additional voters that can fail before the group loses its quorum. Set only on
-    /// the leader.
+    /// The number of additional voters that can fail before the group loses its quorum. Only voters
+    /// that are [ready](Self::is_ready) count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
     /// Problems that need the operator's attention.
     pub warnings: Vec<String>,
@@ -87,6 +94,15 @@ impl NodeReport {
             peers: Vec::new(),
             options: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether the node passes all readiness [`checks`](Self::checks), as `/readyz` does.
+    ///
+    /// A ready node counts toward the quorum, can vote, and has persisted and applied the entries
+    /// that were committed three election timeouts ago. Stop a voter only if the other ready voters
+    /// form a quorum.
+    pub fn is_ready(&self) -> bool {
+        self.checks.iter().all(|check| check.problem.is_none())
     }
 
     /// Returns whether the node considers itself the leader.
@@ -223,8 +239,13 @@ pub struct PeerReport {
     pub peer: String,
     /// The state of its replicator.
     pub state: ReplicationState,
-    /// The number of entries by which the member lags the leader's log.
-    pub lag: u64,
+    /// The number of entries by which the member lags the leader's log. `None` if the leader does
+    /// not know the member's log, for example because the member has been down since the election.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
+    /// Why the leader considers the member unhealthy, if it does. The member's own
+    /// [`checks`](NodeReport::checks) can show further problems.
+    pub problem: Option<String>,
     /// Time since the member's last response.
     pub last_contact_ms: u64,
     /// Whether the member has responded within the election timeout.

@@ -8,6 +8,7 @@ mod conformance;
 mod flight_recorder;
 mod fsm_stall;
 mod halt;
+mod health;
 mod lifetimes;
 mod log_hash_check;
 mod membership;

@@ -105,6 +105,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
         committed: prev.index,
         kind,
         entries: EntryBatch::new(text.map(entry).into_iter().collect()),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })

@@ -66,6 +66,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         committed: LogIndex(0),
         kind: AppendKind::Heartbeat,
         entries: EntryBatch::default(),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })

@@ -30,6 +30,7 @@ const REPORT: MemberReport = MemberReport {
     halted_at: Some(LogIndex(4711)),
     // The hash of the applied entries with indexes in `(after, last]`.
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
+    is_unready: true,
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
@@ -86,6 +87,23 @@ fn heartbeats_carry_supported_versions() {
 }
 
 #[test]
+fn heartbeats_carry_health_of_peer() {
+    for is_peer_unhealthy in [false, true] {
+        let RaftRequest::AppendEntries(heartbeat) = append(5, 0) else { unreachable!() };
+        let request =
+            RaftRequest::AppendEntries(AppendEntriesRequest { is_peer_unhealthy, ..heartbeat });
+        let bytes = encode_request(&request, 0).to_frame(1, 1);
+        let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes) else {
+            panic!("expected a request")
+        };
+        let decoded = decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content);
+        assert_eq!(decoded.unwrap(), request);
+        let by_schema = jraft_spi::pb::AppendEntriesRequest::decode(frame.content).unwrap();
+        assert_eq!(by_schema.peer_unhealthy, is_peer_unhealthy.then_some(true));
+    }
+}
+
+#[test]
 fn requests_with_entries_omit_supported_versions() {
     assert_eq!(
         round_trip_request(2, REPORT.versions),
@@ -115,6 +133,7 @@ fn clamps_out_of_range_values() {
         wall_ms: u64::MAX,
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
+        is_unready: false,
     };
     let (_, decoded) = round_trip_response(extreme_report);
     assert_eq!(decoded.versions, SupportedVersions { protocol_version: 1, app_version: u32::MAX });

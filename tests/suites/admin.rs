@@ -127,14 +127,15 @@ fn commands_change_members_and_leadership() {
         admin.json(&["leader"]).1["leader"]
     );
     // The last entries of the new leader may still be in flight.
-    let (exit, status) = cluster.world().until_some("all members have the same log", || {
-        let (exit, status) = admin.json(&["status"]);
-        let last = json!(service.node().status().last_log.index.0);
-        let rows = status["members"].as_array().unwrap();
-        rows.iter().all(|row| row["last_log_index"] == last).then_some((exit, status))
-    });
+    let status =
+        cluster.world().until_some("all members are healthy and have the same log", || {
+            let (exit, status) = admin.json(&["status"]);
+            let last = json!(service.node().status().last_log.index.0);
+            let rows = status["members"].as_array().unwrap();
+            (exit == 0 && rows.iter().all(|row| row["last_log_index"] == last)).then_some(status)
+        });
     let rows = status["members"].as_array().unwrap();
-    assert!(exit == 0 && rows.len() == 3, "{status}");
+    assert_eq!(rows.len(), 3, "{status}");
     assert!(rows.iter().all(|row| row["reachable"] == true && row["kind"] == "voter"), "{status}");
     block_on(service.shutdown());
     cluster.shutdown();
@@ -334,9 +335,7 @@ fn distinguishes_groups_with_same_name() {
 fn status_reports_unhealthy_member() {
     let mut cluster = TestCluster::start("unit", &cluster::options(1000));
     let admin = Admin { peers: [0, 1, 2].map(|index| cluster.address(index).to_owned()).join(",") };
-    let all_follow = || cluster.status().iter().all(|status| status.leader.is_some());
-    until("all members know the leader", Duration::from_secs(60), all_follow);
-    assert_eq!(admin.run(&["status"]).0, 0);
+    until("the group is healthy", Duration::from_secs(60), || admin.run(&["status"]).0 == 0);
     let stopped = (cluster.await_leader() + 1) % 3;
     cluster.stop(stopped);
     let (exit, status, _) = admin.run(&["status"]);

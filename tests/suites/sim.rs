@@ -29,7 +29,7 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 37] = [
+const FAULTS: [&str; 38] = [
     // A node receives requests from another group with the same name.
     "foreign group",
     "bit flip",
@@ -53,6 +53,8 @@ const FAULTS: [&str; 37] = [
     "message lost",
     "message duplicated",
     "quorum lost",
+    // A member is killed as soon as the health signals permit it.
+    "rolling restart",
     "stale backup",
     "per-node options",
     // One part of a data directory, such as `raft_meta`, is deleted.

@@ -167,6 +167,7 @@ fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]])
         committed: LogIndex(1000),
         kind: AppendKind::Entries,
         entries: EntryBatch::new(payloads.iter().enumerate().map(entry).collect()),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })
@@ -475,6 +476,7 @@ fn append_first_entry() -> RaftRequest {
             LogId::new(LogIndex(1), Term(1)),
             conf,
         )]),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })

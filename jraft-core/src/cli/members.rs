@@ -98,27 +98,6 @@ impl MemberStatus {
     pub fn is_leader(&self) -> bool {
         self.leader.as_ref() == Ok(&self.peer)
     }
-
-    /// Returns whether the node belongs to a different group than `leader`, although the group
-    /// names match. This is possible even if the node's address is in the leader's configuration.
-    pub(super) fn is_in_other_group(&self, leader: &Self) -> bool {
-        if self.leader == leader.leader {
-            return false;
-        }
-        // A group generates a random cluster ID at bootstrap. `current` is 0 if the node does not
-        // know the ID.
-        let cluster_id =
-            |member: &Self| Some(member.status()?.cluster_id).filter(|id| id.current != 0);
-        if let (Some(own_id), Some(leader_id)) = (cluster_id(self), cluster_id(leader)) {
-            return own_id.conflicts_with(leader_id);
-        }
-        // SOFAJRaft nodes have no cluster ID. Assume another group if neither this node nor the
-        // leader that it reports is in the configuration of `leader`.
-        let is_non_member = |peer: &PeerId| {
-            leader.members.as_ref().is_some_and(|conf| all_members(conf).all(|other| other != peer))
-        };
-        is_non_member(&self.peer) && self.leader.as_ref().is_ok_and(is_non_member)
-    }
 }
 
 impl CliService {

@@ -10,6 +10,7 @@ mod rebalance;
 mod records;
 mod route;
 mod service;
+mod split_brain;
 
 pub use hash_check::{HashCheck, StateHash};
 pub(crate) use hash_check::{
@@ -22,3 +23,4 @@ pub(crate) use overview::{format_duration, leader_load};
 pub use records::MemberRecords;
 pub use route::RouteTable;
 pub use service::CliService;
+pub use split_brain::{check_same_group, leader_with_quorum};

@@ -1,19 +1,21 @@
 //! Assesses the health of a group from the statuses of its members.
 //!
 //! `jraft-admin status`, `jraft-admin top` and the status page all display an [`Overview`], so they
-//! agree on what is unhealthy.
+//! agree on what is unhealthy. It combines each member's readiness checks with the leader's view of
+//! that member, as the leader does for its failure tolerance (`raft::handler::health::readiness`).
 
 #![allow(missing_docs, reason = "view models, hidden from the public documentation")]
 
 use std::fmt;
 use std::time::Duration;
 
-use jraft_spi::GroupId;
 use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::{GroupId, PeerId};
 use serde::Serialize;
 
 use super::members::{MemberState, MemberStatus, confirmed_leader, position_in_conf};
-use crate::report::NodeReport;
+use super::split_brain::is_in_other_group;
+use crate::report::{NodeReport, PeerReport, spare_voters};
 
 /// The maximum tolerated difference between a member's clock and the median of all members' clocks.
 /// The members' reports are not created at the same instant, so this must exceed the time needed to
@@ -61,7 +63,7 @@ pub struct MemberRow {
     pub applied: Option<u64>,
     /// The index at which the state machine halted.
     pub halted_at: Option<u64>,
-    /// Replication lag in entries, from the leader's report.
+    /// Replication lag in entries, from the leader's report. `None` if the leader does not know it.
     pub lag: Option<u64>,
     /// Time since the leader last received a response from this node.
     pub last_contact_ms: Option<u64>,
@@ -171,7 +173,7 @@ impl Overview {
         Self {
             group: group.to_string(),
             summary: match leader {
-                Some(leader) => summary_with_leader(leader, &members),
+                Some(leader) => summary_with_leader(leader, &statuses, &members),
                 None => summary_without_leader(&members),
             },
             unhealthy: leader.is_none() || members.iter().any(|row| row.unhealthy),
@@ -192,9 +194,7 @@ impl MemberRow {
     ) -> Self {
         let peer = member.peer.to_string();
         let (report, status) = (member.report.as_deref(), member.status());
-        let progress = leader.and_then(|leader| {
-            leader.report.as_ref()?.peers.iter().find(|other| other.peer == peer)
-        });
+        let progress = leader.and_then(|leader| peer_report(member, leader));
         let kind = membership(member, leader);
         let role = match member.state() {
             MemberState::Leader => MemberRole::Leader,
@@ -205,13 +205,18 @@ impl MemberRow {
             MemberState::Unreachable(_) => MemberRole::Unreachable,
             MemberState::Rejected(_) => MemberRole::Rejected,
         };
-        let mut warnings = warnings(member, leader, median_clock_ms);
+        let mut warnings = warnings(member, median_clock_ms);
         if kind == Membership::OtherGroup {
             warnings.push(OTHER_GROUP_WARNING.to_owned());
         }
         // The `leader` field of a status is the leader that the node knows.
         let knows_current_leader =
             member.leader.is_ok() && leader.is_none_or(|current| member.leader == current.leader);
+        if let Some(problem) = health_problem(member, leader).filter(|_| knows_current_leader)
+            && !warnings.contains(problem)
+        {
+            warnings.push(problem.clone());
+        }
         Self {
             kind,
             role,
@@ -225,7 +230,7 @@ impl MemberRow {
             last_log_term: status.map(|status| status.last_log.term.0),
             applied: status.map(|status| status.applied.0),
             halted_at: status.and_then(|status| Some(status.halted.as_ref()?.index.0)),
-            lag: progress.map(|progress| progress.lag),
+            lag: progress.and_then(|progress| progress.lag),
             last_contact_ms: progress.map(|progress| progress.last_contact_ms),
             round_trip_us: progress.and_then(|progress| progress.round_trip_us),
             fsync_p99_us: report.and_then(|report| p99_us(&report.log.fsync)),
@@ -236,6 +241,11 @@ impl MemberRow {
             warnings,
             peer,
         }
+    }
+
+    /// Returns the text of the lag column, or `None` if no leader replicates to this node.
+    pub fn describe_lag(&self, format: impl Fn(u64) -> String) -> Option<String> {
+        self.last_contact_ms.map(|_| self.lag.map_or_else(|| "unknown".to_owned(), format))
     }
 
     /// Returns the text of the role column. A node outside the group shows its membership instead.
@@ -250,7 +260,7 @@ impl MemberRow {
 fn membership(member: &MemberStatus, leader: Option<&MemberStatus>) -> Membership {
     let Some(leader) = leader else { return Membership::Unknown };
     match &leader.members {
-        _ if member.is_in_other_group(leader) => Membership::OtherGroup,
+        _ if is_in_other_group(member, leader) => Membership::OtherGroup,
         Some(conf) if conf.contains(&member.peer) => Membership::Voter,
         Some(conf) if conf.is_learner(&member.peer) => Membership::Learner,
         Some(_) => Membership::NonMember,
@@ -258,11 +268,23 @@ fn membership(member: &MemberStatus, leader: Option<&MemberStatus>) -> Membershi
     }
 }
 
-fn warnings(
-    member: &MemberStatus,
-    leader: Option<&MemberStatus>,
-    median_clock_ms: Option<u64>,
-) -> Vec<String> {
+/// Returns the leader's view of `member`.
+fn peer_report<'a>(member: &MemberStatus, leader: &'a MemberStatus) -> Option<&'a PeerReport> {
+    let peer = member.peer.to_string();
+    leader.report.as_ref()?.peers.iter().find(|other| other.peer == peer)
+}
+
+/// Returns the problem that the leader observes, or else the member's first failed readiness check.
+fn health_problem<'a>(
+    member: &'a MemberStatus,
+    leader: Option<&'a MemberStatus>,
+) -> Option<&'a String> {
+    let observed = leader.and_then(|leader| peer_report(member, leader)?.problem.as_ref());
+    observed
+        .or_else(|| member.report.as_ref()?.checks.iter().find_map(|check| check.problem.as_ref()))
+}
+
+fn warnings(member: &MemberStatus, median_clock_ms: Option<u64>) -> Vec<String> {
     let mut warnings = Vec::new();
     if let MemberState::NotFound(error)
     | MemberState::Unreachable(error)
@@ -272,10 +294,6 @@ fn warnings(
     }
     if let Some(error) = &member.report_error {
         warnings.push(format!("status unavailable: {}", error.message()));
-    }
-    let leader = leader.and_then(MemberStatus::status);
-    if leader.is_some_and(|leader| leader.awaiting_readmission.contains(&member.peer)) {
-        warnings.push("lost its data; excluded from the quorum until readmitted".to_owned());
     }
     if let Some(report) = &member.report {
         warnings.extend(report.warnings.iter().cloned());
@@ -310,7 +328,23 @@ fn reachability_summary(rows: &[MemberRow]) -> String {
     format!("{reachable} of {} members reachable", members().count())
 }
 
-fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
+/// Returns the leader's failure tolerance. The leader learns of a failure only after a delay, so
+/// the result is lower if `statuses` show fewer healthy voters.
+fn failure_tolerance(leader: &MemberStatus, statuses: &[&MemberStatus]) -> Option<u64> {
+    let reported = leader.report.as_ref()?.failure_tolerance?;
+    let is_healthy = |peer: &PeerId| {
+        statuses.iter().find(|member| member.peer == *peer).is_some_and(|member| {
+            member.leader == leader.leader && health_problem(member, Some(leader)).is_none()
+        })
+    };
+    Some(reported.min(spare_voters(leader.members.as_ref()?, is_healthy)))
+}
+
+fn summary_with_leader(
+    leader: &MemberStatus,
+    statuses: &[&MemberStatus],
+    rows: &[MemberRow],
+) -> String {
     let (peer, report) = (&leader.peer, leader.report.as_deref());
     let tenure = report.map_or_else(String::new, |report| {
         let age = format_duration(Duration::from_millis(report.leader_age_ms));
@@ -319,13 +353,7 @@ fn summary_with_leader(leader: &MemberStatus, rows: &[MemberRow]) -> String {
     let other_group = rows.iter().filter(|row| row.kind == Membership::OtherGroup);
     let other_group: Vec<&str> = other_group.map(|row| row.peer.as_str()).collect();
     let reachable = reachability_summary(rows);
-    // The leader notices a failure only after a timeout, so the `failure_tolerance` that it reports
-    // can be too high. Cap it at the number of reachable voters beyond a quorum.
-    let voters = || rows.iter().filter(|row| row.kind == Membership::Voter);
-    let quorum = voters().count() / 2 + 1;
-    let spare_voters = voters().filter(|row| row.reachable).count().saturating_sub(quorum);
-    let tolerance = report.and_then(|report| report.failure_tolerance);
-    let health = match tolerance.map(|tolerance| spare_voters.min(tolerance as usize)) {
+    let health = match failure_tolerance(leader, statuses) {
         _ if !other_group.is_empty() => {
             format!(
                 "SPLIT BRAIN: a second group with this name includes {}",
@@ -403,6 +431,7 @@ mod tests {
     use jraft_spi::{ClusterId, RaftError, Status};
 
     use super::*;
+    use crate::report::Check;
 
     /// Returns the statuses of a healthy group `a:1,b:1,c:1` whose leader is `a:1`.
     fn healthy_statuses() -> [MemberStatus; 3] {
@@ -480,11 +509,30 @@ mod tests {
     }
 
     #[test]
-    fn voter_awaiting_readmission_is_unhealthy() {
+    fn problem_reported_by_either_side_makes_member_unhealthy() {
+        let problem = || Some("reason".to_owned());
+        let mut by_member = healthy_statuses();
+        by_member[1].report.as_mut().unwrap().checks.push(Check::new("log", problem()));
+        let mut by_leader = healthy_statuses();
+        let peer = PeerReport { peer: "b:1".to_owned(), problem: problem(), ..Default::default() };
+        by_leader[0].report.as_mut().unwrap().peers.push(peer);
+        for mut statuses in [by_member, by_leader] {
+            statuses[0].report.as_mut().unwrap().failure_tolerance = Some(1);
+            assert_eq!(unhealthy(&statuses), ["b:1"]);
+            assert_eq!(assess(&statuses).members[1].warnings, ["reason"]);
+            assert!(assess(&statuses).summary.contains("one more failure loses the quorum"));
+        }
+    }
+
+    #[test]
+    fn unknown_lag_is_shown_as_unknown() {
         let mut statuses = healthy_statuses();
-        let leader = &mut statuses[0].report.as_mut().unwrap().status;
-        leader.awaiting_readmission.push("b:1".parse().unwrap());
-        assert_eq!(unhealthy(&statuses), ["b:1"]);
+        let peer =
+            |peer: &str, lag| PeerReport { peer: peer.to_owned(), lag, ..Default::default() };
+        statuses[0].report.as_mut().unwrap().peers = vec![peer("b:1", Some(7)), peer("c:1", None)];
+        let describe = |row: &MemberRow| row.describe_lag(|lag| lag.to_string());
+        let lags: Vec<_> = assess(&statuses).members.iter().map(describe).collect();
+        assert_eq!(lags, [None, Some("7".to_owned()), Some("unknown".to_owned())]);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use super::leader::DISCOVERY_TIMEOUT;
 use super::members::confirmed_leader;
 use super::service::CliService;
+use super::split_brain::is_in_other_group;
 use crate::explain::Record;
 use crate::report::in_millis;
 use crate::service::admin::processors::{CLOCK_RPC, RECORDS_RPC};
@@ -53,7 +54,7 @@ impl CliService {
         let requests = FuturesUnordered::new();
         for member in &members {
             let peer = member.peer.clone();
-            let is_in_other_group = leader.is_some_and(|leader| member.is_in_other_group(leader));
+            let is_in_other_group = leader.is_some_and(|leader| is_in_other_group(member, leader));
             requests.push(async move {
                 let records = match is_in_other_group {
                     true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP_ERROR)),

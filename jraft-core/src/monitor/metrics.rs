@@ -61,7 +61,7 @@ pub(super) const METRICS: &[Metric] = &[
     metric(
         "ready",
         "1 if this node passes all /readyz checks",
-        Gauge(|report| flag(report.checks.iter().all(|check| check.problem.is_none()))),
+        Gauge(|report| flag(report.is_ready())),
     ),
     metric(
         "state_diverged",
@@ -81,7 +81,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "failure_tolerance",
-        "Number of additional voters that can fail without loss of quorum (leader only)",
+        "Number of ready voters that can fail without loss of quorum (leader only)",
         Gauge(|report| report.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
     ),
     metric(
@@ -244,8 +244,8 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "peer_lag_entries",
-        "Number of entries by which a peer lags the leader",
-        Peers(|peer| peer.lag as f64),
+        "Number of entries by which a peer lags the leader (absent if unknown)",
+        Peers(|peer| peer.lag.map_or(f64::NAN, |lag| lag as f64)),
     ),
     metric(
         "peer_needs_snapshot",

@@ -68,7 +68,7 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
         "tls_expires_timestamp_seconds",
         "gauge",
         "kind",
-        "Certificate expiry as a Unix time, by `kind`: own or ca",
+        "Earliest certificate expiry as a Unix time, by `kind`: own (the chain) or ca",
         |port| tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
     ),
 ];

@@ -36,8 +36,8 @@ impl Resolver {
         [first, Self { last_addresses, lookup: Mutex::default() }]
     }
 
-    /// Returns the last addresses that were found. Empty if there are none, or if the endpoint needs
-    /// no lookup.
+    /// Returns the last addresses that were found. Empty if there are none, or if the endpoint
+    /// needs no lookup.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.last_addresses.lock().clone()
     }

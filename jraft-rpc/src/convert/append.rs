@@ -53,6 +53,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
             put_supported_versions(&mut fields, request.versions);
+            if request.is_peer_unhealthy {
+                put_extension(&mut fields, PEER_UNHEALTHY_KEY, 1);
+            }
             (Bytes::new(), Bytes::new())
         }
         AppendKind::Probe => {
@@ -182,6 +185,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         committed,
         kind,
         entries: EntryBatch::new(entries),
+        is_peer_unhealthy: raw_request.is_peer_unhealthy,
         lease: raw_request.lease,
         cluster_id: raw_request.cluster_id,
         versions: SupportedVersions::from_numbers(
@@ -234,6 +238,7 @@ struct RawRequest<'a> {
     /// The `data_len` of each entry.
     data_lens: Vec<usize>,
     data: Option<Range<usize>>,
+    is_peer_unhealthy: bool,
     lease: Option<LeaseRequest>,
     cluster_id: ClusterId,
     /// The protocol version. Like `app_version`, it is 0 if the field is absent.
@@ -262,6 +267,7 @@ impl<'a> RawRequest<'a> {
                 }
                 8 => raw_request.committed = Some(reader.int64(key)?),
                 9 => raw_request.data = Some(reader.range(key)?),
+                PEER_UNHEALTHY => raw_request.is_peer_unhealthy = reader.int64(key)? != 0,
                 LEASE_NUMBER => lease_number = Some(reader.int64(key)?.cast_unsigned()),
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
                 PROTOCOL_VERSION => raw_request.protocol_version = reader.int64(key)? as u32,
@@ -336,6 +342,8 @@ const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
 const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
+const PEER_UNHEALTHY: u64 = 130;
+const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
 
 /// Decodes the metadata of a data entry whose fields are in the order in which leaders write them.
 /// Returns `None` for any other input. This fast path covers nearly all entries, and is twice as

@@ -45,6 +45,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
                 applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
+                unready: append.report.is_unready.then_some(true),
             };
             put_response(out, id, codec, Class::AppendEntriesResponse, &append);
         }
@@ -286,6 +287,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
         lease: append.lease_number.unwrap_or_default(),
         report: MemberReport {
             applied: decode_applied_hash(&append.applied),
+            is_unready: append.unready.unwrap_or_default(),
             ..fields.into_report()
         },
     }))
@@ -331,6 +333,7 @@ impl ReportFields {
             wall_ms: self.wall_ms.unwrap_or_default(),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
+            is_unready: false,
         }
     }
 }

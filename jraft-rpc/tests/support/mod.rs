@@ -391,6 +391,7 @@ pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftReque
         committed: LogIndex(first_index - 1),
         kind,
         entries: EntryBatch::new(payloads.into_iter().enumerate().map(entry).collect()),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })

@@ -300,6 +300,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
         committed: LogIndex::ZERO,
         kind: if terms.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries },
         entries: EntryBatch::new(entries(prev.0, terms)),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     })

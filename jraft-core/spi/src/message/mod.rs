@@ -211,6 +211,9 @@ pub struct AppendEntriesRequest {
     pub kind: AppendKind,
     /// The entries, in order, starting at index `prev.index + 1`. Empty unless `kind` is `Entries`.
     pub entries: EntryBatch,
+    /// Whether the leader considers the target node unhealthy, for example because its responses
+    /// do not arrive. Only set in heartbeats (extension).
+    pub is_peer_unhealthy: bool,
     /// Asks the follower to grant the leader lease, or releases the lease (extension).
     pub lease: Option<LeaseRequest>,
     /// The cluster version: the highest protocol version and the highest application version that

@@ -48,6 +48,8 @@ pub struct MemberReport {
     pub halted_at: Option<LogIndex>,
     /// The hash of its applied entries. Only set in heartbeat responses.
     pub applied: Option<AppliedHash>,
+    /// Whether the member fails one of its readiness checks. Only set in heartbeat responses.
+    pub is_unready: bool,
 }
 
 /// A hash of a range of applied entries. Members that applied the same entries have the same hash.

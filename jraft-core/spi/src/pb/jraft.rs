@@ -398,6 +398,8 @@ pub struct AppendEntriesRequest {
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, optional, tag = "130")]
+    pub peer_unhealthy: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesResponse {
@@ -423,6 +425,8 @@ pub struct AppendEntriesResponse {
     pub halted_at: ::core::option::Option<u64>,
     #[prost(fixed64, repeated, tag = "108")]
     pub applied: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, optional, tag = "130")]
+    pub unready: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFileRequest {

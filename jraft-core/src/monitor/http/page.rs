@@ -102,7 +102,7 @@ fn member_table(members: &[MemberRow]) -> String {
             .map(|ms| format!("{} ago", format_duration(Duration::from_millis(ms))));
         // Each cell's CSS classes and text. Cells of class `wide` are hidden on narrow screens.
         let cells = [
-            ("number", member.lag.map(format_count)),
+            ("number", member.describe_lag(format_count)),
             ("number", last_contact),
             ("number wide", member.round_trip_us.map(format_micros)),
             ("number wide", member.fsync_p99_us.map(format_micros)),

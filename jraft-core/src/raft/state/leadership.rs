@@ -197,8 +197,7 @@ impl Leadership {
         let peers = self.replicators.values().map(|replicator| PeerHealth {
             peer: replicator.peer.clone(),
             since_contact: now.since(replicator.contact.last_response()),
-            lag: (replicator.matched() > LogIndex::ZERO)
-                .then(|| last_index.0.saturating_sub(replicator.matched().0)),
+            lag: replicator.position().map(|position| last_index.0.saturating_sub(position.0)),
             error: replicator.contact.last_error(),
         });
         PeerHealthSummary {

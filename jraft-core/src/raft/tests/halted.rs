@@ -14,7 +14,7 @@ use crate::raft::state::event::Event;
 
 impl Group {
     /// Halts the state machine of node `i`, as if it could not apply the entry at `index`.
-    fn halt(&mut self, i: usize, index: u64) {
+    pub(super) fn halt(&mut self, i: usize, index: u64) {
         let halted = Halted::new(
             LogIndex(index),
             Status::new(RaftError::ESTATEMACHINE, "injected apply error"),

@@ -1,8 +1,11 @@
 //! Health reports: the readiness of a node and the failure tolerance of its group.
 
-use jraft_spi::{ConfigurationChange, NodeOptions};
+use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
+use jraft_spi::{ClusterId, ConfigurationChange, NodeOptions};
 
+use super::net::{Packet, Payload};
 use super::support::{Group, peer};
+use crate::raft::state::effect::TimerKind;
 use crate::report::NodeReport;
 
 impl Group {
@@ -24,6 +27,194 @@ impl Group {
             self.run_heartbeat_round(0);
         }
     }
+
+    /// Creates a group of three healthy members, whose leader is node 0.
+    fn healthy() -> Self {
+        let mut group = Self::with_directory_ids_and_leader(3);
+        group.tick_for_a_second();
+        assert_eq!(group.health(), (vec![0, 1, 2], 1));
+        group
+    }
+
+    /// Returns the nodes that are ready, and the failure tolerance that the leader reports.
+    fn health(&self) -> (Vec<usize>, u64) {
+        let running = || (0..self.members.len()).filter(|&i| self.is_up(i));
+        let tolerance = running().find_map(|i| self.report(i).failure_tolerance);
+        (running().filter(|&i| self.problems(i).is_empty()).collect(), tolerance.unwrap())
+    }
+
+    /// Runs `rounds` heartbeat intervals of node 0. Calls `tamper` on each packet, and loses the
+    /// packet if the call returns `false`.
+    fn run_rounds(&mut self, rounds: usize, tamper: impl Fn(&mut Packet) -> bool) {
+        for _ in 0..rounds {
+            self.advance_ms(100);
+            self.fire(0, TimerKind::Heartbeat);
+            while let Some(mut packet) = self.net.pop_front() {
+                if tamper(&mut packet) { self.deliver_packet(packet) } else { self.lose(packet) }
+            }
+        }
+    }
+}
+
+/// The number of heartbeat intervals after which a member that makes no progress is unhealthy.
+const LAG_ROUNDS: usize = 32;
+
+fn is_entries_for(node: usize, packet: &Packet) -> bool {
+    packet.to == node && packet.append_kind() == Some(AppendKind::Entries)
+}
+
+/// Removes the health information that SOFAJRaft does not send.
+fn strip_extensions(packet: &mut Packet) {
+    match &mut packet.payload {
+        Payload::Request(RaftRequest::AppendEntries(request)) => {
+            request.is_peer_unhealthy = false;
+        }
+        Payload::Response(Ok(RaftResponse::AppendEntries(response))) => {
+            response.report = MemberReport::default();
+        }
+        _ => {}
+    }
+}
+
+#[test]
+fn lagging_member_is_unhealthy_until_it_catches_up() {
+    // Without the extensions, each side must detect the lag on its own, as it must if the other
+    // side runs SOFAJRaft.
+    for has_extensions in [true, false] {
+        let mut group = Group::healthy();
+        let tamper = |packet: &mut Packet| {
+            if !has_extensions {
+                strip_extensions(packet);
+            }
+            !is_entries_for(2, packet)
+        };
+        group.propose(0, 5);
+        group.run_rounds(10, tamper);
+        assert_eq!(group.health(), (vec![0, 1, 2], 1), "a brief lag must be tolerated");
+        group.run_rounds(LAG_ROUNDS, tamper);
+        assert_eq!(group.health(), (vec![0, 1], 0));
+        group.tick_for_a_second();
+        assert_eq!(group.health(), (vec![0, 1, 2], 1));
+    }
+}
+
+#[test]
+fn member_that_trails_a_busy_leader_stays_healthy() {
+    let mut group = Group::healthy();
+    let mut delayed = Vec::new();
+    for _ in 0..2 * LAG_ROUNDS {
+        group.advance_ms(100);
+        group.propose(0, 1);
+        group.fire(0, TimerKind::Heartbeat);
+        let newest = group.take(|packet| is_entries_for(2, packet));
+        group.net.extend(std::mem::replace(&mut delayed, newest));
+        group.settle();
+        assert!(group.state(2).last_log() < group.state(0).last_log());
+        assert_eq!(group.health(), (vec![0, 1, 2], 1));
+    }
+}
+
+#[test]
+fn member_with_stalled_disk_is_unhealthy() {
+    for (stalled, expected_ready) in [(&[2][..], vec![0, 1]), (&[1, 2], vec![])] {
+        let mut group = Group::healthy();
+        stalled.iter().for_each(|&i| group.pause_disk(i));
+        group.propose(0, 1);
+        group.run_rounds(LAG_ROUNDS, |_| true);
+        assert_eq!(group.health(), (expected_ready, 0));
+    }
+}
+
+#[test]
+fn leader_with_stalled_disk_does_not_count_itself() {
+    let mut group = Group::healthy();
+    group.pause_disk(0);
+    group.propose(0, 1);
+    group.run_rounds(LAG_ROUNDS, |_| true);
+    assert_eq!(group.health(), (vec![1, 2], 0));
+}
+
+#[test]
+fn member_with_full_disk_lowers_tolerance_at_once() {
+    let mut group = Group::healthy();
+    group.pause_disk(2);
+    group.propose(0, 1);
+    group.settle();
+    let write_id = group.state(2).persist.writes.last_write_id();
+    group.act(2, |state, step| state.on_full_disk(write_id, "no space left", step));
+    group.run_rounds(1, |_| true);
+    assert_eq!(group.health(), (vec![0, 1], 0));
+}
+
+#[test]
+fn halted_member_lowers_tolerance() {
+    let mut group = Group::healthy();
+    group.halt(2, group.state(2).committed().next().0);
+    group.run_rounds(1, |_| true);
+    assert_eq!(group.health(), (vec![0, 1], 0));
+}
+
+/// The group is idle, so the member has every entry. Only the leader can detect the fault.
+#[test]
+fn member_whose_responses_are_lost_is_not_ready() {
+    let mut group = Group::healthy();
+    group.cut_links.push((2, 0));
+    group.tick_for_a_second();
+    assert_eq!(group.health(), (vec![0, 1], 0));
+}
+
+#[test]
+fn member_with_other_cluster_id_lowers_tolerance_at_once() {
+    let mut group = Group::healthy();
+    group.act(2, |state, _| state.membership.cluster_id = ClusterId { current: 99, parent: 0 });
+    group.run_rounds(1, |_| true);
+    assert_eq!(group.health().1, 0);
+    group.tick_for_a_second();
+    assert_eq!(group.health(), (vec![0, 1], 0));
+}
+
+#[test]
+fn new_leader_does_not_count_member_that_has_not_responded() {
+    let mut group = Group::healthy();
+    group.propose(0, 20);
+    group.settle();
+    group.crash(0);
+    group.elect(1);
+    for _ in 0..3 {
+        assert_eq!(group.health().1, 0);
+        group.advance_ms(100);
+        group.run_heartbeat_round(1);
+    }
+    assert_eq!(group.health(), (vec![1, 2], 0));
+    let lags: Vec<_> = group.report(1).peers.iter().map(|peer| peer.lag).collect();
+    assert_eq!(lags, [None, Some(0)], "the leader does not know the log of the stopped member");
+}
+
+/// After a restart of all members, a leader's commit index is 0 until its first entry commits.
+#[test]
+fn no_member_is_ready_before_first_commit_of_term() {
+    let mut group = Group::healthy();
+    (0..3).for_each(|i| group.restart(i));
+    group.advance_ms(3000);
+    group.fire(0, TimerKind::Election);
+    group.run_rounds(3, |packet| {
+        strip_extensions(packet);
+        packet.append_kind() != Some(AppendKind::Entries)
+    });
+    assert_eq!(group.state(2).leader(), Some(&peer(0)));
+    assert_eq!(group.health(), (vec![], 0));
+}
+
+/// The joint configuration that readmits a member needs both other members.
+#[test]
+fn member_is_not_ready_while_its_readmission_is_uncommitted() {
+    let mut group = Group::healthy();
+    group.wipe(2);
+    group.run_rounds(10, |_| true);
+    group.fire(0, TimerKind::StepDown);
+    group.run_rounds(5, |packet| !is_entries_for(1, packet));
+    assert!(!group.state(2).conf().is_stable());
+    assert_eq!(group.health(), (vec![0, 1], 0));
 }
 
 /// A member that lost its data is excluded from the quorum until it is readmitted. If it were
@@ -46,7 +237,7 @@ fn wiped_member_is_not_ready_until_readmitted() {
     );
     let problems = group.problems(2);
     assert!(
-        problems.len() == 1 && problems[0].contains("excluded from the quorum"),
+        problems.first().is_some_and(|problem| problem.contains("excluded from the quorum")),
         "{problems:?}"
     );
     assert_eq!(group.report(0).failure_tolerance, Some(0));

@@ -46,6 +46,7 @@ pub(super) fn append(
         committed: LogIndex(committed),
         kind: if entries.is_empty() { AppendKind::Heartbeat } else { AppendKind::Entries },
         entries: EntryBatch::new(entries.to_vec()),
+        is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
     }

@@ -93,6 +93,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
             kind,
             entries,
             lease,
+            is_peer_unhealthy: false,
             versions: Default::default(),
         })
     };

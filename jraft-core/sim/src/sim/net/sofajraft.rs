@@ -14,6 +14,7 @@ pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
         }
         RaftRequest::AppendEntries(append) => {
             (append.cluster_id, append.lease) = (Default::default(), None);
+            append.is_peer_unhealthy = false;
             let has_incarnations = |entry: &LogEntry| {
                 entry.conf.as_ref().is_some_and(|conf| !conf.incarnations.is_empty())
             };
@@ -56,7 +57,10 @@ pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
 pub const fn strip_response(mut response: RaftResponse) -> RaftResponse {
     match &mut response {
         RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),
-        RaftResponse::AppendEntries(append) => (append.incarnation, append.lease) = (0, 0),
+        RaftResponse::AppendEntries(append) => {
+            (append.incarnation, append.lease) = (0, 0);
+            append.report.is_unready = false;
+        }
         _ => {}
     }
     response

@@ -181,6 +181,8 @@ pub struct Plan {
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.
     pub healthy_quorum: bool,
+    /// Whether that phase ends by killing a member as soon as the health signals permit it.
+    pub rolling_restart: bool,
     /// The number of members that survive in the final phase, in which the quorum is lost
     /// permanently. 0 skips that phase.
     pub survivors: usize,
@@ -220,6 +222,7 @@ impl Default for Plan {
             },
             fault_ms: 10_000,
             healthy_quorum: false,
+            rolling_restart: false,
             survivors: 0,
             events: Vec::new(),
             expect: None,

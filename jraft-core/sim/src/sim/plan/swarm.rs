@@ -29,6 +29,7 @@ pub fn generate_plan(seed: u64) -> Plan {
         // Whether the run has a phase in which only a quorum is healthy. Use a separate random
         // stream, so that this draw does not change the rest of the plan.
         healthy_quorum: SimRng::new(seed, "partial").chance(500),
+        rolling_restart: SimRng::new(seed, "rolling restart").chance(500),
         ..Plan::default()
     };
     let voters = nodes - plan.learners;

@@ -306,6 +306,9 @@ impl fmt::Display for Plan {
         if self.healthy_quorum {
             writeln!(f, "healthy-quorum")?;
         }
+        if self.rolling_restart {
+            writeln!(f, "rolling-restart")?;
+        }
         if self.survivors > 0 {
             writeln!(f, "survivors {}", self.survivors)?;
         }
@@ -373,6 +376,7 @@ impl Plan {
             "load" => self.load = words.workload()?,
             "fault-ms" => self.fault_ms = words.value()?,
             "healthy-quorum" => self.healthy_quorum = true,
+            "rolling-restart" => self.rolling_restart = true,
             "survivors" => self.survivors = words.value()?,
             "at" => {
                 let at = words.value()?;

@@ -7,6 +7,10 @@
 //! that the quorum rejects pre-votes while it has a live leader, even if the candidate's log is not
 //! stale.
 //!
+//! The health signals must not count an outsider that is of no use to the quorum (I-55). In plans
+//! with a rolling restart, outsiders then return, and one member of the quorum is killed as soon as
+//! the signals permit it. The group must still commit (I-56).
+//!
 //! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
 //! its term forever, and its requests would depose every leader. In such groups, the partitions
 //! therefore prevent the outsiders from sending to the quorum.
@@ -14,12 +18,13 @@
 use std::sync::Arc;
 
 use jraft_core::status::Role;
-use jraft_core::storage::{LogIndex, Term};
+use jraft_core::storage::{LogId, LogIndex, Term};
 
+use super::health::{Signals, await_permission, lacks_entry, last_commit};
 use super::{await_or_fail, describe_world, is_converged};
 use crate::checks::Observation;
 use crate::sim::observer::columns::LineKind;
-use crate::sim::plan::Workload;
+use crate::sim::plan::{CrashMode, Workload};
 use crate::sim::rng::SimRng;
 use crate::sim::world::World;
 
@@ -118,10 +123,14 @@ pub(crate) fn run(world: &Arc<World>, load: Workload) {
     }
     let Some(mut quorum) = quorum else { return };
     quorum.start_phase(world);
-    if quorum.await_start(world)
-        && quorum.await_stable_leader(world)
-        && quorum.check_leader_serves(world, load)
-    {
+    if !quorum.await_start(world) || !quorum.await_stable_leader(world) {
+        return;
+    }
+    let old_commit = last_commit(world);
+    if quorum.check_leader_serves(world, load) {
+        if world.plan().rolling_restart {
+            quorum.stop_member_when_permitted(world, old_commit);
+        }
         quorum.heal_outsiders(world);
     }
 }
@@ -233,7 +242,7 @@ impl HealthyQuorum {
         for &(node, outage) in &self.outages {
             world.fault_counts.lock().increment(outage.kind());
             match outage {
-                Outage::Down => world.crash(node, crate::sim::plan::CrashMode::Kill),
+                Outage::Down => world.crash(node, CrashMode::Kill),
                 // A bridged node may become leader, so remove all of its faults except the
                 // partition.
                 Outage::Bridged(_) => world.heal_node(node),
@@ -348,7 +357,7 @@ impl HealthyQuorum {
         // that is unable to lead.
         let client_time =
             if may_transfer { client_time + OBSERVED_TIMEOUTS * timeout } else { client_time };
-        world.run_until(world.executor.now() + observation_time, |_| false);
+        self.observe_and_check_signals(world, observation_time);
         world.history.set_clients_paused(false);
         let replies_before = world.history.counts().succeeded;
         world.run_until(world.executor.now() + client_time, |_| false);
@@ -363,6 +372,67 @@ impl HealthyQuorum {
             return false;
         }
         true
+    }
+
+    /// Runs for `nanos`, and then checks the health signals (I-55).
+    fn observe_and_check_signals(&self, world: &Arc<World>, nanos: u64) {
+        let (started_at, old_commit) = (world.executor.now(), last_commit(world));
+        let leader = Self::leader(world);
+        world.run_until(started_at + nanos, |_| false);
+        // The signals need time to follow a new leader, or a message that was delayed by a fault.
+        let is_settled = leader == Self::leader(world)
+            && world.observer.checker.lock().facts.last_delayed_arrival <= started_at;
+        let Some((leader, _)) = leader.filter(|_| is_settled) else { return };
+        Signals::read(world).check(world, |node| {
+            // Only the leader can detect lost responses, and SOFAJRaft does not pass that on.
+            let is_notified =
+                [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
+            let is_connected =
+                self.can_send(leader, node) && (self.can_send(node, leader) || !is_notified);
+            if node != leader && (!is_connected || world.observer.node(node).is_none()) {
+                return Some("it is not connected to the leader".to_owned());
+            }
+            lacks_entry(world, node, old_commit)
+        });
+    }
+
+    /// Heals most outsiders at once, and kills a member of the quorum as soon as the health signals
+    /// permit it. The group must then commit an entry (I-56). `old_commit` was committed before the
+    /// observation of the stable leader began.
+    fn stop_member_when_permitted(&mut self, world: &Arc<World>, old_commit: LogId) {
+        let mut rng = SimRng::new(world.executor.seed, "rolling restart victim");
+        let victim = rng.choose(&self.members);
+        // Some outsiders stay down or stalled. No signal can reveal a stalled disk that has had
+        // nothing to write, or a broken link between two followers.
+        let (remaining, healed) = self.outages.iter().partition::<Vec<_>, _>(|&&(node, outage)| {
+            let is_lagging = lacks_entry(world, node, old_commit).is_some();
+            (outage == Outage::Down || outage == Outage::DiskStalled && is_lagging)
+                && rng.chance(300)
+        });
+        self.outages = remaining;
+        self.members.extend(healed.iter().map(|&(node, _)| node));
+        self.cut_links(world);
+        healed.iter().for_each(|&(node, _)| world.heal_node(node));
+        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
+        if !await_permission(world, victim, old_commit, |world| self.restart_down_nodes(world)) {
+            return;
+        }
+        world.fault_counts.lock().increment("rolling restart");
+        world.crash(victim, CrashMode::Kill);
+        self.members.retain(|&node| node != victim);
+        self.outages.push((victim, Outage::Down));
+        world.observer.observe(&Observation::HealthyQuorum { members: &self.members });
+        let before = last_commit(world);
+        let has_committed = |world: &Arc<World>| {
+            self.restart_down_nodes(world);
+            last_commit(world) != before
+        };
+        let timeout = world.election_and_commit_limit_nanos() + rpc_timeout(world);
+        await_or_fail(world, timeout, has_committed, || {
+            format!(
+                "I-56: the signals permitted stopping node {victim}, but nothing commits without it"
+            )
+        });
     }
 
     /// Heals the outsiders, one at a time.

@@ -5,6 +5,7 @@
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
+mod health;
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
 
@@ -243,6 +244,10 @@ fn recovery_phase(world: &Arc<World>) {
         return world
             .executor
             .fail(format!("I-27: the nodes did not converge after all faults ended: {state}"));
+    }
+    if world.plan().rolling_restart {
+        health::check_all_healthy(world);
+        await_convergence(world, world.election_and_commit_limit_nanos());
     }
     if !has_app {
         // The converged group must also be able to transfer leadership.

@@ -129,6 +129,7 @@ impl NodeState {
         self.advance_transfer(step);
         self.check_compaction(applied, step);
         self.release_memory(applied);
+        self.update_progress(applied, step.now);
     }
 
     /// Evicts entries from memory once they are applied and durable.

@@ -1,4 +1,4 @@
-//! Failure detection and health reporting.
+//! Failure detection and health reporting. `readiness` defines when a member is healthy.
 //!
 //! # Peers
 //!
@@ -35,4 +35,5 @@
 //! (`state::health::log_hash_check`). The cost is one addition per entry.
 
 mod full_disk;
+mod readiness;
 mod report;

@@ -47,7 +47,9 @@ impl NodeState {
             return step.reply(reply, RaftResponse::AppendEntries(response));
         }
         let applied_hash = self.health.applied_hashes.latest();
-        response.report = MemberReport { applied: applied_hash, ..self.member_report() };
+        let is_unready = !self.is_ready(step.now);
+        response.report =
+            MemberReport { applied: applied_hash, is_unready, ..self.member_report() };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
@@ -59,6 +61,7 @@ impl NodeState {
             wall_ms: 0,
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
+            is_unready: false,
         }
     }
 

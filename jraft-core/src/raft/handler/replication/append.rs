@@ -67,10 +67,8 @@ impl NodeState {
         self.membership.leader_cluster_id = request.cluster_id;
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
-        // Remember the first commit index received after startup. The node reports itself ready
-        // once it has applied the log up to that index.
-        self.health.initial_commit_index.get_or_insert(request.committed);
         if request.kind == AppendKind::Heartbeat {
+            self.record_health_from_heartbeat(request, step.now);
             self.record_announced_cluster_version(request, step.now);
         }
         if self.has_lost_acknowledged_entries(request) {

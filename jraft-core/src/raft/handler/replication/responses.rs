@@ -57,6 +57,7 @@ impl Leadership {
         match (sent.kind, result) {
             (RequestKind::Heartbeat { version }, result) => {
                 replicator.clear_heartbeat_in_flight();
+                replicator.is_ready = is_current_term && result.as_ref().is_ok_and(reports_ready);
                 if is_current_term {
                     replicator.on_heartbeat_response(sent.at, step.now);
                 }
@@ -74,10 +75,9 @@ impl Leadership {
                     Ok(response) if is_current_term => {
                         let peer_last = response.last_log_index.unwrap_or_default();
                         if replicator.detect_loss_unknown_to_peer(seq, peer_last, step.now) {
-                            // The peer has lost acknowledged entries. It can detect the loss only
-                            // from a heartbeat, and only while the entries are still missing.
-                            // Therefore pause replication and send a new heartbeat, since one that
-                            // is already in flight may predate the peer's restart.
+                            // The peer can detect its loss only from a heartbeat, and only while
+                            // the entries are still missing. Pause replication and send a new
+                            // heartbeat, since one in flight may predate the peer's restart.
                             let interval = self.outbound.setup.timing.heartbeat_interval;
                             replicator.pause(new_version, step.now + interval);
                             replicator.clear_heartbeat_in_flight();
@@ -143,6 +143,11 @@ const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
     // A node gets a new incarnation number when it loses its data. That number is pending until the
     // configuration records it, and 0 means that none is pending.
     replicator.pending_incarnation() != 0
+}
+
+/// Returns whether the peer accepted a heartbeat, and reported no failed readiness check.
+const fn reports_ready(response: &AppendEntriesResponse) -> bool {
+    response.success && !response.report.is_unready
 }
 
 /// If the peer rejected the heartbeat, probes for the last entry that the two logs share.

@@ -9,6 +9,7 @@ pub(crate) mod fsm_watchdog;
 pub(crate) mod halt;
 pub(crate) mod log_hash_check;
 pub(crate) mod peer_health;
+pub(crate) mod progress;
 
 use jraft_spi::LogIndex;
 
@@ -16,6 +17,7 @@ use applied_hashes::AppliedHashes;
 use disk_watchdog::DiskWatchdog;
 use fsm_watchdog::FsmWatchdog;
 use halt::Halt;
+use progress::{Progress, Target};
 
 /// The health of the local disk and state machine.
 #[derive(Debug, Default)]
@@ -27,7 +29,12 @@ pub(in crate::raft) struct HealthState {
     pub(in crate::raft) applied_hashes: AppliedHashes,
     /// The index at which the members' state machines were found to have different hashes, or zero.
     pub(in crate::raft) state_diverged_at: LogIndex,
-    /// The commit index in the first request that this node received from a leader after startup.
-    /// The node reports itself ready once it has applied this index.
-    pub(in crate::raft) initial_commit_index: Option<LogIndex>,
+    /// How far this node has persisted and applied the leader's log.
+    pub(in crate::raft) progress: Progress,
+    /// The applied index at the end of the last event loop iteration.
+    pub(in crate::raft) applied: LogIndex,
+    /// The commit index in the last heartbeat from a leader.
+    pub(in crate::raft) leader_commit: Option<Target>,
+    /// Whether that heartbeat reported this node as unhealthy.
+    pub(in crate::raft) is_unhealthy_for_leader: bool,
 }

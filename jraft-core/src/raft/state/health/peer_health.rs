@@ -20,8 +20,7 @@ pub(crate) struct PeerHealth {
     pub(crate) peer: PeerId,
     /// The time since the peer's last response.
     pub(crate) since_contact: Duration,
-    /// How many of the leader's entries the peer lacked, or `None` if the peer had not acknowledged
-    /// any entry to this leader.
+    /// How many of the leader's entries the peer lacked, or `None` if the leader did not know.
     pub(crate) lag: Option<u64>,
     /// The error of the last request, unless a response has arrived since.
     pub(crate) error: Option<RpcError>,

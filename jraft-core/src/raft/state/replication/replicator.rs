@@ -13,8 +13,10 @@ use jraft_spi::{LogIndex, PeerId};
 use super::contact::Contact;
 use super::flow_control::FlowControl;
 use crate::raft::state::effect::Step;
+use crate::raft::state::health::progress::{Progress, Target};
 use crate::raft::state::ids::Version;
 use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::setup::Timing;
 use crate::report::ReplicationState;
 
 /// The replication mode of a peer.
@@ -77,6 +79,9 @@ pub(crate) struct Replicator {
     loss: Loss,
     /// The times and results of the latest requests to the peer.
     pub(crate) contact: Contact,
+    progress: Progress,
+    /// Whether the peer accepted the last heartbeat, and reported no failed readiness check.
+    pub(crate) is_ready: bool,
     /// The highest commit index that the peer can have learned from the requests sent so far.
     commit_sent: LogIndex,
     flow_control: FlowControl,
@@ -115,6 +120,8 @@ impl Replicator {
             heartbeat_in_flight: false,
             loss: Loss::None,
             contact: Contact::new(now),
+            progress: Progress::default(),
+            is_ready: false,
             commit_sent: LogIndex::ZERO,
             flow_control: FlowControl::new(now),
             errors: 0,
@@ -217,6 +224,41 @@ impl Replicator {
             ReplicatorState::NeedsSnapshot => ReplicationState::NeedsSnapshot,
             ReplicatorState::Installing(_) => ReplicationState::InstallingSnapshot,
         }
+    }
+
+    /// Returns the last entry that the peer is known to have, or `None` if this leader has not
+    /// learned it yet. This can exceed the match index, which a successful probe does not raise.
+    pub(crate) fn position(&self) -> Option<LogIndex> {
+        let probed = self.log_needed_after().filter(|_| self.state == ReplicatorState::Replicate);
+        probed.max((self.matched > LogIndex::ZERO).then_some(self.matched))
+    }
+
+    /// Compares the peer's position with `last`, the leader's last index.
+    pub(crate) fn update_progress(&mut self, last: LogIndex, now: MonoTime) {
+        self.progress.update(self.position().unwrap_or_default(), Target { index: last, at: now });
+    }
+
+    /// Returns why the peer is unhealthy, as far as the leader can observe that without the peer's
+    /// own report. See `raft::handler::health::readiness`.
+    pub(crate) fn problem(&self, timing: &Timing, now: MonoTime) -> Option<&'static str> {
+        let needs_snapshot =
+            matches!(self.state, ReplicatorState::NeedsSnapshot | ReplicatorState::Installing(_));
+        let problems = [
+            (
+                !self.contact.has_responded_within(timing.leader_lease, now),
+                "does not respond to the leader",
+            ),
+            (
+                self.pending_incarnation != 0,
+                "lost its data; excluded from the quorum until readmitted",
+            ),
+            (needs_snapshot, "must install a snapshot before it can store new entries"),
+            (
+                !self.progress.is_caught_up(timing.election_timeout, now),
+                "has not caught up with the leader's log",
+            ),
+        ];
+        problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem))
     }
 
     /// Records that the peer can only catch up from a snapshot.

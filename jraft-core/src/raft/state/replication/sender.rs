@@ -190,6 +190,8 @@ impl Sender {
             committed,
             kind,
             entries,
+            is_peer_unhealthy: kind == AppendKind::Heartbeat
+                && replicator.problem(&self.setup.timing, step.now).is_some(),
             lease: self.lease,
             cluster_id: self.cluster_id,
             versions: if kind == AppendKind::Heartbeat {

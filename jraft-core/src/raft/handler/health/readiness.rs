@@ -1,0 +1,153 @@
+//! Defines when a member is healthy. `/readyz`, the failure tolerance and `jraft-admin status` all
+//! use this definition.
+//!
+//! A member is healthy if the group could rely on it at once: to persist new entries, to vote, and
+//! to serve as the leader. A response to a heartbeat proves none of this. Two sides contribute:
+//!
+//! - The leader checks that the member responds, counts toward the quorum and keeps up with the log
+//!   (`Replicator::problem`). It sends the result in each heartbeat.
+//! - The member checks its own state (`NodeState::readiness_checks`), which includes the leader's
+//!   result. It sends the outcome in each heartbeat response.
+//!
+//! SOFAJRaft sends neither result, so each side also measures the lag on its own.
+//!
+//! A new condition belongs in one of these two functions. All three signals then follow it.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::message::AppendEntriesRequest;
+use jraft_spi::{LogIndex, PeerId};
+
+use crate::raft::state::health::progress::Target;
+use crate::raft::state::node_state::NodeState;
+use crate::report::spare_voters;
+
+impl NodeState {
+    /// Returns the name of each readiness check, and the problem if the check fails. `applied` is
+    /// the state machine's applied index.
+    pub(super) fn readiness_checks(
+        &self,
+        now: MonoTime,
+        applied: LogIndex,
+    ) -> impl Iterator<Item = (&'static str, Option<String>)> {
+        [
+            ("member", self.member_problem()),
+            ("leader", self.leader_problem(now)),
+            ("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
+            ("log", self.log_problem(now, applied)),
+            ("votes", self.vote_problem(now)),
+        ]
+        .into_iter()
+    }
+
+    /// Returns whether all readiness checks pass.
+    pub(in crate::raft::handler) fn is_ready(&self, now: MonoTime) -> bool {
+        self.readiness_checks(now, self.health.applied).all(|(_, problem)| problem.is_none())
+    }
+
+    /// Returns how many healthy voters can fail without losing the quorum, or `None` unless this
+    /// node is the leader. In a joint configuration, this is the minimum over both voter sets.
+    pub(super) fn failure_tolerance(&self, is_leader_ready: bool, now: MonoTime) -> Option<u64> {
+        let leadership = self.leadership.as_ref()?;
+        let is_healthy = |peer: &PeerId| match leadership.replicators.get(peer) {
+            Some(peer) => peer.is_ready && peer.problem(self.timing(), now).is_none(),
+            None => peer == self.me() && is_leader_ready,
+        };
+        let voter_sets = [&self.conf.conf, &self.conf.old_conf].into_iter();
+        voter_sets.filter(|conf| !conf.is_empty()).map(|conf| spare_voters(conf, is_healthy)).min()
+    }
+
+    fn member_problem(&self) -> Option<String> {
+        let (conf, me) = (&self.conf, self.me());
+        let problem = match () {
+            () if !self.role.is_active() => return Some(format!("node is in state {}", self.role)),
+            () if !conf.contains(me) && !conf.is_learner(me) => {
+                "node is waiting to be added to a group"
+            }
+            () if !conf.matches_incarnation(me, self.membership.incarnation) => {
+                "node lost its data and is excluded from the quorum until the leader readmits it"
+            }
+            // The old voters must still form a quorum without this node.
+            () if !conf.is_stable() && conf.contains(me) && !conf.old_conf.contains(me) => {
+                "the membership change that makes this node a voter has not committed yet"
+            }
+            () => self.halted()?.reason.message(),
+        };
+        Some(problem.to_owned())
+    }
+
+    fn leader_problem(&self, now: MonoTime) -> Option<String> {
+        let Some(leader) = &self.leader else { return Some("no known leader".to_owned()) };
+        let since_contact = now.since(self.election.last_leader_contact);
+        (self.leadership.is_none() && since_contact > self.timing().election_timeout).then(|| {
+            format!("no contact with leader {leader} for {} ms", since_contact.as_millis())
+        })
+    }
+
+    fn log_problem(&self, now: MonoTime, applied: LogIndex) -> Option<String> {
+        if self.snapshot_progress().is_some_and(|progress| progress.is_install) {
+            return Some("installing a snapshot from the leader".to_owned());
+        }
+        let (position, target) = (self.position(applied), self.target(now));
+        // The state machine may have advanced since the last iteration.
+        let mut progress = self.health.progress;
+        target.inspect(|target| progress.update(position, *target));
+        if !progress.is_caught_up(self.timing().election_timeout, now) {
+            return Some(match target.filter(|target| target.index > position) {
+                Some(target) => format!("{} entries behind", target.index.0 - position.0),
+                None => "has not caught up with the leader's log".to_owned(),
+            });
+        }
+        (self.leadership.is_none() && self.health.is_unhealthy_for_leader).then(|| {
+            "the leader considers this node unhealthy; see `jraft-admin status`".to_owned()
+        })
+    }
+
+    /// A restarted node does not vote until any lease that it granted earlier has expired.
+    fn vote_problem(&self, now: MonoTime) -> Option<String> {
+        (self.read.lease.is_active_from_before_restart(now) && !self.conf.is_learner(self.me()))
+            .then(|| "node has just started and cannot vote yet".to_owned())
+    }
+
+    /// Returns the last entry that this node has both persisted and applied.
+    fn position(&self, applied: LogIndex) -> LogIndex {
+        applied.min(self.log.durable())
+    }
+
+    /// Returns the index that this node must reach to be caught up.
+    ///
+    /// Returns `None` until an entry of the current term is committed here. Before that, the
+    /// leader's commit index may be far below the group's, for example after a restart.
+    fn target(&self, now: MonoTime) -> Option<Target> {
+        if self.log.term_at(self.committed()) != Some(self.term) {
+            return None;
+        }
+        if self.leadership.is_some() {
+            // With the commit index as its target, a leader that cannot commit would stay ready.
+            return Some(Target { index: self.log.last().index, at: now });
+        }
+        let Target { index, at } = self.health.leader_commit?;
+        Some(Target { index: index.max(self.committed()), at })
+    }
+
+    /// Records the leader's commit index, and its view of this node. Requests with entries are not
+    /// used for this, because on a slow link they arrive long after they were sent.
+    pub(in crate::raft::handler) const fn record_health_from_heartbeat(
+        &mut self,
+        heartbeat: &AppendEntriesRequest,
+        now: MonoTime,
+    ) {
+        self.health.leader_commit = Some(Target { index: heartbeat.committed, at: now });
+        self.health.is_unhealthy_for_leader = heartbeat.is_peer_unhealthy;
+    }
+
+    /// Updates the progress of this node and, on the leader, of its peers.
+    pub(in crate::raft::handler) fn update_progress(&mut self, applied: LogIndex, now: MonoTime) {
+        self.health.applied = applied;
+        if let Some(target) = self.target(now) {
+            self.health.progress.update(self.position(applied), target);
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        let last = self.log.last().index;
+        leadership.replicators.values_mut().for_each(|peer| peer.update_progress(last, now));
+    }
+}

@@ -1,0 +1,86 @@
+//! Readiness, the failure tolerance and `jraft-admin status` agree on which members are healthy.
+
+use jraft_core::admin::{CliService, Overview};
+use jraft_core::report::ReplicationState;
+
+use crate::support::cluster::Cluster;
+use crate::support::{PEERS, in_virtual_time, sleep_ms, wait_until};
+
+/// What the three health signals show.
+#[derive(Debug, PartialEq)]
+struct Signals {
+    /// The result of `/readyz` on each member.
+    ready: [bool; 3],
+    failure_tolerance: Option<u64>,
+    /// The members that `status` does not flag.
+    healthy: Vec<bool>,
+    /// Whether the summary of `status` states that a member may fail.
+    tolerates_failure: bool,
+}
+
+impl Signals {
+    fn with_healthy(members: [bool; 3]) -> Self {
+        let are_all_healthy = members == [true; 3];
+        Self {
+            ready: members,
+            failure_tolerance: Some(are_all_healthy.into()),
+            healthy: members.to_vec(),
+            tolerates_failure: are_all_healthy,
+        }
+    }
+
+    async fn read(cluster: &Cluster) -> Self {
+        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
+        let (group, conf) = ("g".parse().unwrap(), PEERS.join(",").parse().unwrap());
+        let overview = Overview::new(&group, &cli.get_member_statuses(&group, &conf).await, None);
+        let reports = [0, 1, 2].map(|i| cluster.node(i).report());
+        Self {
+            ready: reports.each_ref().map(|report| report.is_ready()),
+            failure_tolerance: reports[0].failure_tolerance,
+            healthy: overview.members.iter().map(|row| !row.unhealthy).collect(),
+            tolerates_failure: overview.summary.contains("tolerates 1 failure"),
+        }
+    }
+}
+
+#[test]
+fn member_that_installs_snapshot_is_unhealthy() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start(|options| options.raft.snapshot_bytes_per_sec = 100).await;
+        sleep_ms(1000).await;
+        assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
+        cluster.stop(2).await;
+        cluster.commit(0..200).await;
+        cluster.compact(0).await;
+        cluster.start_node(2).await;
+        let is_installing =
+            || cluster.node(0).report().peers[1].state == ReplicationState::InstallingSnapshot;
+        wait_until(is_installing).await;
+        sleep_ms(1000).await;
+        assert!(is_installing());
+        assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true, true, false]));
+        cluster.wait_for_commands(200).await;
+        sleep_ms(1000).await;
+        assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
+    });
+}
+
+/// The member has a complete log. If it were elected, it could not serve clients until it has
+/// applied that log.
+#[test]
+fn member_that_replays_its_log_is_unhealthy() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.commit(0..5).await;
+        cluster.wait_for_commands(5).await;
+        cluster.stop(2).await;
+        cluster.disks[2].faults.block_reads.send_replace(true);
+        cluster.start_node(2).await;
+        sleep_ms(1000).await;
+        let during_replay = Signals::read(&cluster).await;
+        cluster.disks[2].faults.block_reads.send_replace(false);
+        assert_eq!(during_replay, Signals::with_healthy([true, true, false]));
+        sleep_ms(1000).await;
+        assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
+    });
+}
