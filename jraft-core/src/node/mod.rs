@@ -21,6 +21,7 @@ mod proposal_queue;
 #[cfg(feature = "app")]
 mod query;
 mod recovery;
+mod served_snapshot;
 mod snapshots;
 mod timers;
 mod view;

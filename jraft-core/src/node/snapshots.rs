@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
+use super::served_snapshot::ServedSnapshot;
 use crate::closure::NODE_SHUT_DOWN;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
@@ -68,9 +69,11 @@ impl NodeDriver {
         if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
             *last_index = last.id.index;
         }
+        let index = last.id.index;
+        let files = Arc::new(ServedSnapshot::new(files));
+        let read_thread = Arc::clone(&node.storage.read_thread);
         // The peer can download the files until `reader` is dropped.
-        let reader =
-            node.storage.file_service.open(files, Arc::clone(&node.storage.read_thread), &node.env);
+        let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
         let request = InstallSnapshotRequest {
             group: node.id.group.clone(),
@@ -85,7 +88,13 @@ impl NodeDriver {
         let to = to.endpoint().clone();
         let task = async move {
             let result = install_with_retries(&node, &to, (request, &sent), &reader, timeout).await;
-            drop(reader);
+            // A read error that the peer's retries have overcome was transient.
+            let is_installed =
+                matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
+            if let Some(reason) = files.first_error().filter(|_| !is_installed) {
+                node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
+            }
+            drop((reader, files));
             snapshots.thread.push(SnapshotCommand::Prune);
             node.inbox.send(Event::Response(sent, result));
         };

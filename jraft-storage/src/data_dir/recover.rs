@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use jraft_spi::conf::{Configuration, ConfigurationEntry};
 use jraft_spi::entity::{GroupId, LogIndex};
-use jraft_spi::snapshot::{SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable};
+use jraft_spi::snapshot::{
+    FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
+};
 use jraft_spi::storage::{
     ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, Recovered, StorageError,
     SyncCallback,
@@ -56,7 +58,7 @@ impl DataDir {
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
-        copy_files(&source, &mut *draft).context("copy", backup_dir)?;
+        let files = copy_files(&source, &mut *draft).context("copy", backup_dir)?;
         let last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
@@ -65,7 +67,7 @@ impl DataDir {
         // ones.
         let cluster_id = source.table().last.cluster_id.child();
         // Sealing writes the metadata and makes the files durable.
-        draft.seal(&SnapshotTable { last, files: source.table().files.clone() })?;
+        draft.seal(&SnapshotTable { last, files })?;
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
         // While it is in effect, the first leader needs the vote of every member. The restored
         // members therefore cannot elect a leader while a listed member has newer data or is
@@ -114,11 +116,20 @@ fn save_meta(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), St
     result.lock().clone()
 }
 
-fn copy_files(source: &dyn SnapshotFiles, draft: &mut dyn SnapshotDraft) -> std::io::Result<()> {
-    for file in &source.table().files {
+/// Copies the files of `source`, and returns their list. It has a checksum for each file, even if
+/// SOFAJRaft wrote `source` without any.
+fn copy_files(
+    source: &dyn SnapshotFiles,
+    draft: &mut dyn SnapshotDraft,
+) -> std::io::Result<Vec<SnapshotFile>> {
+    let mut files = source.table().files.clone();
+    for file in &mut files {
         let mut writer = draft.create(&file.name)?;
         source.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
         writer.flush()?;
+        if file.size_and_crc.is_none() {
+            file.size_and_crc = Some(FileChecksum::from_reader(draft.read(&file.name)?)?);
+        }
     }
-    Ok(())
+    Ok(files)
 }

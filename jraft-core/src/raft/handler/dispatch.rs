@@ -50,6 +50,7 @@ impl NodeState {
             Event::Snapshot(job_id, snapshot_event) => {
                 self.on_snapshot_event(job_id, snapshot_event, step)
             }
+            Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
             // A state machine method has been running for `elapsed`.
             Event::StuckCall(method, elapsed) => {
                 let should_warn = self.on_long_state_machine_call(elapsed, step);

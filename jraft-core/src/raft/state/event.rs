@@ -57,6 +57,9 @@ pub(crate) enum Event {
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
+    /// A peer could not download the snapshot that ends at this index, because a local file is
+    /// corrupt or unreadable. The text names the file and the problem.
+    SnapshotCorrupt(LogIndex, String),
     /// The watchdog reports that the named state machine method has been running for the given
     /// duration. An empty name with a duration of zero means that the reported call has returned.
     StuckCall(&'static str, Duration),

@@ -129,6 +129,9 @@ pub(crate) enum LogEvent {
     /// Saving or installing a snapshot failed.
     #[error("snapshot failed; error={0}")]
     SnapshotFailed(Status),
+    /// A file of the latest snapshot could not be served to a peer.
+    #[error("snapshot is corrupt, saving another; reason={0}")]
+    SnapshotCorrupt(String),
     #[error("peer installed snapshot; peer={peer} last={last}")]
     SnapshotSent { peer: PeerId, last: LogIndex },
     /// A call of the named state machine method is still running after the given duration.

@@ -53,6 +53,8 @@ pub(crate) struct Snapshots {
     pub(crate) last: LogId,
     /// The size of that snapshot.
     pub(crate) bytes: u64,
+    /// Whether that snapshot was found to be corrupt while it was sent to a peer.
+    pub(crate) is_corrupt: bool,
     /// The last indexes of the older retained snapshots, newest first.
     older_indexes: Vec<LogIndex>,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
@@ -126,6 +128,7 @@ impl Snapshots {
         Self {
             last: opened.last.id,
             bytes: opened.bytes,
+            is_corrupt: false,
             older_indexes: opened.older_indexes,
             supported: opened.supported,
             job: None,
@@ -148,7 +151,7 @@ impl Snapshots {
             self.older_indexes.insert(0, self.last.index);
         }
         self.older_indexes.truncate(max_snapshots - 1);
-        (self.last, self.bytes) = (last, bytes);
+        (self.last, self.bytes, self.is_corrupt) = (last, bytes, false);
     }
 
     /// Returns the last index of the oldest retained snapshot. Compaction must keep the entries

@@ -485,3 +485,28 @@ fn halted_node_does_not_fetch_snapshot_covered_by_log() {
     assert_eq!(responses(&mut effects), [Ok(true)]);
     assert_eq!(snapshot_actions(&effects), [""; 0]);
 }
+
+#[test]
+fn idle_leader_replaces_corrupt_snapshot() {
+    let last = ConfigurationEntry { conf: "a:1".parse().unwrap(), ..snapshot_meta(3, 3) };
+    let snapshot = OpenedSnapshot { supported: true, last, ..Default::default() };
+    let mut node = SingleNode::recover(Recovered::empty_after(LogIndex(3)), snapshot, |_| {});
+    // Persists and applies everything, and returns whether the node starts to save a snapshot.
+    let saves = |node: &mut SingleNode| {
+        (0..3).any(|_| {
+            node.now = node.now + Duration::from_millis(100);
+            node.step(|state, step| state.on_durable(state.persist.writes.last_write_id(), step));
+            let effects = node.step(|state, step| state.on_iteration_end(state.committed(), step));
+            snapshot_actions(&effects).contains(&"save".to_owned())
+        })
+    };
+    node.step(NodeState::on_start);
+    assert!(!saves(&mut node));
+    assert_eq!((node.state.role, node.state.committed()), (Role::Leader, LogIndex(4)));
+    node.state.snapshots.push(at(4, 4), /* bytes */ 0, /* max_snapshots */ 1);
+    node.step(|state, step| state.on_snapshot_corrupt(LogIndex(3), "flipped".into(), step));
+    assert!(!saves(&mut node), "a newer snapshot has already replaced this one");
+    node.step(|state, step| state.on_snapshot_corrupt(LogIndex(4), "flipped".into(), step));
+    assert!(saves(&mut node));
+    assert_eq!(node.state.log.last().index, LogIndex(5));
+}

@@ -62,6 +62,19 @@ fn saves_snapshot_after_sofajraft_snapshot() {
 }
 
 #[test]
+fn restore_from_sofajraft_snapshot_adds_checksums() {
+    let (backup, dir) = (copy_sofajraft_snapshot(300), tempfile::tempdir().unwrap());
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
+    let (group, members) = ("g".parse().unwrap(), "a:1".parse().unwrap());
+    let from = backup.path().join("snapshot_300");
+    crate::DataDir::recover(&disk, dir.path(), (&group, &members), &from, &null_logger()).unwrap();
+    let mut storage = crate::DataDir::snapshots(disk, dir.path(), &group, 1, null_logger());
+    assert!(storage.open().unwrap().newest.is_some());
+    std::fs::write(dir.path().join("snapshot/snapshot_300/data"), "12 346").unwrap();
+    assert!(storage.open().unwrap().newest.is_none());
+}
+
+#[test]
 fn detects_missing_file_in_sofajraft_snapshot() {
     let dir = copy_sofajraft_snapshot(300);
     std::fs::write(dir.path().join("snapshot_300/data"), "another length").unwrap();

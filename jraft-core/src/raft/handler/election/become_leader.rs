@@ -110,6 +110,7 @@ impl NodeState {
     /// in-flight requests has room, and advances membership changes, reads, transfers and
     /// compaction.
     pub(crate) fn on_iteration_end(&mut self, applied: LogIndex, step: &mut Step) {
+        self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
         self.persist_new_entries(step);
         // The index at which the members' state machines were found to differ, if sending a

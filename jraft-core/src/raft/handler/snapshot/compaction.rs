@@ -28,7 +28,9 @@ impl NodeState {
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
         if self.can_start_saving_now(applied, step)
-            && (self.peer_awaits_snapshot(applied, step) || self.is_snapshot_due(applied, step))
+            && (self.snapshots.is_corrupt
+                || self.peer_awaits_snapshot(applied, step)
+                || self.is_snapshot_due(applied, step))
         {
             self.save_snapshot(step);
         }

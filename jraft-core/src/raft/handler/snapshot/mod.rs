@@ -20,6 +20,9 @@
 //! startup (`node/recovery.rs`) finds a gap and the marker exists, it resets the log. A gap without
 //! the marker means that the log was lost, and the node fails to start.
 //!
+//! A leader verifies its snapshot while a peer downloads it (`node/served_snapshot.rs`), and saves
+//! another one if it is corrupt.
+//!
 //! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
 //! followers. It also retains the entries needed by a peer that is catching up or installing a
 //! snapshot, so the peer does not need a second snapshot right after the first. On a full disk,

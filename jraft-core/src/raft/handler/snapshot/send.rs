@@ -4,8 +4,9 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogIndex, PeerId};
+use jraft_spi::{LogEntry, LogId, LogIndex, PeerId};
 
+use crate::node_status::Role;
 use crate::raft::handler::replication::responses::back_off;
 use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::ids::Version;
@@ -119,6 +120,35 @@ impl Leadership {
 }
 
 impl NodeState {
+    /// Marks the latest snapshot as corrupt if it ends at `index`. The node then saves another.
+    pub(in crate::raft) fn on_snapshot_corrupt(
+        &mut self,
+        index: LogIndex,
+        reason: String,
+        step: &mut Step,
+    ) {
+        if index == self.snapshots.last.index && !self.snapshots.is_corrupt {
+            self.snapshots.is_corrupt = true;
+            step.record(LogEvent::SnapshotCorrupt(reason));
+        }
+    }
+
+    /// Appends a no-op entry if the log ends with a corrupt snapshot. A snapshot must be newer than
+    /// the previous one, so an idle group could not replace it otherwise.
+    pub(in crate::raft::handler) fn append_entry_after_corrupt_snapshot(
+        &mut self,
+        step: &mut Step,
+    ) {
+        let last = self.log.last().index;
+        if self.snapshots.is_corrupt
+            && self.role == Role::Leader
+            && last == self.snapshots.last.index
+        {
+            let entry = self.with_checksum(LogEntry::no_op(LogId::new(last.next(), self.term)));
+            self.append_as_leader(vec![entry], step);
+        }
+    }
+
     /// Returns whether this leader is still waiting for the response to this InstallSnapshot.
     pub(crate) fn is_install_in_flight(&self, sent: &SentRequest) -> bool {
         let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
