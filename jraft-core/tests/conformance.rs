@@ -197,6 +197,7 @@ fn follower_response(request: &RaftRequest) -> (&'static str, Option<RpcResult>)
                 incarnation: 0,
                 lease: 0,
                 report,
+                state_machine: Default::default(),
             };
             ("append", Some(Ok(RaftResponse::AppendEntries(response))))
         }

@@ -253,6 +253,7 @@ fn rejects_install_while_saving_snapshot() {
                 incarnation: 0,
                 lease: 0,
                 report: Default::default(),
+                state_machine: Default::default(),
             };
             let Ok(RaftResponse::AppendEntries(response)) = response else {
                 panic!("{response:?}")
@@ -262,6 +263,7 @@ fn rejects_install_while_saving_snapshot() {
                     last_log_index: None,
                     incarnation: 0,
                     report: Default::default(),
+                    state_machine: Default::default(),
                     ..response
                 },
                 expected

@@ -53,16 +53,25 @@ fn round_trip_request(
     (frame.content.to_vec(), decoded.versions)
 }
 
-/// Returns the encoded content of a response with this report, and the report decoded from it.
-fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
-    let response = AppendEntriesResponse {
+fn response(report: MemberReport) -> AppendEntriesResponse {
+    AppendEntriesResponse {
         term: Term(7),
         success: true,
         last_log_index: Some(LogIndex(9)),
         incarnation: 0,
         lease: 0,
         report,
-    };
+        state_machine: Default::default(),
+    }
+}
+
+/// Returns the encoded content of a response with this report, and the report decoded from it.
+fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
+    let (content, decoded) = round_trip(response(report));
+    (content, decoded.report)
+}
+
+fn round_trip(response: AppendEntriesResponse) -> (Vec<u8>, AppendEntriesResponse) {
     let mut bytes = Vec::new();
     let (id, codec) = (3, 1);
     encode_response(&mut bytes, id, codec, &RaftResponse::AppendEntries(response));
@@ -70,7 +79,7 @@ fn round_trip_response(report: MemberReport) -> (Vec<u8>, MemberReport) {
         panic!("expected a response")
     };
     match decode_response(Expected::AppendEntries, &frame) {
-        Ok(RaftResponse::AppendEntries(decoded)) => (frame.content.to_vec(), decoded.report),
+        Ok(RaftResponse::AppendEntries(decoded)) => (frame.content.to_vec(), decoded),
         other => panic!("{other:?}"),
     }
 }
@@ -124,6 +133,15 @@ fn heartbeat_responses_carry_member_report() {
     assert_eq!(content[..6], default_content);
     let java = JavaResponse { term: Some(7), success: Some(true), last_log_index: Some(9) };
     assert_eq!(JavaResponse::decode(&content[..]), Ok(java));
+}
+
+#[test]
+fn responses_carry_apply_progress() {
+    let halted = ApplyProgress::Halted("reason".to_owned());
+    for state_machine in [ApplyProgress::Unknown, ApplyProgress::Applied(LogIndex(0)), halted] {
+        let response = AppendEntriesResponse { state_machine, ..response(REPORT) };
+        assert_eq!(round_trip(response.clone()).1, response);
+    }
 }
 
 #[test]

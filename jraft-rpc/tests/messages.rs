@@ -440,7 +440,7 @@ proptest! {
         let term = Term(term);
         for response in [
             RaftResponse::RequestVote(RequestVoteResponse { term, granted: is_success, incarnation, rejection: None, report: Default::default() }),
-            RaftResponse::AppendEntries(AppendEntriesResponse { term, success: is_success, last_log_index, incarnation, lease, report: Default::default() }),
+            RaftResponse::AppendEntries(AppendEntriesResponse { term, success: is_success, last_log_index, incarnation, lease, report: Default::default(), state_machine: Default::default() }),
             RaftResponse::TimeoutNow(TimeoutNowResponse { term, success: is_success }),
         ] {
             let mut bytes = Vec::new();

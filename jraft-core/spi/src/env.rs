@@ -72,7 +72,10 @@ pub trait Clock: Send + Sync + 'static {
     /// It is used for logging, for message timestamps, and to compute the *group time*: the median
     /// of the voters' clocks. No decision depends on the local wall clock alone.
     fn wall(&self) -> SystemTime;
-    /// Returns a future that completes at or shortly after `deadline`, never before.
+    /// Returns a future that completes at or shortly after `deadline`. It completes earlier only if
+    /// the event loop has stopped.
+    ///
+    /// The future must work on any executor, because callers of the public API poll it too.
     ///
     /// # Cancel safety
     ///

@@ -1,4 +1,7 @@
 //! Encodes the commands, replies and state of an `App` as MessagePack with named fields.
+//!
+//! Commands and states must not contain unknown fields, because a member that dropped one would
+//! diverge. Replies may contain them, because replies do not affect the state.
 
 use bytes::Bytes;
 use jraft_spi::{RaftError, Status};
@@ -6,6 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::shape::{ShapeError, check_depth_and_length};
+use super::strict;
 
 /// The encoding version: the first byte of an encoded state.
 const VERSION: u8 = 1;
@@ -26,9 +30,19 @@ pub(super) enum CodecError {
     Body(#[from] rmp_serde::decode::Error),
 }
 
-/// Decodes a command or a reply. Fails if the value is nested too deeply or is followed by extra
-/// bytes.
+/// Decodes a command. Fails if it is nested too deeply, has an unknown field or is followed by
+/// extra bytes.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    check_depth_and_length(bytes)?;
+    decode_strictly(bytes)
+}
+
+fn decode_strictly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+    Ok(strict::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes))?)
+}
+
+/// Like [`decode`], but skips unknown fields.
+fn decode_leniently<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_depth_and_length(bytes)?;
     Ok(rmp_serde::from_slice(bytes)?)
 }
@@ -71,7 +85,7 @@ pub(super) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Statu
         Some((&UNENCODABLE_REPLY, error)) => {
             format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
         }
-        _ => match decode(bytes) {
+        _ => match decode_leniently(bytes) {
             Ok(reply) => return Ok(reply),
             Err(error) => format!("cannot decode the reply: {error}"),
         },
@@ -86,9 +100,10 @@ pub(super) fn encode_state(state: &impl Serialize) -> Result<Vec<u8>, rmp_serde:
     Ok(bytes)
 }
 
+/// Decodes the state from a snapshot. Fails if it has an unknown field.
 pub(super) fn decode_state<A: DeserializeOwned>(bytes: &[u8]) -> Result<A, CodecError> {
     match bytes {
-        [VERSION, body @ ..] => Ok(rmp_serde::from_slice(body)?),
+        [VERSION, body @ ..] => decode_strictly(body),
         [version, ..] => Err(CodecError::Version(*version)),
         [] => Err(CodecError::Empty),
     }
@@ -116,6 +131,18 @@ mod tests {
         let mut bytes = Vec::new();
         encode_command_into(&mut bytes, &OldAdd { amount: 5 }).unwrap();
         assert_eq!(decode::<Add>(&bytes).unwrap(), Add { amount: 5, note: String::new() });
+    }
+
+    #[test]
+    fn only_replies_may_have_unknown_fields() {
+        #[derive(Deserialize, Debug)]
+        struct OldAdd {
+            amount: i64,
+        }
+        let add = Add { amount: 5, note: "new".to_owned() };
+        assert_eq!(decode_reply::<OldAdd>(&encode_reply(&add)).unwrap().amount, 5);
+        assert!(decode::<OldAdd>(&encode_reply(&add)).is_err());
+        assert!(decode_state::<OldAdd>(&encode_state(&add).unwrap()).is_err());
     }
 
     #[test]

@@ -149,10 +149,15 @@ impl<A: App> AppHandle<A> {
 
     fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
         self.state.check_not_reentrant().map_err(Rejection::Invalid)?;
+        let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
+        let (required, own) = (A::required_version(cmd), A::VERSION);
+        if required > own {
+            let message =
+                format!("the command needs version {required}, but `App::VERSION` is {own}");
+            return Err(invalid(message));
+        }
         let mut command = envelope_header(id);
-        encode_command_into(&mut command, cmd).map_err(|error| {
-            Rejection::Invalid(Status::new(RaftError::EINVAL, error.to_string()))
-        })?;
+        encode_command_into(&mut command, cmd).map_err(|error| invalid(error.to_string()))?;
         Ok(command)
     }
 }

@@ -1,7 +1,5 @@
 //! Adapts an `App` to the `StateMachine` trait.
 
-use std::sync::Arc;
-
 use super::App;
 use super::codec::{decode, decode_state, encode_reply, encode_state};
 use super::state::State;
@@ -9,21 +7,16 @@ use crate::fsm::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
     SnapshotReader, StateMachine,
 };
-use crate::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
-    /// Whether a saved state has been decoded successfully. Some types cannot deserialize their own
-    /// output, which would go unnoticed until a snapshot is loaded. Each snapshot is therefore
-    /// decoded as a test, until this flag is set.
-    is_decoding_verified: Arc<AtomicBool>,
 }
 
 impl<A: App> AppMachine<A> {
     /// Returns the state machine and a reference to its state for readers.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone(), is_decoding_verified: Arc::default() }, state)
+        (Self { state: state.clone() }, state)
     }
 }
 
@@ -42,24 +35,18 @@ impl<A: App> StateMachine for AppMachine<A> {
     }
 
     /// Encodes the state. No commands are applied during the encoding, unless the app implements
-    /// [`fork`](App::fork), which returns a copy that is encoded in the background. For the first
-    /// snapshot, the encoded state is also decoded, to check that it can be loaded.
+    /// [`fork`](App::fork), which returns a copy that is encoded in the background. The encoded
+    /// state is always verified in the background.
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let app = self.state.lock();
-        let is_decoding_verified = Arc::clone(&self.is_decoding_verified);
         let save_with = |encode: Box<dyn FnOnce() -> Result<Vec<u8>, ApplyError> + Send>| {
             SaveSnapshot::new(move |writer| {
                 let bytes = encode()?;
+                verify_round_trip::<A>(&bytes)?;
                 // In a hash check, the state is saved only so that the members can compare its
                 // hash. The comparison needs a deterministic encoding.
                 if writer.is_hash_check() && !has_stable_encoding::<A>(&bytes)? {
                     return Err(ApplyError::new(UNSTABLE_ENCODING));
-                }
-                if !is_decoding_verified.load(Ordering::Relaxed) {
-                    decode_state::<A>(&bytes).map_err(|error| {
-                        ApplyError::new(format!("cannot decode the encoded state: {error}"))
-                    })?;
-                    is_decoding_verified.store(true, Ordering::Relaxed);
                 }
                 Ok(writer.write(STATE_FILE, &bytes)?)
             })
@@ -76,7 +63,8 @@ impl<A: App> StateMachine for AppMachine<A> {
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
         let state = decode_state(&snapshot.read(STATE_FILE)?).map_err(|error| {
             ApplyError::new(format!(
-                "{error}; a field added in this version needs `#[serde(default)]`"
+                "{error}. If a newer version wrote the snapshot, run that version. If an older one \
+                 did, the fields added since then need `#[serde(default)]`"
             ))
         })?;
         self.state.lock().restore(state);
@@ -94,6 +82,27 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
     }
 }
 
+/// Checks that loading the encoded state would restore it. Whether that works can depend on the
+/// values in the state. A failure must be found now, while the log still has the commands.
+fn verify_round_trip<A: App>(bytes: &[u8]) -> Result<(), ApplyError> {
+    // Only the lengths are comparable, because a decoded `HashMap` has a different order.
+    let (saved_len, restored_len) = (bytes.len(), round_trip::<A>(bytes)?.len());
+    if saved_len == restored_len {
+        return Ok(());
+    }
+    Err(ApplyError::new(format!(
+        "the state changes when it is encoded and decoded ({saved_len} bytes become \
+         {restored_len}); check its untagged enums and custom serde code"
+    )))
+}
+
+/// Decodes a state and encodes it again.
+fn round_trip<A: App>(bytes: &[u8]) -> Result<Vec<u8>, ApplyError> {
+    let state = decode_state::<A>(bytes)
+        .map_err(|error| ApplyError::new(format!("cannot decode the encoded state: {error}")))?;
+    Ok(encode_state(&state)?)
+}
+
 /// The error message for a state that cannot be hashed because its encoding varies.
 const UNSTABLE_ENCODING: &str = "the encoding of the state is not deterministic, probably because it contains a `HashMap` \
  or `HashSet`. If `apply` depends on their iteration order, the members diverge silently: \
@@ -105,10 +114,7 @@ fn has_stable_encoding<A: App>(bytes: &[u8]) -> Result<bool, ApplyError> {
     // Up to 8 attempts, but only as many as fit into 16 MiB of decoded data, and at least one.
     let attempts = ((16 << 20) / bytes.len().max(1)).clamp(1, 8);
     for _ in 0..attempts {
-        let state = decode_state::<A>(bytes).map_err(|error| {
-            ApplyError::new(format!("cannot decode the encoded state: {error}"))
-        })?;
-        if encode_state(&state)? != bytes {
+        if round_trip::<A>(bytes)? != bytes {
             return Ok(false);
         }
     }

@@ -13,6 +13,7 @@ mod read;
 mod shape;
 mod start;
 mod state;
+mod strict;
 #[cfg(test)]
 pub(crate) mod tests;
 mod watch;
@@ -66,8 +67,9 @@ use crate::fsm::{ApplyContext, GroupTime};
 /// randomness, the environment or the iteration order of a hash map. Every replica, including
 /// the leader, applies the command as *decoded* from the log, not the value that was proposed.
 ///
-/// Commands and replies are encoded as MessagePack with field names, so a rolling upgrade can add a
-/// field marked `#[serde(default)]`.
+/// The state, commands and replies are encoded as MessagePack with field names. A command or
+/// snapshot with an unknown field is an error. Read the [upgrade guide](crate::guide::upgrades)
+/// before you change these types or the behavior of `apply`.
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// The command type. Lists and maps can be nested up to 128 levels deep.
     type Cmd: Serialize + DeserializeOwned + Send + 'static;
@@ -135,20 +137,24 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// the state that it replaces.
     ///
     /// Implement it to move process-local fields, such as channels and caches, from the old state
-    /// into `self`.
+    /// into `self`. It must not change any field that is serialized.
     fn on_restored(&mut self, _old: Self) {}
 
     /// Returns a cheap copy of the state, so that a snapshot can be encoded in the background. With
     /// the default, `None`, no commands are applied while a snapshot is being encoded.
+    ///
+    /// Later commands must not change the copy, so it must not share mutable data with `self`.
     fn fork(&self) -> Option<Self> {
         None
     }
 
-    /// The application version of this binary. Default: 1.
+    /// The application version of this binary, at least 1. Default: 1.
     ///
-    /// Increase the version when you add a command, and return the new version from
-    /// [`Self::required_version`] for that command. Until every member runs the new version, the
-    /// group rejects the command with an error that names a member that is not upgraded yet.
+    /// Increase the version when you add a command or a field, or change the effect of a command.
+    /// Return the new version from [`Self::required_version`] for each command that uses an
+    /// addition. Until every member runs the new version, the group rejects such a command with an
+    /// error that names a member that is not upgraded yet. See the
+    /// [upgrade guide](crate::guide::upgrades).
     const VERSION: u32 = 1;
 
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.

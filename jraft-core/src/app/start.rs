@@ -28,6 +28,7 @@ impl RaftGroupBuilder {
         self,
         app: A,
     ) -> Result<RaftGroupService<AppHandle<A>>, StartError> {
+        const { assert!(A::VERSION >= 1, "`App::VERSION` must be at least 1") };
         let (machine, state) = AppMachine::new(app);
         let app_info = AppInfo {
             required_version: required_version::<A>,

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
-use tokio::sync::oneshot;
 
 use super::service::CliService;
 
@@ -63,7 +62,7 @@ impl CliService {
         // Waits for `delay`, and then asks `peer` which node is the leader.
         let request = |peer: PeerId, delay: Duration| async move {
             if !delay.is_zero() {
-                self.sleep(delay).await;
+                self.env.sleep(delay).await;
             }
             let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
             (peer, response)
@@ -94,17 +93,6 @@ impl CliService {
             errors.insert(peer, error);
         }
         Err(no_leader_error(group, conf, &errors))
-    }
-
-    /// Sleeps on the runtime's event loop, because the caller's executor may have no timer.
-    async fn sleep(&self, duration: Duration) {
-        let (sender, elapsed) = oneshot::channel::<()>();
-        let env = self.env.clone();
-        self.env.spawn_on_loop("admin client timer", async move {
-            env.sleep(duration).await;
-            drop(sender);
-        });
-        drop(elapsed.await);
     }
 }
 

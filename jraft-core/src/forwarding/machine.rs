@@ -176,7 +176,10 @@ impl EnvelopeMachine {
         let commands = Commands { offsets: &self.offsets, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
         let result = catch_panic("on_apply", || self.inner.on_apply(&mut unwrapped))
-            .and_then(|result| result);
+            .and_then(|result| result)
+            // The dedup table already lists the whole batch, so a second call would treat the
+            // remaining commands as duplicates.
+            .and_then(|()| unwrapped.check_consumed());
         let consumed = self.offsets.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = consumed.saturating_sub(rolled_back);

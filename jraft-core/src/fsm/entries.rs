@@ -9,6 +9,7 @@ use std::mem;
 use bytes::Bytes;
 use jraft_spi::{LogEntry, LogId, LogIndex};
 
+use super::error::ApplyError;
 use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
@@ -83,6 +84,15 @@ impl<'a> Entries<'a> {
     /// Returns the entries not yet yielded, or none if the shutdown deadline has passed.
     pub(crate) fn remaining(&self) -> &'a [LogEntry] {
         if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
+    }
+
+    /// Fails if the state machine has left entries that it could have taken.
+    pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
+        if self.entries.is_empty() || (self.is_past_shutdown_deadline)() {
+            return Ok(());
+        }
+        let message = format!("on_apply returned with {} entries left", self.entries.len());
+        Err(ApplyError::new(message).roll_back(0))
     }
 
     /// Returns an iterator over the next commands, without their envelopes. Does not advance

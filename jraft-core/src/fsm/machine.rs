@@ -14,6 +14,14 @@ use crate::node_status::LeaderChange;
 /// typed interface with automatic snapshots, see [`App`](crate::App). Corresponds to SOFAJRaft's
 /// `StateMachine`.
 ///
+/// **The state must be empty when the node starts.** The node loads its latest snapshot, if it has
+/// one, and applies all later entries again. A state machine that keeps its state in a file or a
+/// database must therefore clear it before each start; see
+/// [state on disk](crate::guide::snapshots#state-on-disk).
+///
+/// The leadership callbacks run at different points on each member, so they must not change the
+/// replicated state.
+///
 /// By default, all methods run in order on one dedicated thread, and may block. They must not wait
 /// for a proposal to their own group, which would deadlock. If a call has run for 5 s, the node
 /// logs it. If it has run for 10 s and the node is the leader, the node transfers its leadership.
@@ -51,7 +59,8 @@ pub trait StateMachine: Send + 'static {
     /// Applies a batch of committed entries, in log order.
     ///
     /// While the node runs, each entry is passed to this method only once. After a restart, the
-    /// entries after the latest snapshot are passed again.
+    /// entries after the latest snapshot are passed again. The method must take all entries from
+    /// `entries`. If it returns `Ok` earlier, the state machine halts.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -101,7 +110,8 @@ pub trait StateMachine: Send + 'static {
     /// Captures the current state for a snapshot up to the last applied entry.
     ///
     /// No entries are applied until this returns, so only copy or encode the state here. The
-    /// returned [`SaveSnapshot`] writes the files on another thread.
+    /// returned [`SaveSnapshot`] writes the files on another thread. The library protects the files
+    /// with checksums, but cannot verify that [`Self::on_snapshot_load`] accepts them.
     ///
     /// The default returns `None`, which disables snapshots: the log is never compacted, and a
     /// restarted node replays all of it.

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
 use jraft_spi::{LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::batching::Batching;
@@ -191,6 +191,13 @@ impl NodeDriver {
         }
     }
 
+    fn apply_progress(&self) -> ApplyProgress {
+        match self.node.view.halt_reason() {
+            Some(reason) => ApplyProgress::Halted(reason.message().to_owned()),
+            None => ApplyProgress::Applied(self.node.view.applied()),
+        }
+    }
+
     fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Write { write, write_id } => self.writes.push((write, write_id)),
@@ -231,10 +238,17 @@ impl NodeDriver {
                 if let Ok(RaftResponse::RequestVote(vote)) = &mut result {
                     vote.report.wall_ms = self.node.env.wall_ms();
                 }
+                // `last_log_index` is set in the response to a probe, but not if entries are accepted.
+                if let Ok(RaftResponse::AppendEntries(append)) = &mut result
+                    && append.last_log_index.is_some()
+                {
+                    append.state_machine = ApplyProgress::Applied(self.node.view.applied());
+                }
                 to.send(result.map_err(|reason| reason.status()));
             }
             Effect::ReplyHeartbeat { to, mut response } => {
                 response.report.wall_ms = self.node.env.wall_ms();
+                response.state_machine = self.apply_progress();
                 to.send(Ok(RaftResponse::AppendEntries(response)));
             }
             Effect::Commit { from_disk, slices, upto } => {

@@ -8,9 +8,9 @@
 
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
-    AppendEntriesResponse, AppliedHash, GetFileResponse, InstallSnapshotResponse, MemberReport,
-    RaftRequest, RaftResponse, ReadIndexResponse, RequestVoteResponse, SupportedVersions,
-    TimeoutNowResponse, VoteRejection,
+    AppendEntriesResponse, AppliedHash, ApplyProgress, GetFileResponse, InstallSnapshotResponse,
+    MemberReport, RaftRequest, RaftResponse, ReadIndexResponse, RequestVoteResponse,
+    SupportedVersions, TimeoutNowResponse, VoteRejection,
 };
 use jraft_spi::rpc::UserMessage;
 use jraft_spi::{LogIndex, RaftError, Status, pb};
@@ -33,6 +33,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
         }
         RaftResponse::AppendEntries(append) => {
             let report = ReportFields::from_report(append.report);
+            let (applied_index, halt_reason) = encode_apply_progress(&append.state_machine);
             let append = pb::AppendEntriesResponse {
                 term: Some(append.term.0.cast_signed()),
                 success: Some(append.success),
@@ -46,6 +47,8 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 halted_at: report.halted_at,
                 applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
                 unready: append.report.is_unready.then_some(true),
+                applied_index,
+                halt_reason,
             };
             put_response(out, id, codec, Class::AppendEntriesResponse, &append);
         }
@@ -290,7 +293,21 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
             is_unready: append.unready.unwrap_or_default(),
             ..fields.into_report()
         },
+        state_machine: match (append.applied_index, append.halt_reason) {
+            (_, Some(reason)) => ApplyProgress::Halted(reason),
+            (Some(index), None) => ApplyProgress::Applied(LogIndex(index.min(MAX_INDEX))),
+            (None, None) => ApplyProgress::Unknown,
+        },
     }))
+}
+
+/// Returns the values of the fields `applied_index` and `halt_reason`.
+fn encode_apply_progress(progress: &ApplyProgress) -> (Option<u64>, Option<String>) {
+    match progress {
+        ApplyProgress::Unknown => (None, None),
+        ApplyProgress::Applied(index) => (Some(index.0), None),
+        ApplyProgress::Halted(reason) => (None, Some(reason.clone())),
+    }
 }
 
 /// Encodes the hash of the entries that a member has applied, from index `after` (exclusive) to

@@ -138,6 +138,7 @@ pub fn append_response(first_index: u64) -> RaftResponse {
         incarnation: 0,
         lease: 0,
         report: Default::default(),
+        state_machine: Default::default(),
     })
 }
 

@@ -314,6 +314,7 @@ pub(super) fn append_response(term: u64) -> RaftResponse {
         incarnation: 0,
         lease: 0,
         report: Default::default(),
+        state_machine: Default::default(),
     };
     RaftResponse::AppendEntries(response)
 }

@@ -20,7 +20,7 @@ use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
 
 pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
-pub use report::{AppliedHash, MemberReport, SupportedVersions};
+pub use report::{AppliedHash, ApplyProgress, MemberReport, SupportedVersions};
 
 /// A request to a node, from another node or from an admin client.
 #[derive(Clone, Debug, PartialEq)]
@@ -234,7 +234,7 @@ pub struct LeaseRequest {
 }
 
 /// The response to an [`AppendEntriesRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntriesResponse {
     /// The responder's term.
     pub term: Term,
@@ -251,6 +251,9 @@ pub struct AppendEntriesResponse {
     pub lease: u64,
     /// The responder's versions and health. Only set for heartbeats (extension).
     pub report: MemberReport,
+    /// The progress of the responder's state machine. Only set for heartbeats and probes
+    /// (extension).
+    pub state_machine: ApplyProgress,
 }
 
 /// A leader's request that a follower campaign immediately, to complete a leadership transfer.

@@ -52,6 +52,18 @@ pub struct MemberReport {
     pub is_unready: bool,
 }
 
+/// How far a member's state machine has applied the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ApplyProgress {
+    /// The member has not reported its progress. A SOFAJRaft node never does.
+    #[default]
+    Unknown,
+    /// The state machine has applied the entries up to this index.
+    Applied(LogIndex),
+    /// The state machine has halted for this reason. Only reported in heartbeat responses.
+    Halted(String),
+}
+
 /// A hash of a range of applied entries. Members that applied the same entries have the same hash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppliedHash {

@@ -427,6 +427,10 @@ pub struct AppendEntriesResponse {
     pub applied: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, optional, tag = "130")]
     pub unready: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "140")]
+    pub applied_index: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "141")]
+    pub halt_reason: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetFileRequest {

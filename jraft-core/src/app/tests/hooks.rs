@@ -138,7 +138,7 @@ fn older_version_halts_on_newer_snapshot() {
         newer.handle().propose(1).await.unwrap();
         // With an empty initial configuration, the node waits to be added to a group.
         let older = host.builder("b:1", "").start_app(SumV1::default()).await.unwrap();
-        newer.node().add_peer("b:1".parse().unwrap()).await.unwrap();
+        newer.node().add_peer("b:1".parse().unwrap()).await.unwrap_err();
         let status = older.node().watch().until(|status| status.halted.is_some()).await.unwrap();
         let error = status.halted.unwrap().reason.to_string();
         assert!(error.contains("the group runs version 2 of the application"), "{error}");

@@ -3,6 +3,7 @@
 pub(crate) mod faults;
 mod hooks;
 mod waiters;
+mod errors;
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;

@@ -31,8 +31,8 @@ impl Node {
 
     /// Changes the membership, and returns the new configuration once it is committed.
     ///
-    /// Call this on the leader. New voters first catch up with the log, and only then count towards
-    /// the quorum. The group keeps serving meanwhile. Only one change can run at a time.
+    /// Call this on the leader. New voters first receive and apply the log, and only then count
+    /// towards the quorum. The group keeps serving meanwhile. Only one change can run at a time.
     ///
     /// # Examples
     /// ```
@@ -46,7 +46,9 @@ impl Node {
     ///
     /// # Errors
     /// - [`AdminError::Rejected`] if the change was not made, because this node is not the leader,
-    ///   another change is in progress, the change is invalid, or a new voter did not catch up.
+    ///   another change is in progress, the change is invalid, or a new voter did not catch up. The
+    ///   change is also rejected if a new voter's state machine halts, or if only halted voters
+    ///   would remain. The error then includes the reason for the halt.
     /// - [`AdminError::Unknown`] if this node lost leadership or shut down. The next leader
     ///   completes the change if its log contains the change.
     ///

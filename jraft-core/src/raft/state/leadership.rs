@@ -225,7 +225,10 @@ pub(crate) struct Change {
     /// The target configuration.
     pub(crate) new_conf: Configuration,
     pub(crate) stage: ChangeStage,
-    /// Whether to proceed even if no quorum of the new voters is responsive.
+    /// The commit index when the change began. New voters must apply the log up to this index.
+    pub(crate) apply_target: LogIndex,
+    /// Whether to proceed even if no quorum of the new voters is responsive, or their state
+    /// machines have halted.
     pub(crate) forced: bool,
     pub(crate) responder: ChangeResponder,
 }

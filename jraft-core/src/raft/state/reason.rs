@@ -104,6 +104,9 @@ pub(crate) enum Reason {
     NotCaughtUp(PeerId, Option<RpcError>),
     #[error("only {alive} of the {total} new voters are responsive{}", error_suffix(errors))]
     NewVotersLackQuorum { alive: usize, total: usize, errors: Vec<RpcError> },
+    /// Holds a voter whose state machine has halted, and the reason that the voter reported.
+    #[error("the new configuration depends on {0}, where {1}")]
+    VoterHalted(PeerId, String),
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -237,6 +240,7 @@ impl Reason {
             Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
+            | Self::VoterHalted(..)
             | Self::NewVotersLackQuorum { .. } => RaftError::ECATCHUP,
             Self::Cancelled => RaftError::ECANCELED,
             Self::Removed => RaftError::ELEADERREMOVED,

@@ -149,5 +149,6 @@ pub(super) fn append_response(term: u64, success: bool, last: Option<u64>) -> Ra
         incarnation: 0,
         lease: 0,
         report: Default::default(),
+        state_machine: Default::default(),
     })
 }

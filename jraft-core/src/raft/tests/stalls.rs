@@ -155,6 +155,7 @@ fn reject_entries(group: &mut Group, rejection: &Status) -> usize {
                 incarnation: 0,
                 lease: 0,
                 report: Default::default(),
+                state_machine: Default::default(),
             };
             Ok(RaftResponse::AppendEntries(response))
         };

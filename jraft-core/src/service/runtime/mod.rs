@@ -257,19 +257,11 @@ impl Runtime {
     /// stops. Gives up after [`LOG_FLUSH_TIMEOUT`], because the logger may be blocked.
     pub(super) async fn flush_logger(&self) {
         let Some(thread) = &self.inner.log else { return };
-        let env = self.env();
-        let flushed = thread.flush();
-        let (sender, receiver) = oneshot::channel::<()>();
-        let timer_env = env.clone();
-        env.spawn_on_loop("log flush", async move {
-            tokio::select! {
-                biased;
-                _ = flushed => {}
-                () = timer_env.sleep(LOG_FLUSH_TIMEOUT) => {}
-            }
-            drop(sender);
-        });
-        drop(receiver.await);
+        tokio::select! {
+            biased;
+            _ = thread.flush() => {}
+            () = self.env().sleep(LOG_FLUSH_TIMEOUT) => {}
+        }
     }
 
     /// Selects the event loop for a new group, round-robin.

@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt;
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
@@ -33,9 +33,10 @@ impl LoopThread {
             .name(format!("jraft-loop-{number}"))
             .spawn(move || runtime.block_on(stopped.notified()))?;
         let log = log.clone();
+        let event_loop = handle.clone();
         let spawner = OsSpawner { handle, log: log.clone() };
         let env = Env::new(
-            Arc::new(OsClock { start: uptime() }),
+            Arc::new(OsClock { start: uptime(), event_loop }),
             Arc::new(SeededRng::new(entropy())),
             Arc::new(spawner),
             log,
@@ -84,14 +85,31 @@ fn uptime() -> Duration {
     START.elapsed()
 }
 
-#[derive(Clone, Copy)]
+fn time_since(start: Duration) -> MonoTime {
+    MonoTime::from_nanos(uptime().saturating_sub(start).as_nanos() as u64)
+}
+
 struct OsClock {
     start: Duration,
+    /// The runtime that drives the timers.
+    event_loop: Handle,
+}
+
+/// Waits on the timer of `event_loop`, whichever executor polls this future. Completes early if the
+/// event loop stops.
+async fn sleep_on(event_loop: Handle, duration: Duration) {
+    if Handle::try_current().is_ok_and(|current| current.id() == event_loop.id()) {
+        return tokio::time::sleep(duration).await;
+    }
+    // Wait in a task, because polling a timer would panic once its runtime has shut down.
+    let (mut sender, elapsed) = oneshot::channel::<()>();
+    event_loop.spawn(async move { drop(tokio::time::timeout(duration, sender.closed()).await) });
+    drop(elapsed.await);
 }
 
 impl Clock for OsClock {
     fn now(&self) -> MonoTime {
-        MonoTime::from_nanos(uptime().saturating_sub(self.start).as_nanos() as u64)
+        time_since(self.start)
     }
 
     fn wall(&self) -> SystemTime {
@@ -99,10 +117,8 @@ impl Clock for OsClock {
     }
 
     fn sleep_until(&self, deadline: MonoTime) -> BoxFuture<'static, ()> {
-        let clock = *self;
-        // A tokio timer must be created inside a runtime. The `async` block defers its creation to
-        // the first poll, which happens on an event loop.
-        Box::pin(async move { tokio::time::sleep(deadline.since(clock.now())).await })
+        let (start, event_loop) = (self.start, self.event_loop.clone());
+        Box::pin(async move { sleep_on(event_loop, deadline.since(time_since(start))).await })
     }
 
     /// Returns the total time for which the system has been suspended since it booted.

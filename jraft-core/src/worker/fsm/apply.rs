@@ -169,11 +169,8 @@ impl FsmWorker {
         let yielded = yielded.map_or(applied_before, |id| id.index);
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
-        let failure = match result {
-            Ok(()) if remaining == 0 || host.is_past_shutdown_deadline() => None,
-            Ok(()) => Some((0, format!("on_apply returned with {remaining} entries left"))),
-            Err(error) => Some((error.rolled_back(), error.to_string())),
-        };
+        let error = result.and_then(|()| entries.check_consumed()).err();
+        let failure = error.map(|error| (error.rolled_back(), error.to_string()));
         let applied = failure.as_ref().map_or(yielded, |(rolled_back, _)| {
             LogIndex(yielded.0.saturating_sub(*rolled_back as u64)).max(published)
         });

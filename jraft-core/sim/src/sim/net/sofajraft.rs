@@ -54,12 +54,13 @@ pub fn strip_inbound_request(request: RaftRequest) -> RaftRequest {
 }
 
 /// Removes the extension fields from a response.
-pub const fn strip_response(mut response: RaftResponse) -> RaftResponse {
+pub fn strip_response(mut response: RaftResponse) -> RaftResponse {
     match &mut response {
         RaftResponse::RequestVote(vote) => (vote.incarnation, vote.rejection) = (0, None),
         RaftResponse::AppendEntries(append) => {
             (append.incarnation, append.lease) = (0, 0);
             append.report.is_unready = false;
+            append.state_machine = Default::default();
         }
         _ => {}
     }

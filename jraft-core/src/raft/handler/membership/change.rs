@@ -7,12 +7,16 @@
 //! fails in between, the next leader finds the joint entry in its log and completes the change. If
 //! only learners change, the joint configuration is skipped.
 //!
+//! Catching up includes applying the log. Otherwise the group could move to members whose state
+//! machines cannot load its snapshot or apply its commands.
+//!
 //! A node uses the latest configuration in its log, committed or not, and reverts to the previous
 //! one if that entry is truncated. A removed voter still campaigns until it knows that its removal
 //! is committed. Otherwise the group could deadlock, because the removed voters may be the only
 //! ones with the latest log.
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::ApplyProgress;
 use jraft_spi::{
     Cause, Configuration, ConfigurationChange, ConfigurationEntry, LogEntry, LogId, LogIndex,
     PeerId,
@@ -75,7 +79,7 @@ impl NodeState {
             }
         };
         let last = self.log.last().index;
-        let is_forced = change.is_forced();
+        let (is_forced, apply_target) = (change.is_forced(), self.committed());
         let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
         // `Configuration` equality ignores election priorities, so compare the string forms too. A
         // change that alters nothing succeeds as soon as all voters that lost their data are
@@ -100,7 +104,7 @@ impl NodeState {
         );
         let stage = ChangeStage::CatchingUp;
         leadership.change =
-            Some(Box::new(Change { new_conf, stage, forced: is_forced, responder }));
+            Some(Box::new(Change { new_conf, stage, apply_target, forced: is_forced, responder }));
     }
 
     /// Returns the configuration that results from `change`, if the change can start now.
@@ -165,6 +169,11 @@ impl NodeState {
             );
             return self.abort_change(reason, step);
         }
+        match self.have_new_voters_applied_log(leadership, change, &added) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(reason) => return self.abort_change(reason, step),
+        }
         if !added.iter().all(|peer| {
             find_replicator(peer)
                 .is_some_and(|replicator| replicator.has_been_sent_up_to(catch_up_index))
@@ -190,6 +199,36 @@ impl NodeState {
         let change = self.leadership.as_mut().and_then(|leadership| leadership.change.as_mut());
         change.expect("a change must be in progress").stage = ChangeStage::Logged;
         self.append_conf(new_conf, old_conf, step);
+    }
+
+    /// Returns whether the `added` voters have applied what was committed when the change began.
+    /// Fails if one of them has halted, or if all voters of the new configuration have.
+    ///
+    /// A halted leader skips this check. Its group already rejects commands, and must remain able to
+    /// replace a lost member.
+    fn have_new_voters_applied_log(
+        &self,
+        leadership: &Leadership,
+        change: &Change,
+        added: &[PeerId],
+    ) -> Result<bool, Reason> {
+        if change.forced || self.halted().is_some() {
+            return Ok(true);
+        }
+        let progress = |peer: &PeerId| Some(&leadership.replicators.get(peer)?.state_machine);
+        let halt = |peer: &PeerId| match progress(peer)? {
+            ApplyProgress::Halted(reason) => {
+                Some(Reason::VoterHalted(peer.clone(), reason.clone()))
+            }
+            _ => None,
+        };
+        let voters = change.new_conf.peers();
+        let are_all_halted = voters.iter().all(|peer| halt(peer).is_some());
+        if let Some(reason) = if are_all_halted { voters } else { added }.iter().find_map(halt) {
+            return Err(reason);
+        }
+        let is_behind = |peer: &PeerId| matches!(progress(peer), Some(ApplyProgress::Applied(index)) if *index < change.apply_target);
+        Ok(!added.iter().any(is_behind))
     }
 
     /// Aborts a change that is not in the log yet.

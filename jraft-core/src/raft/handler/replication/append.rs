@@ -3,7 +3,9 @@
 //! Corresponds to `NodeImpl#handleAppendEntriesRequest` in SOFAJRaft.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{AppendEntriesRequest, AppendEntriesResponse, AppendKind, MemberReport};
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendEntriesResponse, AppendKind, ApplyProgress, MemberReport,
+};
 use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, RaftError, Status, Term};
 
 use crate::node_status::Role;
@@ -107,6 +109,7 @@ impl NodeState {
             // This field echoes the number of an accepted lease request. 0 means none.
             lease: 0,
             report: MemberReport::default(),
+            state_machine: ApplyProgress::Unknown,
         };
         self.respond_to_append(reply, response, request.kind == AppendKind::Heartbeat, step);
     }

@@ -2,7 +2,7 @@
 //!
 //! The rules are in the [parent module](super).
 
-use jraft_spi::message::{AppendEntriesResponse, MemberReport};
+use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, MemberReport};
 
 use crate::raft::state::effect::{Effect, SnapshotWork, Step};
 use crate::raft::state::ids::WriteId;
@@ -94,6 +94,7 @@ impl NodeState {
             // The sequence number of the leader lease that this response grants, or 0.
             lease: ack.lease,
             report: MemberReport::default(),
+            state_machine: ApplyProgress::Unknown,
         };
         self.respond_to_append(ack.reply, response, ack.is_heartbeat, step);
     }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use jraft_spi::message::{AppendEntriesResponse, EntryBatch, RaftResponse};
+use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, EntryBatch, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 
@@ -45,6 +45,12 @@ impl Leadership {
         let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
+            // Only a heartbeat response reports a halt, so no other response may replace its report.
+            if matches!(sent.kind, RequestKind::Heartbeat { .. })
+                || replicator.state_machine == ApplyProgress::Unknown
+            {
+                replicator.state_machine = response.state_machine.clone();
+            }
             if !is_awaiting_readmission(replicator) {
                 replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
                 if self.outbound.lease.is_some_and(|lease| lease.number == response.lease) {

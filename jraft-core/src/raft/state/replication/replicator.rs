@@ -8,6 +8,7 @@
 use std::collections::VecDeque;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::ApplyProgress;
 use jraft_spi::{LogIndex, PeerId};
 
 use super::contact::Contact;
@@ -82,6 +83,8 @@ pub(crate) struct Replicator {
     progress: Progress,
     /// Whether the peer accepted the last heartbeat, and reported no failed readiness check.
     pub(crate) is_ready: bool,
+    /// What the peer last reported about its state machine.
+    pub(crate) state_machine: ApplyProgress,
     /// The highest commit index that the peer can have learned from the requests sent so far.
     commit_sent: LogIndex,
     flow_control: FlowControl,
@@ -122,6 +125,7 @@ impl Replicator {
             contact: Contact::new(now),
             progress: Progress::default(),
             is_ready: false,
+            state_machine: ApplyProgress::Unknown,
             commit_sent: LogIndex::ZERO,
             flow_control: FlowControl::new(now),
             errors: 0,

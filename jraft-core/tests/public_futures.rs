@@ -1,0 +1,227 @@
+//! Every public future is `Send` and works on any executor, also when it has to wait for a timer.
+#![cfg(feature = "app")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::future::Future;
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use jraft_core::admin::{CliService, RouteTable};
+use jraft_core::members::{Configuration, ConfigurationChange, GroupId};
+use jraft_core::memory::Network;
+use jraft_core::status::StatusWatch;
+use jraft_core::storage::LogIndex;
+use jraft_core::task::{AppProposal, RawHandle, RawProposal};
+use jraft_core::{AppHandle, Node, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, block_on};
+
+use crate::support::cluster::Recorder;
+use crate::support::counter::Counter;
+use crate::support::{TEST_TIMEOUT, poll_once};
+
+/// A timeout that is meant to expire.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
+
+/// Runs futures on a thread without a Tokio runtime, and records their names.
+#[derive(Default)]
+struct Driver(BTreeSet<String>);
+
+impl Driver {
+    fn run<T>(&mut self, name: &str, future: impl Future<Output = T> + Send) -> T {
+        self.0.insert(name.to_owned());
+        block_on(future)
+    }
+}
+
+/// Runs each call to completion, and discards its result.
+macro_rules! drive {
+    ($driver:ident, $($type:ident::$method:ident($($argument:expr),*);)+) => {$(
+        let name = concat!(stringify!($type), "::", stringify!($method));
+        let _ = $driver.run(name, $type::$method($($argument),*));
+    )+};
+}
+
+/// Also fails if the crate has a public `async fn` or future type that this test does not run.
+///
+/// The test uses real time, because it checks the production timers. It does not depend on timing:
+/// one group has a single voter, and the other one never has a leader.
+#[test]
+fn every_public_future_runs_without_tokio() {
+    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+    let builder = |address: &str, conf: &str| {
+        let builder = RaftGroupService::builder("g", address).initial_conf(conf);
+        builder.runtime(&runtime).in_memory(&network).configure(|options| {
+            options.rpc.rpc_default_timeout = SHORT_TIMEOUT.as_millis() as u64;
+        })
+    };
+    let mut driver = Driver::default();
+    let start_app = builder("a:1", "a:1").start_app(Counter(0));
+    let leader = driver.run("RaftGroupBuilder::start_app", start_app).unwrap();
+    block_on(leader.node().wait_for_leader(TEST_TIMEOUT)).unwrap();
+    drive_admin_client(&mut driver, &CliService::in_memory(&runtime, &network), "a:1");
+    drive_node(&mut driver, leader.node());
+    drive_app(&mut driver, leader.handle());
+
+    let leaderless = block_on(builder("b:1", "b:1,missing:1").start_app(Counter(0))).unwrap();
+    drive_app(&mut driver, leaderless.handle());
+    drive_node(&mut driver, leaderless.node());
+    let start_raw = builder("c:1", "c:1,missing:1").start_forwarding(Recorder::default());
+    let raw = driver.run("RaftGroupBuilder::start_forwarding", start_raw).unwrap();
+    driver.run("RawProposal", raw.handle().propose("")).unwrap_err();
+    drive! { driver,
+        RawProposal::with_index(raw.handle().propose(""));
+        RawHandle::read_barrier(raw.handle());
+        RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
+    }
+    drive_optional_features(&mut driver, &runtime, builder("e:1", ""));
+
+    // These futures complete only when the node changes or stops.
+    let (mut watch, handle) = (leader.node().watch(), leader.handle().clone());
+    let mut while_leading = pin!(handle.while_leading(|_| async {}));
+    assert!(poll_once(while_leading.as_mut()).is_pending());
+    drive! { driver,
+        Node::shutdown(leader.node());
+        StatusWatch::changed(&mut watch);
+        StatusWatch::until(&mut watch, |_| true);
+        RaftGroupService::stopped(&leader);
+        RaftGroupService::shutdown(leader);
+        Runtime::shutdown(&runtime);
+    }
+    driver.run("AppHandle::while_leading", while_leading);
+
+    let mut declared = BTreeSet::new();
+    find_futures(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut declared);
+    assert_eq!(driver.0, declared);
+}
+
+fn drive_app(driver: &mut Driver, counter: &AppHandle<Counter>) {
+    let total = |counter: &Counter| counter.0;
+    let far_ahead = counter.read_after(LogIndex(1 << 40), total);
+    driver.run("AppHandle::read_after", far_ahead).unwrap_err();
+    drop(driver.run("AppProposal", counter.propose(1)));
+    drive! { driver,
+        AppProposal::with_index(counter.propose(1));
+        AppHandle::read(counter, total);
+        AppHandle::read_local(counter, total);
+        AppHandle::wait_for(counter, |_| Some(()));
+    }
+}
+
+fn drive_node(driver: &mut Driver, node: &Node) {
+    let (me, stranger): (_, PeerId) = (node.id().clone(), "stranger:1".parse().unwrap());
+    drop(driver.run("Proposal", node.propose::<()>("")));
+    drop(driver.run("ReadIndex", node.read_index()));
+    drive! { driver,
+        Node::wait_for_leader(node, SHORT_TIMEOUT);
+        Node::add_peer(node, me.clone());
+        Node::remove_peer(node, stranger.clone());
+        Node::change_peers(node, vec![me.clone()]);
+        Node::change_members(node, ConfigurationChange::set_peers(vec![me]));
+        Node::cancel_change(node);
+        Node::reset_peers(node, Configuration::default());
+        Node::transfer_leadership(node, Some(stranger), SHORT_TIMEOUT);
+        Node::snapshot(node);
+        Node::read_committed_user_log(node, LogIndex(1));
+    }
+}
+
+fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
+    let (group, conf): (&GroupId, &Configuration) =
+        (&"g".parse().unwrap(), &address.parse().unwrap());
+    let (peers, peer, routes) = (conf.peers(), &conf.peers()[0], RouteTable::new());
+    routes.update_configuration(group, conf.clone());
+    // With several addresses, the client delays its requests to all but the first.
+    let unreachable = &"missing:1,missing:2".parse().unwrap();
+    drive! { driver,
+        CliService::get_leader(cli, group, unreachable);
+        CliService::wait_for_leader(cli, group, unreachable, SHORT_TIMEOUT * 10);
+        CliService::leader_known_to(cli, group, peer);
+        CliService::node_status(cli, group, peer);
+        CliService::get_members(cli, group, conf);
+        CliService::get_peers(cli, group, conf);
+        CliService::get_learners(cli, group, conf);
+        CliService::get_alive_members(cli, group, conf);
+        CliService::get_alive_peers(cli, group, conf);
+        CliService::get_alive_learners(cli, group, conf);
+        CliService::get_member_statuses(cli, group, conf);
+        CliService::get_records(cli, group, conf);
+        CliService::check_hash(cli, group, conf);
+        CliService::snapshot(cli, group, peer);
+        CliService::add_peer(cli, group, conf, peer);
+        CliService::remove_peer(cli, group, conf, peer);
+        CliService::change_peers(cli, group, conf, peers);
+        CliService::add_learners(cli, group, conf, peers);
+        CliService::remove_learners(cli, group, conf, peers);
+        CliService::reset_learners(cli, group, conf, peers);
+        CliService::learner_to_follower(cli, group, conf, peer);
+        CliService::transfer_leader(cli, group, conf, Some(peer));
+        CliService::rebalance(cli, std::slice::from_ref(group), conf, &mut BTreeMap::new());
+        CliService::reset_peer(cli, group, peer, peers);
+        RouteTable::refresh_leader(&routes, cli, group);
+        RouteTable::refresh_configuration(&routes, cli, group);
+    }
+}
+
+/// Runs the futures of optional features. Those of disabled features count as run.
+#[allow(unused_variables, reason = "the use of the arguments depends on the features")]
+fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: RaftGroupBuilder) {
+    let names = [
+        "RaftGroupBuilder::start_with_version",
+        "Runtime::serve_status",
+        "Runtime::serve_status_with_tls",
+        "UserClient::invoke",
+    ];
+    driver.0.extend(names.map(str::to_owned));
+    #[cfg(feature = "sim")]
+    drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1););
+    #[cfg(feature = "http")]
+    drive!(driver, Runtime::serve_status(runtime, "127.0.0.1:0"););
+    #[cfg(all(feature = "http", feature = "tls"))]
+    drive!(driver, Runtime::serve_status_with_tls(runtime, "127.0.0.1:0"););
+    #[cfg(feature = "bolt")]
+    {
+        use jraft_core::rpc::{UserClient, UserMessage};
+
+        // The operating system accepts the connection, and nothing ever responds.
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let (client, request) = (runtime.user_client(), UserMessage::new("request", ""));
+        drive!(driver, UserClient::invoke(&client, &endpoint, request, SHORT_TIMEOUT););
+    }
+}
+
+/// Collects the public futures declared in the files under `dir`.
+fn find_futures(dir: &Path, declared: &mut BTreeSet<String>) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            find_futures(&path, declared);
+            continue;
+        }
+        let (text, mut owner) = (fs::read_to_string(&path).unwrap(), String::new());
+        for line in text.lines() {
+            if let Some(header) = line.strip_prefix("impl") {
+                owner = implemented_type(header);
+                let is_public = text.contains(&format!("pub struct {owner}"));
+                if header.contains("Future for ") && is_public {
+                    declared.insert(owner.clone());
+                }
+            }
+            if let Some(call) = line.strip_prefix("    pub async fn ") {
+                let name: String = call.chars().take_while(|c| !"(<".contains(*c)).collect();
+                declared.insert(format!("{owner}::{name}"));
+            }
+        }
+    }
+}
+
+/// Extracts `Node` from `<T> Trait for Node<T> {`.
+fn implemented_type(header: &str) -> String {
+    let rest = header.split_once(" for ").map_or(header, |(_, rest)| rest);
+    let rest = match rest.strip_prefix('<') {
+        Some(generics) => generics.split_once("> ").map_or(generics, |(_, rest)| rest),
+        None => rest,
+    };
+    rest.trim_start().chars().take_while(|c| c.is_alphanumeric()).collect()
+}
