@@ -109,18 +109,18 @@ fn drive_app(driver: &mut Driver, counter: &AppHandle<Counter>) {
 }
 
 fn drive_node(driver: &mut Driver, node: &Node) {
-    let (me, stranger): (_, PeerId) = (node.id().clone(), "stranger:1".parse().unwrap());
+    let (me, non_member): (_, PeerId) = (node.id().clone(), "other:1".parse().unwrap());
     drop(driver.run("Proposal", node.propose::<()>("")));
     drop(driver.run("ReadIndex", node.read_index()));
     drive! { driver,
         Node::wait_for_leader(node, SHORT_TIMEOUT);
         Node::add_peer(node, me.clone());
-        Node::remove_peer(node, stranger.clone());
+        Node::remove_peer(node, non_member.clone());
         Node::change_peers(node, vec![me.clone()]);
         Node::change_members(node, ConfigurationChange::set_peers(vec![me]));
         Node::cancel_change(node);
         Node::reset_peers(node, Configuration::default());
-        Node::transfer_leadership(node, Some(stranger), SHORT_TIMEOUT);
+        Node::transfer_leadership(node, Some(non_member), SHORT_TIMEOUT);
         Node::snapshot(node);
         Node::read_committed_user_log(node, LogIndex(1));
     }
@@ -174,7 +174,7 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
     ];
     driver.0.extend(names.map(str::to_owned));
     #[cfg(feature = "sim")]
-    drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1););
+    drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1, |_| Ok(1)););
     #[cfg(feature = "http")]
     drive!(driver, Runtime::serve_status(runtime, "127.0.0.1:0"););
     #[cfg(all(feature = "http", feature = "tls"))]

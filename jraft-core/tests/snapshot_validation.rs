@@ -371,6 +371,7 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
                 incarnation: 0,
                 lease: 0,
                 report: Default::default(),
+                state_machine: Default::default(),
             }))
         }
         _ => Err(not_connected(to)),

@@ -1,15 +1,18 @@
 //! Adapts an `App` or a `StateMachine` to the simulator's `AppUnderTest`.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jraft_core::admin::StateHash;
 use jraft_core::env::BoxFuture;
-use jraft_core::sim::{StandaloneApp, encode_command, state_hash};
+use jraft_core::sim::{StandaloneApp, encode_command, required_version, state_hash};
 use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 
 use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_bytes};
 use crate::sim::app::sessions::ClientFn;
 use crate::sim::rng::SimRng;
+use crate::sim::workload::command::{COMMAND_BYTES, Call, Command};
 use crate::value::Value;
 
 /// A named predicate that must hold in every state.
@@ -62,6 +65,13 @@ pub(crate) fn app_spec<A: App>(
                 Err(error) => panic!("cannot encode a generated command: {error}"),
             })
         }),
+        required_version: |payload| match Command::decode(payload) {
+            Some(Command { call: Call::App, .. }) => {
+                required_version::<A>(&payload[COMMAND_BYTES..])
+            }
+            _ => Ok(1),
+        },
+        previous: None,
         display: |bytes| match Value::decode(bytes) {
             Ok(value) => value.to_string(),
             Err(_) => format!("\"{}\"", bytes.escape_ascii()),
@@ -78,15 +88,13 @@ struct AppAdapter<A: App> {
     found_hash_set: bool,
 }
 
-impl<A: App> AppAdapter<A> {
-    /// Encodes the state without checking the invariants.
-    fn encode(&self) -> Result<Vec<u8>, String> {
-        let encode = |app: &A| {
-            rmp_serde::to_vec_named(app)
-                .map_err(|error| format!("the state must be serializable ({error})"))
-        };
-        self.app.read(encode).map_err(|error| error.to_string())?
-    }
+/// Encodes the state of `app`.
+fn encode<A: App>(app: &StandaloneApp<A>) -> Result<Vec<u8>, String> {
+    let encode = |app: &A| {
+        rmp_serde::to_vec_named(app)
+            .map_err(|error| format!("the state must be serializable ({error})"))
+    };
+    app.read(encode).map_err(|error| error.to_string())?
 }
 
 impl<A: App> AppUnderTest for AppAdapter<A> {
@@ -111,12 +119,12 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         self.app
             .read(|app| check_invariants(&self.invariants, app))
             .map_err(|error| error.to_string())??;
-        let value = Value::decode(&self.encode()?)?;
+        let value = Value::decode(&encode(&self.app)?)?;
         Ok(AppHash { exact: value.digest(), without_order: value.with_sorted_lists().digest() })
     }
 
     fn state_value(&mut self) -> Option<Value> {
-        Value::decode(&self.encode().ok()?).ok()
+        Value::decode(&encode(&self.app).ok()?).ok()
     }
 
     /// Returns whether the state contains a hash set. To find out, decodes and re-encodes the state
@@ -127,7 +135,7 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         if self.found_hash_set {
             return true;
         }
-        let Ok(bytes) = self.encode() else { return false };
+        let Ok(bytes) = encode(&self.app) else { return false };
         let round_trip = |_| {
             let copy: A = rmp_serde::from_slice(&bytes).ok()?;
             Value::decode(&rmp_serde::to_vec_named(&copy).ok()?).ok()
@@ -136,6 +144,67 @@ impl<A: App> AppUnderTest for AppAdapter<A> {
         let first = copies.next();
         self.found_hash_set = copies.any(|copy| Some(copy) != first);
         self.found_hash_set
+    }
+}
+
+/// Builds the simulator's description of the version `Old`, which is being upgraded to `New`.
+pub(crate) fn previous_app_spec<Old: App, New: App>(
+    init: impl Fn() -> Old + Send + Sync + 'static,
+    generate: GenerateCmd<Old>,
+) -> AppSpec {
+    let init = Arc::new(init);
+    let init_old = Arc::clone(&init);
+    AppSpec {
+        init: Box::new(move || {
+            let app = StandaloneApp::new(init());
+            Box::new(PreviousAppAdapter::<Old, New> { app, new: PhantomData })
+        }),
+        ..app_spec(move || init_old(), Clients::Generate(generate), Vec::new())
+    }
+}
+
+/// Runs the version `Old`, and presents its state as `New` would load it from a snapshot.
+struct PreviousAppAdapter<Old: App, New> {
+    app: StandaloneApp<Old>,
+    new: PhantomData<New>,
+}
+
+impl<Old: App, New: App> PreviousAppAdapter<Old, New> {
+    fn upgraded(&self) -> Result<AppAdapter<New>, String> {
+        let app = rmp_serde::from_slice(&encode(&self.app)?)
+            .map_err(|error| format!("the new version must decode the old state ({error})"))?;
+        let app = StandaloneApp::new(app);
+        Ok(AppAdapter { app, invariants: Arc::default(), client_fn: None, found_hash_set: false })
+    }
+}
+
+impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
+    fn machine(&mut self) -> &mut dyn ForwardingStateMachine {
+        self.app.machine()
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.app.wake_at()
+    }
+
+    fn check_state(&mut self) -> Result<AppHash, String> {
+        self.upgraded()?.check_state()
+    }
+
+    fn state_value(&mut self) -> Option<Value> {
+        self.upgraded().ok()?.state_value()
+    }
+
+    fn has_hash_sets(&mut self) -> bool {
+        self.upgraded().is_ok_and(|mut app| app.has_hash_sets())
+    }
+
+    fn convert_reply(&self, reply: &Bytes) -> Result<Bytes, String> {
+        let error = |error: &dyn std::error::Error| {
+            format!("reply divergence: the old version cannot decode the new reply ({error})")
+        };
+        let reply: Old::Out = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
+        Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
     }
 }
 
@@ -153,6 +222,8 @@ pub(crate) fn machine_spec<M: ForwardingStateMachine>(
         command_generator: Some(Box::new(move |rng| generate_command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),
         version: 1,
+        required_version: |_| Ok(1),
+        previous: None,
     }
 }
 

@@ -62,8 +62,9 @@
 //!
 //! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.
 //!
-//! [`check_old_commands`] tests that a new version of your application applies old commands the
-//! same way as the previous version.
+//! [`Sim::upgrade`] runs a rolling upgrade between two versions of your application.
+//! [`check_old_commands`] needs only the new version: it tests that recorded commands still have
+//! the same effect.
 //!
 //! # What it checks
 //!
@@ -74,6 +75,7 @@
 //! | A member diverges after loading a snapshot. | a `#[serde(skip)]` field that affects results |
 //! | The state machine panics or fails. | an index out of bounds |
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
+//! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
 //! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!

@@ -209,6 +209,8 @@ fn describe_action(action: &Action) -> (RowKind, String) {
         | Action::Boot(_)
         | Action::Stop(_)
         | Action::Blackout(_) => (RowKind::Detail, action.to_string()),
+        Action::Upgrade(node) => (RowKind::Milestone, format!("node {node} is upgraded")),
+        Action::RollBack(node) => (RowKind::Milestone, format!("node {node} is rolled back")),
         Action::Isolate(node) => (RowKind::Fault, format!("node {node} is isolated")),
         Action::Heal => (RowKind::Fault, "all partitions are healed".to_owned()),
         Action::Pause(node, micros) => (

@@ -8,13 +8,13 @@ use std::thread;
 use jraft_core::env::BoxFuture;
 use jraft_core::{App, AppHandle, ForwardingStateMachine};
 
-use crate::adapters::{Clients, Invariant, app_spec, machine_spec};
+use crate::adapters::{Clients, Invariant, app_spec, machine_spec, previous_app_spec};
 use crate::failure::{Failure, test_name};
 use crate::settings::{self, Plan};
 use crate::sim::app::checker::AppSpec;
 use crate::sim::app::stats::AppStats;
 use crate::sim::plan;
-use crate::sim::plan::app::{app_plan, custom_client_plan};
+use crate::sim::plan::app::{app_plan, custom_client_plan, upgrade_plan};
 use crate::sim::plan::shrink::{Violation, shrink};
 use crate::sim::rng::SimRng;
 use crate::sim::run::{Report, run_app};
@@ -141,6 +141,77 @@ impl<A: App> Sim<A> {
             Arc::new(move |handle, rng| -> BoxFuture<'static, ()> { Box::pin(run(handle, rng)) });
         Self::with_spec_builder(|invariants| app_spec(init, Clients::Run(run), invariants))
     }
+
+    /// Creates a simulation of a rolling upgrade from the application `Old` to `A`.
+    ///
+    /// All members start with `Old`, and are restarted with `A` one at a time. Many of them save a
+    /// snapshot first, and in half of the runs one member is rolled back temporarily. Meanwhile,
+    /// members crash and lag as in any other simulation. A client takes its commands from the
+    /// generator of the version that its member runs.
+    ///
+    /// In addition to the usual checks, the test fails if:
+    ///
+    /// - a member cannot decode a committed command or a snapshot of the other version;
+    /// - the state of an old member, when loaded by `A`, differs from that of a new member;
+    /// - the reply of a new member, when decoded by `Old`, differs from that of an old member.
+    ///
+    /// Invariants from [`always`](Self::always) are checked only on members that run `A`.
+    ///
+    /// ```
+    /// use jraft_core::App;
+    /// use jraft_sim::{Sim, SimRng};
+    ///
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct OldCounter(i64);
+    ///
+    /// impl App for OldCounter {
+    ///     type Cmd = u8;
+    ///     type Out = ();
+    ///
+    ///     fn apply(&mut self, amount: u8) {
+    ///         self.0 += i64::from(amount);
+    ///     }
+    /// }
+    ///
+    /// /// Version 2 also accepts negative amounts.
+    /// #[derive(Default, serde::Serialize, serde::Deserialize)]
+    /// struct Counter(i64);
+    ///
+    /// impl App for Counter {
+    ///     type Cmd = i16;
+    ///     type Out = ();
+    ///     const VERSION: u32 = 2;
+    ///
+    ///     fn required_version(amount: &i16) -> u32 {
+    ///         if u8::try_from(*amount).is_ok() { 1 } else { 2 }
+    ///     }
+    ///
+    ///     fn apply(&mut self, amount: i16) {
+    ///         self.0 += i64::from(amount);
+    ///     }
+    /// }
+    ///
+    /// // #[test]
+    /// fn upgrade_is_safe() {
+    ///     let old_command = |rng: &mut SimRng| rng.below(10) as u8;
+    ///     let new_command = |rng: &mut SimRng| rng.below(10) as i16 - 3;
+    ///     Sim::upgrade(OldCounter::default, old_command, Counter::default, new_command)
+    /// #       .seeds(1..2)
+    ///         .run();
+    /// }
+    /// # upgrade_is_safe();
+    /// ```
+    pub fn upgrade<Old: App>(
+        old_init: impl Fn() -> Old + Send + Sync + 'static,
+        old_generate: impl Fn(&mut SimRng) -> Old::Cmd + Send + Sync + 'static,
+        init: impl Fn() -> A + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_spec_builder(|invariants| AppSpec {
+            previous: Some(Box::new(previous_app_spec::<Old, A>(old_init, Box::new(old_generate)))),
+            ..app_spec(init, Clients::Generate(Box::new(generate)), invariants)
+        })
+    }
 }
 
 impl<M: ForwardingStateMachine> Sim<M> {
@@ -224,9 +295,7 @@ impl<S> Sim<S> {
             None => (settings::seeds().unwrap_or(self.seeds), MAX_SHRINK_RUNS),
         };
         let new_plan = |seed| {
-            let has_custom_clients = spec.command_generator.is_none();
-            let mut plan =
-                if has_custom_clients { custom_client_plan(seed) } else { app_plan(seed) };
+            let mut plan = generate_plan(&spec, seed);
             plan.options.extend(self.options.iter().cloned());
             plan
         };
@@ -252,6 +321,14 @@ impl<S> Sim<S> {
                 );
             }
         }
+    }
+}
+
+fn generate_plan(spec: &AppSpec, seed: u64) -> plan::Plan {
+    match spec {
+        AppSpec { previous: Some(_), .. } => upgrade_plan(seed),
+        AppSpec { command_generator: None, .. } => custom_client_plan(seed),
+        _ => app_plan(seed),
     }
 }
 
@@ -305,6 +382,9 @@ fn minimize_failure(
     let timeline = run_one(&plan, /* with_timeline */ true).timeline;
     Failure { plan, violation: violation.text, timeline }
 }
+
+#[cfg(test)]
+mod upgrade_tests;
 
 #[cfg(test)]
 #[expect(

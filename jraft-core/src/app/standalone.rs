@@ -59,3 +59,11 @@ pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
 }
+
+/// Returns the application version that an encoded command requires.
+///
+/// # Errors
+/// Returns a message if the command cannot be decoded.
+pub fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
+    super::start::required_version::<A>(command)
+}

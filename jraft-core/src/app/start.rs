@@ -42,7 +42,7 @@ impl RaftGroupBuilder {
 }
 
 /// Decodes a command and returns the application version that it requires.
-fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
+pub(super) fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
     let cmd = decode::<A::Cmd>(command).map_err(|error| error.to_string())?;
     Ok(A::required_version(&cmd))
 }

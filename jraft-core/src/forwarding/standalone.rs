@@ -50,7 +50,8 @@ pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
 
 impl RaftGroupBuilder {
     /// Starts a node like [`start_forwarding`](Self::start_forwarding), with the given [application
-    /// version](crate::App::VERSION).
+    /// version](crate::App::VERSION). `required_version` returns the version that a command needs,
+    /// or an error if the command cannot be decoded.
     ///
     /// # Errors
     /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
@@ -58,9 +59,9 @@ impl RaftGroupBuilder {
         self,
         machine: impl ForwardingStateMachine,
         version: u32,
+        required_version: fn(&[u8]) -> Result<u32, String>,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        // Treat every command as valid, and as requiring only application version 1.
-        let app_info = AppInfo { required_version: |_| Ok(1), version, periodic_hash_check: true };
+        let app_info = AppInfo { required_version, version, periodic_hash_check: true };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }
 }

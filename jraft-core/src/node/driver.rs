@@ -191,6 +191,19 @@ impl NodeDriver {
         }
     }
 
+    /// Fills in the fields of a response that the Raft state does not know.
+    fn complete_response(&self, mut response: RaftResponse) -> RaftResponse {
+        match &mut response {
+            RaftResponse::RequestVote(vote) => vote.report.wall_ms = self.node.env.wall_ms(),
+            // This matches the response to a probe, but not the acknowledgement of entries.
+            RaftResponse::AppendEntries(append) if append.last_log_index.is_some() => {
+                append.state_machine = ApplyProgress::Applied(self.node.view.applied());
+            }
+            _ => {}
+        }
+        response
+    }
+
     fn apply_progress(&self) -> ApplyProgress {
         match self.node.view.halt_reason() {
             Some(reason) => ApplyProgress::Halted(reason.message().to_owned()),
@@ -234,16 +247,8 @@ impl NodeDriver {
             Effect::Compact { first_kept } => {
                 self.node.storage.log.compact(self.node.storage.slot, first_kept);
             }
-            Effect::Reply { to, mut result } => {
-                if let Ok(RaftResponse::RequestVote(vote)) = &mut result {
-                    vote.report.wall_ms = self.node.env.wall_ms();
-                }
-                // `last_log_index` is set in the response to a probe, but not if entries are accepted.
-                if let Ok(RaftResponse::AppendEntries(append)) = &mut result
-                    && append.last_log_index.is_some()
-                {
-                    append.state_machine = ApplyProgress::Applied(self.node.view.applied());
-                }
+            Effect::Reply { to, result } => {
+                let result = result.map(|response| self.complete_response(response));
                 to.send(result.map_err(|reason| reason.status()));
             }
             Effect::ReplyHeartbeat { to, mut response } => {

@@ -1,9 +1,9 @@
 //! Tests of `App` groups in one process: rejections, replies and reentrant calls.
 
+mod errors;
 pub(crate) mod faults;
 mod hooks;
 mod waiters;
-mod errors;
 
 use std::future::{Future, poll_fn};
 use std::task::Poll;

@@ -317,7 +317,7 @@ impl InvariantChecker {
                 if response.success =>
             {
                 self.stats.accepted_appends += 1;
-                Self::check_acknowledgement(member, request, *response);
+                Self::check_acknowledgement(member, request, response);
             }
             _ => {}
         }
@@ -346,7 +346,7 @@ impl InvariantChecker {
     fn check_acknowledgement(
         member: &Member,
         request: &AppendEntriesRequest,
-        response: AppendEntriesResponse,
+        response: &AppendEntriesResponse,
     ) {
         let (me, durable) = (&member.id, &member.disk.durable);
         assert_eq!(response.term, request.term, "an acknowledgement must carry the leader's term");

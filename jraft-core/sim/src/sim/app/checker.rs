@@ -4,6 +4,10 @@
 //! loads a snapshot, and applies each command once, in log order. All other instances must return
 //! the same replies and reach the same states.
 //!
+//! In a rolling upgrade, the reference instance runs the new version. An instance of the old
+//! version is compared with it after conversion (I-50): its state as the new version would load it,
+//! and the reference reply as the old version would decode it.
+//!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::BTreeMap;
@@ -54,6 +58,14 @@ pub trait AppUnderTest: Send {
     fn has_hash_sets(&mut self) -> bool {
         false
     }
+
+    /// Converts a reply of the reference instance to this instance's version.
+    ///
+    /// # Errors
+    /// Returns a message if this version cannot decode the reply.
+    fn convert_reply(&self, reply: &Bytes) -> Result<Bytes, String> {
+        Ok(reply.clone())
+    }
 }
 
 /// Hashes of an application state.
@@ -69,6 +81,10 @@ pub struct AppHash {
 /// Generates a random command.
 pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 
+/// Returns the application version that the payload of a log entry requires, or an error if the
+/// payload cannot be decoded.
+pub type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
+
 /// Describes an application to the simulator.
 pub struct AppSpec {
     /// Creates an instance in its initial state.
@@ -79,6 +95,10 @@ pub struct AppSpec {
     pub display: fn(&[u8]) -> String,
     /// The version of the application.
     pub version: u32,
+    /// Determines the version that a command requires.
+    pub required_version: RequiredVersionFn,
+    /// In a rolling upgrade, the old version, with which all members start.
+    pub previous: Option<Box<Self>>,
 }
 
 /// The position of a step: its log index, and whether it is a command. One entry can produce two
@@ -120,6 +140,8 @@ pub struct AppChecker {
     /// The number of completed client sessions. A session is one execution of the client code that
     /// the test supplies.
     sessions: AtomicU64,
+    /// For each node that has ever been upgraded, whether it still runs the new version.
+    upgrades: Mutex<BTreeMap<usize, bool>>,
 }
 
 /// The reference instance and its results.
@@ -157,12 +179,32 @@ impl AppChecker {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
             sessions: AtomicU64::new(0),
+            upgrades: Mutex::default(),
         }
     }
 
     /// Returns the description of the application.
     pub fn spec(&self) -> &AppSpec {
         &self.spec
+    }
+
+    /// Returns the description of the version that `node` runs.
+    pub fn spec_of(&self, node: usize) -> &AppSpec {
+        let is_upgraded = self.upgrades.lock().get(&node) == Some(&true);
+        self.spec.previous.as_deref().filter(|_| !is_upgraded).unwrap_or(&self.spec)
+    }
+
+    /// Selects the version for the next start of `node`.
+    pub fn set_upgraded(&self, node: usize, is_upgraded: bool) {
+        let mut upgrades = self.upgrades.lock();
+        if is_upgraded || upgrades.contains_key(&node) {
+            upgrades.insert(node, is_upgraded);
+        }
+    }
+
+    /// Returns the number of nodes that have ever been upgraded.
+    pub fn upgraded_count(&self) -> usize {
+        self.upgrades.lock().len()
     }
 
     /// Returns the next wakeup time of the reference instance.
@@ -200,17 +242,21 @@ impl AppChecker {
         let add_context = |error: String| format!("{error}, {}", self.describe(step));
         let outcome = execute(app, step).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
+        let expected_reply = match step {
+            Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
+            Step::Time(_) => Bytes::new(),
+        };
         // Replies that differ in their bytes still count as equal if they are displayed the same,
         // because the entries of equal maps may be encoded in different orders.
-        let [actual_reply, expected_reply] = [&outcome, &expected].map(|result| &result.reply);
+        let [actual_reply, expected_reply] = [&outcome.reply, &expected_reply];
         let display = self.spec.display;
         if actual_reply != expected_reply && display(actual_reply) != display(expected_reply) {
             let [actual_reply, expected_reply] =
                 [actual_reply, expected_reply].map(|reply| display(reply));
             return Err(add_context(format!(
                 "reply divergence: members replied {actual_reply} and {expected_reply} to the same \
-                 command; check for `HashMap` iteration order and for fields missing from \
-                 snapshots"
+                 command; check for `HashMap` iteration order, for fields missing from snapshots, \
+                 and for differences between versions"
             )));
         }
         self.compare_state(app, outcome.state, step.position()).map_err(add_context)?;

@@ -9,7 +9,7 @@ use crate::checks::Observation;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::observer::columns::LineKind;
-use crate::sim::plan::Action;
+use crate::sim::plan::{Action, CrashMode};
 use crate::sim::storage::log::DiskLatency;
 use crate::sim::world::World;
 
@@ -32,6 +32,10 @@ impl World {
             }
             Action::Boot(node) => self.ensure_running(*node),
             Action::Stop(node) => self.stop(*node),
+            Action::Upgrade(node) => self.restart_with_version(*node, /* is_upgraded */ true),
+            Action::RollBack(node) => {
+                self.restart_with_version(*node, /* is_upgraded */ false)
+            }
             Action::Pause(node, micros) => self.pause(*node, *micros),
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
             Action::Wipe(node) => self.wipe(*node),
@@ -94,6 +98,19 @@ impl World {
             self.executor.with_clock(Some(node), |clock, _| clock.advance_wall_time(advance));
         }
         self.fault_counts.lock().increment("wall clock advance");
+    }
+
+    /// Restarts a node with the new or the old version of the application.
+    fn restart_with_version(self: &Arc<Self>, node: usize, is_upgraded: bool) {
+        let Some(app_checker) = self.observer.app_checker.get() else { return };
+        if !is_upgraded && app_checker.upgraded_count() == self.nodes.len() {
+            return;
+        }
+        self.crash(node, CrashMode::Kill);
+        app_checker.set_upgraded(node, is_upgraded);
+        // Delay the start by 1 ms, so that the old process is dropped first.
+        let world = Arc::clone(self);
+        self.executor.schedule_after(1_000_000, move || world.ensure_running(node));
     }
 
     fn request_snapshot(&self, node: usize) {

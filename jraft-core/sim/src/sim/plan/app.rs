@@ -66,6 +66,38 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan
 }
 
+/// Generates the plan for `seed`, for a rolling upgrade. The upgrade does not wait for the other
+/// faults to end, so members are often down or lagging during it.
+pub fn upgrade_plan(seed: u64) -> Plan {
+    let mut plan = app_plan(seed);
+    let mut rng = SimRng::new(seed, "upgrade");
+    let first = rng.index(plan.nodes);
+    let mut steps: Vec<_> =
+        (0..plan.nodes).map(|offset| Action::Upgrade((first + offset) % plan.nodes)).collect();
+    if rng.chance(500) {
+        // Roll the first node back and upgrade it again, before the last node is upgraded.
+        let position = 1 + rng.index(plan.nodes - 1);
+        steps.splice(position..position, [Action::RollBack(first), Action::Upgrade(first)]);
+    }
+    let mut at = 300_000;
+    for action in steps {
+        at += rng.within(200_000, 500_000);
+        let node = action.nodes()[0];
+        if rng.chance(700) {
+            plan.events.push(Event { at: at - 150_000, action: Action::Snapshot(node) });
+        }
+        if rng.chance(500) {
+            let downtime = rng.within(5_000, 120_000);
+            plan.events.push(Event { at: at - downtime, action: Action::Stop(node) });
+        }
+        plan.events.push(Event { at, action });
+    }
+    // Leave time for the commands that require the new version.
+    plan.fault_ms = plan.fault_ms.max(at / 1000 + 1000);
+    plan.events.sort_by_key(|event| event.at);
+    plan
+}
+
 /// Returns options with frequent snapshots and no log retention. A restarted or lagging member
 /// therefore has to install a snapshot.
 fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {

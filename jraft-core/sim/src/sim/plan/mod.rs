@@ -104,6 +104,11 @@ pub enum Action {
     Disconnect(usize),
     /// Requests a membership change to these voters and learners.
     Members(Vec<usize>, Vec<usize>),
+    /// Kills the node if it is running, and starts it with the new version of the application.
+    Upgrade(usize),
+    /// Kills the node if it is running, and starts it with the old version of the application.
+    /// Skipped once every node has been upgraded, because the group may then require the new one.
+    RollBack(usize),
     /// Crashes all nodes at once.
     Blackout(CrashMode),
 }
@@ -273,6 +278,8 @@ impl Action {
             | Self::CrashAtOp(node, ..)
             | Self::Boot(node)
             | Self::Stop(node)
+            | Self::Upgrade(node)
+            | Self::RollBack(node)
             | Self::Pause(node, _)
             | Self::StallDisk(node, _)
             | Self::Isolate(node)

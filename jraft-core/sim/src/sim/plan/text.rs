@@ -43,6 +43,8 @@ impl fmt::Display for Action {
             Self::CrashAtOp(node, mode, nth) => write!(f, "crash-at-op {node} {mode} {nth}"),
             Self::Boot(node) => write!(f, "boot {node}"),
             Self::Stop(node) => write!(f, "stop {node}"),
+            Self::Upgrade(node) => write!(f, "upgrade {node}"),
+            Self::RollBack(node) => write!(f, "roll-back {node}"),
             Self::Pause(node, micros) => write!(f, "pause {node} {micros}"),
             Self::StallDisk(node, micros) => write!(f, "stall-disk {node} {micros}"),
             Self::Cut(from, to) => write!(f, "cut {from} {to}"),
@@ -189,6 +191,8 @@ impl FromStr for Action {
             }
             "boot" => Self::Boot(words.value()?),
             "stop" => Self::Stop(words.value()?),
+            "upgrade" => Self::Upgrade(words.value()?),
+            "roll-back" => Self::RollBack(words.value()?),
             "pause" => Self::Pause(words.value()?, words.value()?),
             "stall-disk" => Self::StallDisk(words.value()?, words.value()?),
             "cut" => Self::Cut(words.value()?, words.value()?),

@@ -19,6 +19,7 @@ use super::command::{Call, Command, Output};
 use super::history::History;
 use super::requests::{Attempt, RequestTracker};
 use crate::checks::linear::Completion;
+use crate::sim::app::checker::AppChecker;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
@@ -89,8 +90,8 @@ impl Client {
     }
 
     fn encode_command(&mut self, command: Command) -> Bytes {
-        let app_checker = self.observer.app_checker.get();
-        match app_checker.and_then(|app_checker| app_checker.spec().command_generator.as_ref()) {
+        let spec = self.observer.app_checker.get().map(|checker| checker.spec_of(self.target));
+        match spec.and_then(|spec| spec.command_generator.as_ref()) {
             Some(generate) => command.encode_with_app_command(&generate(&mut self.command_rng)),
             None => command.encode(self.load.payload),
         }
@@ -152,10 +153,10 @@ impl Client {
             return AttemptOutcome::Rejected;
         };
         let attempt = requests.begin(number, id, pid, executor.now());
-        let proposal = match id {
-            Some(id) => member.propose_once(id, command),
-            None => member.propose(command),
-        };
+        // If the command cannot be decoded, the leader or a state machine reports that.
+        let spec = self.observer.app_checker.get().map(AppChecker::spec);
+        let version = spec.and_then(|spec| (spec.required_version)(command).ok()).unwrap_or(1);
+        let proposal = member.propose_requiring_version(id, command, version);
         let (sender, outcome) = oneshot::channel();
         let (observer, history) = (Arc::clone(&self.observer), Arc::clone(&self.history));
         let task = async move {

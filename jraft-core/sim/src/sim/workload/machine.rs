@@ -16,7 +16,9 @@ use jraft_core::{
 use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
 use crate::checks::Observation;
 use crate::checks::record::Fingerprint;
-use crate::sim::app::checker::{AppChecker, AppState, AppUnderTest, Step, hash_bytes};
+use crate::sim::app::checker::{
+    AppChecker, AppState, AppUnderTest, RequiredVersionFn, Step, hash_bytes,
+};
 use crate::sim::app::sessions::ClientFn;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::panics::INJECTED_PANIC;
@@ -209,7 +211,8 @@ impl SimStateMachine {
         armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
     ) -> Self {
         *published_state.lock() = MachineState::default();
-        let app = observer.app_checker.get().map(|app_checker| (app_checker.spec().init)());
+        let app =
+            observer.app_checker.get().map(|app_checker| (app_checker.spec_of(pid.node).init)());
         Self {
             observer,
             pid,
@@ -221,9 +224,13 @@ impl SimStateMachine {
         }
     }
 
-    /// Returns the version of the application.
-    pub fn version(&self) -> u32 {
-        self.observer.app_checker.get().map_or(1, |app_checker| app_checker.spec().version)
+    /// Returns the version of this process's application, and the function that determines which
+    /// version a command requires.
+    pub fn versions(&self) -> (u32, RequiredVersionFn) {
+        match self.observer.app_checker.get().map(|checker| checker.spec_of(self.pid.node)) {
+            Some(spec) => (spec.version, spec.required_version),
+            None => (1, |_| Ok(1)),
+        }
     }
 
     /// Adds a line to the timeline.

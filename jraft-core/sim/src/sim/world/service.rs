@@ -28,8 +28,9 @@ impl Service {
         is_forwarding: bool,
     ) -> Result<Self, StartError> {
         if is_forwarding {
-            let (version, client_fn) = (machine.version(), machine.client_fn());
-            let service = builder.start_with_version(machine, version).await?;
+            let ((version, required_version), client_fn) =
+                (machine.versions(), machine.client_fn());
+            let service = builder.start_with_version(machine, version, required_version).await?;
             return Ok(Self::Forwarding(service, client_fn));
         }
         builder.start(machine).await.map(Self::Plain)

@@ -204,8 +204,8 @@ impl NodeState {
     /// Returns whether the `added` voters have applied what was committed when the change began.
     /// Fails if one of them has halted, or if all voters of the new configuration have.
     ///
-    /// A halted leader skips this check. Its group already rejects commands, and must remain able to
-    /// replace a lost member.
+    /// A halted leader skips this check. Its group already rejects commands, and must remain able
+    /// to replace a lost member.
     fn have_new_voters_applied_log(
         &self,
         leadership: &Leadership,
@@ -227,7 +227,10 @@ impl NodeState {
         if let Some(reason) = if are_all_halted { voters } else { added }.iter().find_map(halt) {
             return Err(reason);
         }
-        let is_behind = |peer: &PeerId| matches!(progress(peer), Some(ApplyProgress::Applied(index)) if *index < change.apply_target);
+        let is_behind = |peer: &PeerId| match progress(peer) {
+            Some(ApplyProgress::Applied(index)) => *index < change.apply_target,
+            _ => false,
+        };
         Ok(!added.iter().any(is_behind))
     }
 

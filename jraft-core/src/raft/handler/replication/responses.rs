@@ -45,12 +45,6 @@ impl Leadership {
         let is_current_term = response.is_some();
         if let Some(response) = response {
             replicator.on_response(step);
-            // Only a heartbeat response reports a halt, so no other response may replace its report.
-            if matches!(sent.kind, RequestKind::Heartbeat { .. })
-                || replicator.state_machine == ApplyProgress::Unknown
-            {
-                replicator.state_machine = response.state_machine.clone();
-            }
             if !is_awaiting_readmission(replicator) {
                 replicator.contact.record_leadership_confirmation(sent.at, response.incarnation);
                 if self.outbound.lease.is_some_and(|lease| lease.number == response.lease) {
@@ -106,6 +100,16 @@ impl Leadership {
                 }
             }
             _ => None,
+        }
+    }
+
+    /// Stores the progress of the peer's state machine. Only a heartbeat response can report a
+    /// halt, so other responses count only until the peer has reported any progress.
+    fn record_apply_progress(&mut self, sent: &SentRequest, response: &AppendEntriesResponse) {
+        let Some(replicator) = self.replicators.get_mut(&sent.peer) else { return };
+        let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });
+        if is_heartbeat || replicator.state_machine == ApplyProgress::Unknown {
+            replicator.state_machine = response.state_machine.clone();
         }
     }
 
@@ -267,6 +271,11 @@ impl NodeState {
             self.record_heartbeat_report(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };
+        if let Ok(response) = &result
+            && response.state_machine != ApplyProgress::Unknown
+        {
+            leadership.record_apply_progress(sent, response);
+        }
         let match_index = leadership.on_response(sent, result, &self.log, step);
         if let Some(last) = match_index.filter(|_| counts_toward_quorum) {
             self.acknowledge(last, &sent.peer, step);
