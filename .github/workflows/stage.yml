@@ -53,6 +53,7 @@ jobs:
           case $STAGE in
             actionlint)
               GOBIN=~/.cargo/bin go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+            clocks) packages libfaketime ;;
             coverage) crate cargo-llvm-cov ;;
             deny) crate cargo-deny ;;
             faults) packages e2fsprogs iproute2 iputils-ping nftables util-linux ;;

@@ -179,6 +179,14 @@ groups:
       summary: "{{ $labels.node }} of group {{ $labels.group }} is not ready, although other members are."
       description: "Its `/readyz` shows the failing check."
 
+  - alert: JraftClockOffset
+    expr: abs(jraft_wall_clock_offset_seconds) > 10
+    for: 10m
+    labels: {severity: ticket}
+    annotations:
+      summary: "The wall clock of {{ $labels.node }} differs from the time of group {{ $labels.group }} by {{ $value | humanizeDuration }}."
+      description: "Locks still last as long as requested. See 'Wrong clocks' in docs/operations.md before you restart several members at once."
+
   - alert: JraftProposalsRejected
     expr: sum by (group, node) (rate(jraft_proposals_rejected_total{reason=~"busy|log_full"}[5m])) > 0
     for: 10m

@@ -70,6 +70,19 @@ tests:
     eval_time: 25m
     exp_samples: [{labels: '{alertname="JraftMemberNotReady"}', value: 1}]
 
+- name: wrong clock
+  interval: 30s
+  input_series:
+  - {series: 'jraft_wall_clock_offset_seconds{group="orders",node="a"}', values: '0x10 -60x30'}
+  - {series: 'jraft_wall_clock_offset_seconds{group="orders",node="b"}', values: '9x40'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 14m
+    exp_samples: []
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 17m
+    exp_samples: [{labels: '{alertname="JraftClockOffset"}', value: 1}]
+
 - name: state divergence
   interval: 30s
   input_series:

@@ -39,6 +39,10 @@ pub struct NodeReport {
     pub app_version: u32,
     /// The node's wall clock, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
+    /// The node's estimate of the [group time](crate::GroupTime) at the moment of `wall_ms`. `None`
+    /// if the node has not received it yet, or if the group has no group time.
+    #[serde(default)]
+    pub group_time_ms: Option<u64>,
     /// Time since the node started.
     pub uptime_ms: u64,
     /// Time since the known leader last changed, including a change to no leader.
@@ -79,6 +83,7 @@ impl NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             app_version: 0,
             wall_ms: 0,
+            group_time_ms: None,
             uptime_ms: 0,
             leader_age_ms: 0,
             leader_last_contact_ms: None,

@@ -7,6 +7,7 @@ mod cli_service;
 mod conformance;
 mod flight_recorder;
 mod fsm_stall;
+mod group_time;
 mod halt;
 mod health;
 mod lifetimes;

@@ -108,6 +108,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }
 

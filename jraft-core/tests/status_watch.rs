@@ -69,6 +69,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }
 

@@ -141,6 +141,14 @@ async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Respon
     Ok("free\n".to_owned())
 }
 
+/// A rolling restart waits for this before it stops the next member.
+async fn readiness(locks: LocksHandle) -> Response {
+    match locks.node().report().checks.into_iter().find_map(|check| check.problem) {
+        Some(problem) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n"))),
+        None => Ok("ready\n".to_owned()),
+    }
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let [_, http, me, peers, data] =
@@ -151,6 +159,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/locks/{name}/{owner}/{seconds}", routing::put(acquire))
         .route("/locks/{name}/{owner}", routing::delete(release))
         .route("/free/{name}", routing::get(wait_until_free))
+        .route("/readyz", routing::get(readiness))
         .with_state(service.handle().clone());
     let listener = tokio::net::TcpListener::bind(&http).await?;
     println!("listening on http://{http}");

@@ -27,6 +27,7 @@ const MAX_CONTENT: usize = 1000;
 const REPORT: MemberReport = MemberReport {
     versions: SupportedVersions { protocol_version: 2, app_version: 300 },
     wall_ms: 1_800_000_000_000,
+    group_time: Some(TimeEstimate { term: Term(6), micros: 1_800_000_000_000_123 }),
     halted_at: Some(LogIndex(4711)),
     // The hash of the applied entries with indexes in `(after, last]`.
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
@@ -121,6 +122,28 @@ fn requests_with_entries_omit_supported_versions() {
 }
 
 #[test]
+fn heartbeats_and_probes_carry_group_time() {
+    for kind in [AppendKind::Heartbeat, AppendKind::Probe] {
+        for group_time_us in [None, Some(0), Some(1_800_000_000_000_123)] {
+            let RaftRequest::AppendEntries(request) = append(5, 0) else { unreachable!() };
+            let request = AppendEntriesRequest { kind, group_time_us, ..request };
+            let bytes = encode_request(&RaftRequest::AppendEntries(request), 0).to_frame(1, 1);
+            let Ok(Some(Frame::Request(frame))) = decode(Accepts::Requests, MAX_CONTENT, &bytes)
+            else {
+                panic!("expected a request")
+            };
+            // The generated decoder checks the hand-written encoder against the schema.
+            let message = jraft_spi::pb::AppendEntriesRequest::decode(&frame.content[..]).unwrap();
+            assert_eq!(message.group_time_us, group_time_us);
+            let decoded =
+                decode_request(Class::AppendEntriesRequest, &frame.header, &frame.content);
+            let Ok(RaftRequest::AppendEntries(decoded)) = decoded else { panic!("{decoded:?}") };
+            assert_eq!((decoded.kind, decoded.group_time_us), (kind, group_time_us));
+        }
+    }
+}
+
+#[test]
 fn heartbeat_responses_carry_member_report() {
     let (default_content, decoded_default) = round_trip_response(MemberReport::default());
     assert_eq!(
@@ -149,6 +172,7 @@ fn clamps_out_of_range_values() {
     let extreme_report = MemberReport {
         versions: SupportedVersions { protocol_version: 0, app_version: u32::MAX },
         wall_ms: u64::MAX,
+        group_time: None,
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
         is_unready: false,

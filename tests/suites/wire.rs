@@ -170,6 +170,7 @@ fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]])
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }
 
@@ -479,5 +480,6 @@ fn append_first_entry() -> RaftRequest {
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }

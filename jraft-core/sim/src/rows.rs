@@ -222,7 +222,7 @@ fn describe_action(action: &Action) -> (RowKind, String) {
         }
         Action::AdvanceToWakeup => (
             RowKind::Milestone,
-            "all wall clocks jump to the application's next wakeup, or by an hour".to_owned(),
+            "the time jumps to the application's next wakeup, or by an hour".to_owned(),
         ),
         _ => (RowKind::Fault, format!("fault: {action}")),
     }

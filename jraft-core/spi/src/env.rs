@@ -69,8 +69,8 @@ pub trait Clock: Send + Sync + 'static {
     fn now(&self) -> MonoTime;
     /// Returns the current wall-clock time.
     ///
-    /// It is used for logging, for message timestamps, and to compute the *group time*: the median
-    /// of the voters' clocks. No decision depends on the local wall clock alone.
+    /// It is used for logging, for message timestamps, and to initialize and slowly correct the
+    /// *group time*, the clock that the members of a group share.
     fn wall(&self) -> SystemTime;
     /// Returns a future that completes at or shortly after `deadline`. It completes earlier only if
     /// the event loop has stopped.

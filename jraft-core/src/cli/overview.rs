@@ -17,11 +17,6 @@ use super::members::{MemberState, MemberStatus, confirmed_leader, position_in_co
 use super::split_brain::is_in_other_group;
 use crate::report::{NodeReport, PeerReport, spare_voters};
 
-/// The maximum tolerated difference between a member's clock and the median of all members' clocks.
-/// The members' reports are not created at the same instant, so this must exceed the time needed to
-/// collect them.
-const MAX_CLOCK_SKEW_SECS: i64 = 10;
-
 const OTHER_GROUP_WARNING: &str = "writes to one group are missing from the other; \
     see \"Split brain\" in docs/operations.md";
 
@@ -161,10 +156,8 @@ impl Overview {
         statuses.sort_by_key(|member| {
             (conf.map(|conf| position_in_conf(conf, &member.peer)), &member.peer)
         });
-        let clocks = statuses.iter().filter_map(|member| Some(member.report.as_ref()?.wall_ms));
-        let median_clock_ms = median_clock(clocks.collect());
         let mut members: Vec<_> =
-            statuses.iter().map(|member| MemberRow::new(member, leader, median_clock_ms)).collect();
+            statuses.iter().map(|member| MemberRow::new(member, leader)).collect();
         // Omit unreachable non-members: `statuses` may still include a node that was removed and
         // then stopped.
         members.retain(|row| row.reachable || row.kind != Membership::NonMember);
@@ -187,11 +180,7 @@ impl Overview {
 }
 
 impl MemberRow {
-    fn new(
-        member: &MemberStatus,
-        leader: Option<&MemberStatus>,
-        median_clock_ms: Option<u64>,
-    ) -> Self {
+    fn new(member: &MemberStatus, leader: Option<&MemberStatus>) -> Self {
         let peer = member.peer.to_string();
         let (report, status) = (member.report.as_deref(), member.status());
         let progress = leader.and_then(|leader| peer_report(member, leader));
@@ -205,7 +194,7 @@ impl MemberRow {
             MemberState::Unreachable(_) => MemberRole::Unreachable,
             MemberState::Rejected(_) => MemberRole::Rejected,
         };
-        let mut warnings = warnings(member, median_clock_ms);
+        let mut warnings = warnings(member);
         if kind == Membership::OtherGroup {
             warnings.push(OTHER_GROUP_WARNING.to_owned());
         }
@@ -284,7 +273,7 @@ fn health_problem<'a>(
         .or_else(|| member.report.as_ref()?.checks.iter().find_map(|check| check.problem.as_ref()))
 }
 
-fn warnings(member: &MemberStatus, median_clock_ms: Option<u64>) -> Vec<String> {
+fn warnings(member: &MemberStatus) -> Vec<String> {
     let mut warnings = Vec::new();
     if let MemberState::NotFound(error)
     | MemberState::Unreachable(error)
@@ -297,29 +286,8 @@ fn warnings(member: &MemberStatus, median_clock_ms: Option<u64>) -> Vec<String> 
     }
     if let Some(report) = &member.report {
         warnings.extend(report.warnings.iter().cloned());
-        warnings.extend(
-            median_clock_ms
-                .and_then(|median_clock_ms| clock_warning(report.wall_ms, median_clock_ms)),
-        );
     }
     warnings
-}
-
-/// Returns the median of the clocks, or `None` for fewer than three, which is too few to identify a
-/// wrong clock.
-fn median_clock(mut clocks_ms: Vec<u64>) -> Option<u64> {
-    clocks_ms.sort_unstable();
-    (clocks_ms.len() > 2).then(|| clocks_ms[clocks_ms.len() / 2])
-}
-
-/// Returns a warning if a clock is far from the median. One wrong clock is harmless, because the
-/// group time that state machines see is the median of the members' clocks. It should still be
-/// fixed before a second clock drifts.
-fn clock_warning(clock_ms: u64, median_clock_ms: u64) -> Option<String> {
-    let skew = clock_ms.wrapping_sub(median_clock_ms).cast_signed() / 1000;
-    let direction = if skew < 0 { "slow" } else { "fast" };
-    (skew.abs() > MAX_CLOCK_SKEW_SECS)
-        .then(|| format!("clock is {} s {direction} relative to the other members", skew.abs()))
 }
 
 fn reachability_summary(rows: &[MemberRow]) -> String {
@@ -444,7 +412,6 @@ mod tests {
         report.status.cluster_id = ClusterId { current: cluster_id, parent: 0 };
         report.status.leader = Some(leader.parse().unwrap());
         report.status.conf = "a:1,b:1,c:1".parse().unwrap();
-        report.wall_ms = 1_000_000;
         MemberStatus::from_report(peer.parse().unwrap(), report)
     }
 
@@ -533,24 +500,5 @@ mod tests {
         let describe = |row: &MemberRow| row.describe_lag(|lag| lag.to_string());
         let lags: Vec<_> = assess(&statuses).members.iter().map(describe).collect();
         assert_eq!(lags, [None, Some("7".to_owned()), Some("unknown".to_owned())]);
-    }
-
-    #[test]
-    fn clock_far_from_median_is_unhealthy() {
-        let with_clock = |wall_ms| {
-            let mut statuses = healthy_statuses();
-            statuses[1].report.as_mut().unwrap().wall_ms = wall_ms;
-            statuses
-        };
-        assert!(unhealthy(&with_clock(1_009_000)).is_empty());
-        for (wall_ms, warning) in [(1_060_000, "is 60 s fast"), (970_000, "is 30 s slow")] {
-            let statuses = with_clock(wall_ms);
-            assert_eq!(unhealthy(&statuses), ["b:1"]);
-            assert!(assess(&statuses).members[1].warnings[0].contains(warning));
-            assert!(
-                unhealthy(&statuses[..2]).is_empty(),
-                "two clocks must be too few for a warning"
-            );
-        }
     }
 }

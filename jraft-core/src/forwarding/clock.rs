@@ -1,16 +1,17 @@
-//! Writes the *group time*, the median of the voters' wall clocks, to the log, and wakes the state
-//! machine at its `wake_at` time.
+//! Writes the *group time* to the log, and wakes the state machine at its `wake_at` time. The Raft
+//! core maintains that time; see `raft::handler::membership::group_time`.
 //!
 //! State machines must be deterministic and cannot read a clock. Instead, the leader adds a
-//! timestamp to a command, at most once per [`TICK_INTERVAL`]. The *alarm* is the time returned by
-//! `wake_at`. If the alarm is due and no command has delivered a timestamp to trigger it, the
-//! leader appends a *tick*: an entry that contains only a timestamp.
+//! timestamp to every command. Concurrent commands can reach the log out of timestamp order, so the
+//! state machine takes the maximum.
+//!
+//! The *alarm* is the time returned by `wake_at`. If the alarm is due and no command has delivered
+//! a timestamp to trigger it, the leader appends a *tick*: an entry that contains only a timestamp.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_spi::env::MonoTime;
 
 use super::envelope;
 use crate::closure::Outcome;
@@ -18,7 +19,7 @@ use crate::fsm::GroupTime;
 use crate::node::Node;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The minimum interval between timestamps. Also the maximum delay before the leader notices that
+/// The minimum interval between ticks. Also the maximum delay before the leader notices that
 /// the alarm has moved earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
@@ -30,8 +31,6 @@ const NO_ALARM: u64 = u64::MAX;
 /// The leader's timestamp and alarm state.
 #[derive(Debug)]
 pub(super) struct LeaderClock {
-    /// When this leader last added a timestamp, in nanoseconds of its monotonic clock.
-    last_timestamp_at: AtomicU64,
     /// The group time at which the state machine wants to be woken.
     alarm: AtomicU64,
     /// Whether a task is waiting for the alarm.
@@ -45,7 +44,6 @@ pub(super) struct LeaderClock {
 impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
-            last_timestamp_at: AtomicU64::new(0),
             alarm: AtomicU64::new(NO_ALARM),
             has_alarm_task: AtomicBool::new(false),
             is_protocol_version_recorded: AtomicBool::new(false),
@@ -72,37 +70,25 @@ impl LeaderClock {
             || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
     }
 
-    /// Returns the group time if this node is leader, has clock readings from a quorum, and all
-    /// members support timestamps.
+    /// Returns the timestamp for a new entry. Returns `None` if this node does not know the group
+    /// time, or if some member does not support timestamps.
     pub(super) fn group_time(&self, node: &Node) -> Option<GroupTime> {
-        let time = GroupTime(node.inner().group_time_ms());
-        (time != GroupTime(0) && self.all_members_support_current_protocol(node)).then_some(time)
+        node.inner().group_time().filter(|_| self.all_members_support_current_protocol(node))
     }
 
-    /// Adds a timestamp to `command` if one is due. Called on the leader.
-    pub(super) fn add_timestamp_if_due(&self, node: &Node, command: Bytes) -> Bytes {
-        let now = node.inner().env.clock.now();
-        if self.has_recent_timestamp(now) {
-            return command;
+    /// Returns a copy of `command` with a timestamp, if it can have one. Called on the leader.
+    pub(super) fn add_timestamp(&self, node: &Node, command: Bytes) -> Bytes {
+        match self.group_time(node) {
+            Some(time) => envelope::with_time(&command, time).into(),
+            None => command,
         }
-        let Some(time) = self.group_time(node) else { return command };
-        self.last_timestamp_at.store(now.as_nanos(), Ordering::Relaxed);
-        envelope::with_time(&command, time).into()
     }
 
-    fn has_recent_timestamp(&self, now: MonoTime) -> bool {
-        let last_timestamp_at =
-            MonoTime::from_nanos(self.last_timestamp_at.load(Ordering::Relaxed));
-        last_timestamp_at != MonoTime::ZERO && now.since(last_timestamp_at) < TICK_INTERVAL
-    }
-
-    /// Returns whether the next command needs a timestamp, but this leader does not know the group
-    /// time. The command would then be applied with a stale time. This runs for every command, so
-    /// the cheapest check comes first.
+    /// Returns whether commands need a timestamp, but this leader does not know the group time. A
+    /// command would then be applied with a stale time.
     pub(super) fn needs_timestamp_but_lacks_time(&self, node: &Node) -> bool {
-        !self.has_recent_timestamp(node.inner().env.clock.now())
+        node.inner().view.group_clock_offset().is_none()
             && self.all_members_support_current_protocol(node)
-            && self.group_time(node).is_none()
     }
 
     /// Sets or clears the alarm. Returns `true` if the caller should call

@@ -2,7 +2,7 @@
 //! followers forward proposals to the leader.
 //!
 //! - An *envelope* is the header in front of each body.
-//! - The *group time* is the wall clock time that the leader writes to the log, so that all members
+//! - The *group time* is the time that the leader writes to the log, so that all members
 //!   see the same value.
 //! - A *fence* is an entry with which a member (the *sender*) invalidates the commands that it has
 //!   forwarded and that are still in flight.
@@ -20,7 +20,7 @@
 //! Integers are big-endian.
 //! ```
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use jraft_spi::Term;
 use jraft_spi::message::SupportedVersions;
 
@@ -38,6 +38,8 @@ const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
 const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
+/// The offset at which the timestamp ends, in an envelope that has one.
+const TIME_END: usize = 10;
 /// The kind byte of a control entry that only carries the group time.
 const TICK: u8 = 0;
 const HASH_CHECK: u8 = 3;
@@ -163,8 +165,38 @@ fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
     Some(ForwardId { origin, number: take_u64(bytes)? })
 }
 
-/// Returns an envelope header, to which the caller appends the command.
-pub(crate) fn header(request_id: Option<RequestId>) -> Vec<u8> {
+/// Returns an envelope header with a placeholder for the timestamp, to which the caller appends the
+/// command. Before the command is submitted, [`set_time`] must fill in the placeholder or
+/// [`without_time`] must remove it. Neither copies the command.
+pub(crate) fn proposal_header(request_id: Option<RequestId>) -> Vec<u8> {
+    let mut prefix = [0; TIME_END];
+    prefix[..2].copy_from_slice(&[ENCODING_VERSION, TIME]);
+    let Some(id) = request_id else { return prefix.to_vec() };
+    prefix[1] |= REQUEST_ID;
+    [&prefix[..], &id.to_bytes()].concat()
+}
+
+/// Overwrites the timestamp of a command that has one.
+pub(super) fn set_time(command: &mut [u8], time: GroupTime) {
+    command[2..TIME_END].copy_from_slice(&time.0.to_be_bytes());
+}
+
+/// Removes the timestamp of a command, if it has one.
+pub(super) fn without_time(mut command: Vec<u8>) -> Bytes {
+    let flags = command[1];
+    if flags & TIME == 0 {
+        return command.into();
+    }
+    let start = TIME_END - 2;
+    command[start..TIME_END].copy_from_slice(&[ENCODING_VERSION, flags & !TIME]);
+    let mut command = Bytes::from(command);
+    command.advance(start);
+    command
+}
+
+/// Returns an envelope header without a timestamp.
+#[cfg(any(test, fuzzing))]
+pub(super) fn header(request_id: Option<RequestId>) -> Vec<u8> {
     match request_id {
         None => vec![ENCODING_VERSION, 0],
         Some(id) => [&[ENCODING_VERSION, REQUEST_ID][..], &id.to_bytes()].concat(),
@@ -282,6 +314,18 @@ mod tests {
         // Any input that ends before the start of the body is invalid.
         for len in 0..start {
             assert!(Envelope::decode(&encoded[..len]).is_err(), "{len}");
+        }
+    }
+
+    #[test]
+    fn timestamp_placeholder_is_filled_in_or_removed() {
+        for id in [None, Some(request_id())] {
+            let plain = [header(id), b"body".to_vec()].concat();
+            let mut command = [proposal_header(id), b"body".to_vec()].concat();
+            set_time(&mut command, GroupTime(9));
+            assert_eq!(command, with_time(&plain, GroupTime(9)));
+            assert_eq!(without_time(command), plain);
+            assert_eq!(without_time(plain.clone()), plain);
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) fn request_name(group: &GroupId, peer: &PeerId) -> String {
 
 /// Serves forwarded requests on the leader.
 pub(super) struct ForwardProcessor {
-    name: String,
+    name: Arc<str>,
     member: Member,
     fences: Fences,
 }
@@ -62,7 +62,7 @@ struct ValidatedRequest {
 
 impl ForwardProcessor {
     pub(super) fn new(member: Member) -> Self {
-        let name = request_name(member.node.group(), member.node.id());
+        let name = request_name(member.node.group(), member.node.id()).into();
         Self { name, member, fences: Fences::default() }
     }
 
@@ -133,9 +133,9 @@ impl ForwardProcessor {
         let payload = if is_fence {
             payload
         } else {
-            self.member.forwarding.clock.add_timestamp_if_due(&self.member.node, payload)
+            self.member.forwarding.clock.add_timestamp(&self.member.node, payload)
         };
-        let name = self.name.clone();
+        let name = Arc::clone(&self.name);
         let done =
             Done::new(move |outcome| respond(&name, reply, &CommandResult::from_outcome(outcome)));
         let task = Task::new(payload).expected_term(term).with_done(done);
@@ -238,7 +238,7 @@ impl Forwarder<'_> {
             if let Err(error) = self.requirements.check(self.member) {
                 return CommandResult::Rejected(error);
             }
-            let command = forwarding.clock.add_timestamp_if_due(node, self.command.clone());
+            let command = forwarding.clock.add_timestamp(node, self.command.clone());
             return CommandResult::from_outcome(node.submit(command).await);
         }
         let mut in_flight = forwarding.tracker.register(term);

@@ -97,12 +97,12 @@ impl RawHandle {
     }
 
     fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> RawProposal {
-        let mut bytes = envelope::header(id);
+        let mut bytes = envelope::proposal_header(id);
         bytes.extend_from_slice(command);
         RawProposal::new(self.submit_encoded(id, bytes, version))
     }
 
-    /// Generates a request ID from this member's wall clock.
+    /// Generates a request ID from this member's estimate of the group time.
     pub fn new_request_id(&self) -> RequestId {
         self.member.new_request_id()
     }
@@ -113,7 +113,7 @@ impl RawHandle {
         self.member.forwarding.recorded_app_version()
     }
 
-    /// Submits a command that already starts with its `envelope` header. `id` is the request ID in
+    /// Submits a command that already starts with a `proposal_header`. `id` is the request ID in
     /// that header, and `version` is the application version that the command requires.
     pub(crate) fn submit_encoded(
         &self,
@@ -124,10 +124,15 @@ impl RawHandle {
         #[cfg(feature = "sim")]
         if let Some(interceptor) = &self.interceptor {
             let (reply_future, callback) = ReplyFuture::intercepted(self.member.clone());
-            interceptor.propose(id, &command[envelope::header(id).len()..], version, callback);
+            interceptor.propose(
+                id,
+                &command[envelope::proposal_header(id).len()..],
+                version,
+                callback,
+            );
             return reply_future;
         }
-        ReplyFuture::start(self.member.clone(), command.into(), Requirements::new(version, id))
+        ReplyFuture::start(self.member.clone(), command, Requirements::new(version, id))
     }
 
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
@@ -146,6 +151,12 @@ impl RawHandle {
     #[must_use]
     pub fn with_interceptor(&self, interceptor: Arc<dyn ClientInterceptor>) -> Self {
         Self { member: self.member.clone(), interceptor: Some(interceptor) }
+    }
+
+    /// Moves this member's estimate of the group time forward to `time`, if it has an estimate.
+    pub fn advance_group_time(&self, time: crate::GroupTime) {
+        // No node is leader in term 0, so this report has no other effect.
+        self.member.node.inner().report_log_time(jraft_spi::Term::ZERO, time);
     }
 
     /// Proposes a command that requires application version `version`. Behaves like

@@ -102,8 +102,8 @@ impl EnvelopeMachine {
             self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
         };
         // These reasons appear in the hash check report, where "it" is this member.
-        if !self.forwarding.is_near_wall_clock(self.time) {
-            return mark_unavailable("it applied the entry too late, or its clock is wrong");
+        if !self.forwarding.is_recent(self.time) {
+            return mark_unavailable("it applied the entry too late");
         }
         let encode = || self.inner.on_snapshot_save();
         let Some(save) = self.forwarding.measure_snapshot_encoding(encode) else {
@@ -116,15 +116,15 @@ impl EnvelopeMachine {
     }
 
     /// Collects the next batch of commands, and adds their request IDs to the dedup table. The
-    /// batch ends before any entry that is not a command, is a duplicate, or carries a new
-    /// timestamp.
+    /// batch ends before any entry that is not a command, is a duplicate, or advances the group
+    /// time.
     fn gather_batch(&mut self, entries: &[LogEntry]) {
         self.envelopes.clear();
         self.offsets.clear();
         for entry in entries {
             let Ok(envelope) = Envelope::decode(&entry.data) else { return };
             let Content::Command(start) = envelope.content else { return };
-            if envelope.time.is_some() && !self.offsets.is_empty() {
+            if envelope.time > Some(self.time) {
                 return;
             }
             if let Some(request) = envelope.request_id {
@@ -290,6 +290,7 @@ impl StateMachine for EnvelopeMachine {
         self.set_alarm();
         // `member()` is `None` only during startup, before the node is attached to this state.
         if let Some(member) = self.forwarding.member() {
+            member.node.inner().report_log_time(term, self.time);
             if self.forwarding.app_info.periodic_hash_check {
                 spawn_periodic_check(member.clone(), term);
             }

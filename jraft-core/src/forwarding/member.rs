@@ -2,7 +2,7 @@
 //! application's handles (`AppHandle` and `RawHandle`) and with the processors of incoming
 //! requests.
 //!
-//! *Group time* is the wall-clock time that the leader writes into log entries, so every member
+//! *Group time* is the time that the leader writes into log entries, so every member
 //! sees the same time when it applies an entry. In a *hash check*, all members hash their state at
 //! the same log index, and the leader compares the hashes.
 
@@ -134,14 +134,10 @@ impl ForwardingState {
         node.map(|node| Member { node, forwarding: Arc::clone(self) })
     }
 
-    /// Returns whether `time`, the group time of an applied entry, is close to the wall clock. If
-    /// the two are far apart, this member is probably replaying old entries.
-    pub(super) fn is_near_wall_clock(&self, time: GroupTime) -> bool {
-        let node = self.node.lock().clone();
-        node.is_some_and(|node| {
-            let now = GroupTime::from(node.inner().env.clock.wall());
-            (now - time).max(time - now) < MAX_HASH_CHECK_AGE
-        })
+    /// Returns whether `time`, the group time of an applied entry, is close to the current group
+    /// time. If it is not, this member is replaying old entries.
+    pub(super) fn is_recent(self: &Arc<Self>, time: GroupTime) -> bool {
+        self.member().is_some_and(|member| member.estimated_time() - time < MAX_HASH_CHECK_AGE)
     }
 
     /// On a follower, forgets any divergence that the previous hash check found. Called when a new
@@ -188,14 +184,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn wall_time(&self) -> GroupTime {
-        self.node.inner().env.clock.wall().into()
-    }
-
     /// Returns this member's estimate of the current group time, or its wall clock time if it has
     /// no estimate yet.
     pub(super) fn estimated_time(&self) -> GroupTime {
-        self.forwarding.clock.group_time(&self.node).unwrap_or_else(|| self.wall_time())
+        let node = self.node.inner();
+        node.group_time().unwrap_or_else(|| node.env.clock.wall().into())
     }
 
     /// Generates a request ID from this member's estimate of the group time, its origin and a

@@ -51,7 +51,7 @@ mod watch;
 #[cfg(feature = "app")]
 pub(crate) use self::command_result::AppliedReply;
 #[cfg(feature = "app")]
-pub(crate) use self::envelope::header as envelope_header;
+pub(crate) use self::envelope::proposal_header as envelope_header;
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};

@@ -11,6 +11,7 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::command_result::{AppliedReply, CommandResult};
+use super::envelope;
 use super::forward::forward_with_retry;
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
@@ -50,7 +51,7 @@ impl Future for RawProposal {
     }
 }
 
-/// The future of a command that is already wrapped in its [`envelope`](super::envelope), the header
+/// The future of a command that is already wrapped in its [`envelope`], the header
 /// that this library adds. The command is either submitted to the local node or forwarded to the
 /// leader.
 pub(crate) struct ReplyFuture {
@@ -84,15 +85,22 @@ impl fmt::Debug for ReplyFuture {
 }
 
 impl ReplyFuture {
-    pub(super) fn start(member: Member, command: Bytes, requirements: Requirements) -> Self {
+    /// Submits `command`, which must start with an [`envelope::proposal_header`].
+    pub(super) fn start(member: Member, mut command: Vec<u8>, requirements: Requirements) -> Self {
         let node = &member.node;
         let state = if let Err(error) = node.inner().check_size(&command) {
             State::Rejected(error)
         } else if node.is_leader() && requirements.check(&member).is_ok() {
-            let timestamped = member.forwarding.clock.add_timestamp_if_due(node, command.clone());
-            State::Local(node.submit(timestamped), command)
+            let command = match member.forwarding.clock.group_time(node) {
+                Some(time) => {
+                    envelope::set_time(&mut command, time);
+                    command.into()
+                }
+                None => envelope::without_time(command),
+            };
+            State::Local(node.submit(Bytes::clone(&command)), command)
         } else {
-            State::Remote(spawn_forwarding(&member, command, requirements))
+            State::Remote(spawn_forwarding(&member, envelope::without_time(command), requirements))
         };
         Self { state, requirements, member }
     }
@@ -156,7 +164,7 @@ impl Future for ReplyFuture {
                             return Poll::Ready(Err(ProposeError::Rejected(error)));
                         }
                         Outcome::Rejected(_) => {
-                            let command = command.clone();
+                            let command = envelope::without_time(command.to_vec());
                             this.state = State::Remote(spawn_forwarding(
                                 &this.member,
                                 command,

@@ -57,7 +57,8 @@ impl Requirements {
     pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
         let node_impl = leader.node.inner();
         let clock = &leader.forwarding.clock;
-        if let Some((id, now)) = self.request_id.zip(clock.group_time(&leader.node))
+        if let Some(id) = self.request_id
+            && let Some(now) = clock.group_time(&leader.node)
             && id.created_at() - now > MAX_ID_CLOCK_SKEW
         {
             return Err(Status::new(RaftError::EINVAL, id.describe_lead(now)));

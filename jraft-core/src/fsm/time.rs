@@ -11,9 +11,9 @@ use crate::report::in_millis;
 
 /// A timestamp that all members of a group agree on, in milliseconds since the Unix epoch.
 ///
-/// The leader writes the group time to the log, at most once every 100 ms. The value is the median
-/// of the voters' clocks, so a single wrong clock does not affect it. The group time never
-/// decreases, and does not advance without a leader.
+/// The leader writes the group time into every command. It advances at the rate of real time,
+/// whatever the wall clocks show, and never decreases. The [guide](crate::guide::time) describes
+/// its relation to the wall clocks.
 ///
 /// Only groups whose members forward proposals to the leader, such as those that run an
 /// [`App`](crate::App), maintain a group time. In a group started with

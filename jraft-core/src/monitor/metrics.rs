@@ -95,6 +95,14 @@ pub(super) const METRICS: &[Metric] = &[
         Gauge(|report| report.leader_last_contact_ms.map_or(0.0, seconds)),
     ),
     metric(
+        "wall_clock_offset_seconds",
+        "Wall clock minus the group time. NaN if this node has no group time",
+        Gauge(|report| {
+            let offset = |time_ms| (report.wall_ms as f64 - time_ms as f64) / 1000.0;
+            report.group_time_ms.map_or(f64::NAN, offset)
+        }),
+    ),
+    metric(
         "elections_total",
         "Total number of elections in which this node campaigned, by `result`",
         Counters("result", |report| {

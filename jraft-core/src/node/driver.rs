@@ -144,6 +144,7 @@ impl NodeDriver {
         let mut step =
             Step { now: self.node.env.clock.now(), effects: mem::take(&mut self.effects) };
         self.last_step_at = step.now;
+        state.record_wall_clock(step.now, || self.node.env.wall_ms());
         change(&mut state, &mut step);
         self.effects = step.effects;
         #[cfg(feature = "sim")]

@@ -1,18 +1,23 @@
 //! Thread-safe access to the cluster version (the versions that all members support) and the group
-//! time (a wall-clock time derived from the voters' clocks).
+//! time (the clock that the members share).
 //!
 //! The *protocol version* identifies this library's formats for payloads, snapshots and RPCs. The
 //! *application version* is set by the application. The values are read from `view`, a copy of the
 //! node's status that does not need the state lock.
 
+use jraft_spi::Term;
+
 use super::node_impl::NodeImpl;
+use crate::fsm::GroupTime;
+use crate::raft::state::event::Event;
 use crate::raft::state::membership::cluster_version::ClusterVersion;
+use crate::raft::state::membership::group_clock::time_at;
 
 impl NodeImpl {
     /// Returns the highest protocol and application versions that all members support. The versions
     /// can decrease when a member with older software joins or a member is downgraded.
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
-        self.view.group_info().cluster_version.clone()
+        ClusterVersion::clone(&self.view.cluster_version())
     }
 
     /// Returns the protocol version that all members support, without locking.
@@ -25,15 +30,19 @@ impl NodeImpl {
         self.view.cluster_app_version()
     }
 
-    /// Returns the group time in milliseconds since the Unix epoch, or 0 if it is unknown.
+    /// Returns this member's estimate of the current group time, without locking. On a leader, this
+    /// is the time that new commands get. Returns `None` if the member has no estimate yet.
     ///
-    /// The group time is the lower median of the voters' wall clocks, so one wrong clock does not
-    /// affect it. It is known only on a leader that has clock readings from a majority. A new
-    /// leader gets these readings from the vote responses that elected it. The group time can move
-    /// backwards slightly after a clock adjustment or a leader change.
-    pub(crate) fn group_time_ms(&self) -> u64 {
-        let clock = self.view.group_info().clock;
-        clock.map_or(0, |clock| clock.time_ms(self.env.clock.now(), self.env.wall_ms()))
+    /// A correction can make the result decrease by a few milliseconds.
+    pub(crate) fn group_time(&self) -> Option<GroupTime> {
+        let offset = self.view.group_clock_offset()?;
+        Some(GroupTime(time_at(offset, self.env.clock.now()) / 1000))
+    }
+
+    /// Reports that the state machine has applied all entries before `term`, in which this node is
+    /// leader. `time` is the highest group time in them.
+    pub(crate) fn report_log_time(&self, term: Term, time: GroupTime) {
+        self.inbox.send(Event::LogTimeKnown { term, time_ms: time.0 });
     }
 }
 
@@ -59,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_cluster_version_and_group_time() {
+    fn publishes_cluster_version() {
         in_virtual_time(async {
             let (runtime, network) = (runtime(), Network::new());
             let mut services = Vec::new();
@@ -77,12 +86,10 @@ mod tests {
                 .await;
             }
             let lowest_version_member: PeerId = "b:1".parse().unwrap();
-            let has_group_info = |node: &&Arc<NodeImpl>| {
-                let clock_error_ms = node.group_time_ms().abs_diff(node.env.wall_ms());
+            let names_lowest_member = |node: &&Arc<NodeImpl>| {
                 node.cluster_version().limiting_member.as_ref() == Some(&lowest_version_member)
-                    && clock_error_ms < 1000
             };
-            wait_until(|| nodes.iter().any(has_group_info)).await;
+            wait_until(|| nodes.iter().any(names_lowest_member)).await;
             for service in services {
                 service.shutdown().await;
             }

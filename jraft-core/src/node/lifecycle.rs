@@ -107,7 +107,8 @@ impl NodeImpl {
         let has_snapshot = snapshot.last.id.index > LogIndex::ZERO;
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let app_version = parts.app_version;
-        let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&options)) };
+        let has_group_time = parts.extract_command.is_some();
+        let setup = Setup { app_version, has_group_time, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
         let node = Self::new(state, options, env, &timer, client, storage, parts.extract_command);
         node.storage.log.attach(slot, Arc::clone(&node.inbox));

@@ -13,10 +13,14 @@ use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
 
 use crate::closure::Rejection;
 use crate::node_status::{NodeStatus, Role};
-use crate::raft::state::membership::cluster_version::GroupInfo;
+use crate::raft::state::membership::cluster_version::ClusterVersion;
+use crate::raft::state::membership::group_clock::GroupClock;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+
+/// The value of `group_clock_offset` while the node has no group time.
+const NO_GROUP_CLOCK: u64 = i64::MIN.cast_unsigned();
 
 /// The latest published view.
 #[derive(Debug)]
@@ -27,6 +31,8 @@ pub(crate) struct ViewCell {
     /// reads them.
     cluster_protocol_version: AtomicU32,
     cluster_app_version: AtomicU32,
+    /// The offset of the group time from the monotonic clock: an `i64` of microseconds.
+    group_clock_offset: AtomicU64,
     /// Bytes written for the snapshot in progress.
     snapshot_bytes: Arc<AtomicU64>,
     /// Whether a watch on `ViewData::all_changes` was ever created. Until then, `set_applied` has
@@ -39,9 +45,8 @@ struct ViewData {
     status: NodeStatus,
     /// The configuration last copied into `status`.
     conf: Arc<ConfigurationEntry>,
-    /// The protocol and application versions that the cluster uses. On a leader, it also holds the
-    /// group clock, whose time is the median of the voters' wall clocks.
-    group_info: Arc<GroupInfo>,
+    /// The protocol and application versions that the cluster uses.
+    cluster_version: Arc<ClusterVersion>,
     /// The most recent known leader, which is retained while the group has no leader.
     last_leader: Option<PeerId>,
     /// The number of times that `last_leader` has changed.
@@ -80,7 +85,7 @@ impl ViewCell {
         let data = ViewData {
             status,
             conf: Arc::default(),
-            group_info: Arc::default(),
+            cluster_version: Arc::default(),
             last_leader: None,
             leader_changes: 0,
             leader_since: MonoTime::ZERO,
@@ -89,10 +94,9 @@ impl ViewCell {
             next_watch_id: 0,
         };
         Self {
-            cluster_protocol_version: AtomicU32::new(
-                data.group_info.cluster_version.protocol_version,
-            ),
-            cluster_app_version: AtomicU32::new(data.group_info.cluster_version.app_version),
+            cluster_protocol_version: AtomicU32::new(data.cluster_version.protocol_version),
+            cluster_app_version: AtomicU32::new(data.cluster_version.app_version),
+            group_clock_offset: AtomicU64::new(NO_GROUP_CLOCK),
             data: Mutex::new(data),
             applied: AtomicU64::new(0),
             snapshot_bytes,
@@ -133,11 +137,17 @@ impl ViewCell {
             data.status.cluster_id = data.conf.cluster_id;
             changed = true;
         }
-        if !Arc::ptr_eq(&data.group_info, state.group_info()) {
-            data.group_info = Arc::clone(state.group_info());
-            let versions = &data.group_info.cluster_version;
+        if !Arc::ptr_eq(&data.cluster_version, state.cluster_version()) {
+            data.cluster_version = Arc::clone(state.cluster_version());
+            let versions = &data.cluster_version;
             self.cluster_protocol_version.store(versions.protocol_version, Ordering::Relaxed);
             self.cluster_app_version.store(versions.app_version, Ordering::Relaxed);
+        }
+        let offset = state.group_clock().map(GroupClock::offset);
+        // Every proposal reads this atomic, so an unnecessary store would cause cache misses.
+        if offset != self.group_clock_offset() {
+            let offset = offset.map_or(NO_GROUP_CLOCK, i64::cast_unsigned);
+            self.group_clock_offset.store(offset, Ordering::Relaxed);
         }
         if !changed {
             return Wakers(Vec::new());
@@ -178,8 +188,13 @@ impl ViewCell {
         LogIndex(self.applied.load(Ordering::SeqCst))
     }
 
-    pub(crate) fn group_info(&self) -> Arc<GroupInfo> {
-        Arc::clone(&self.data.lock().group_info)
+    pub(crate) fn cluster_version(&self) -> Arc<ClusterVersion> {
+        Arc::clone(&self.data.lock().cluster_version)
+    }
+
+    pub(crate) fn group_clock_offset(&self) -> Option<i64> {
+        let offset = self.group_clock_offset.load(Ordering::Relaxed);
+        (offset != NO_GROUP_CLOCK).then_some(offset.cast_signed())
     }
 
     pub(crate) fn cluster_protocol_version(&self) -> u32 {

@@ -50,6 +50,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         .cluster_id
         .to_wire()
         .for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
+    if let Some(time) = request.group_time_us {
+        put_extension(&mut fields, GROUP_TIME_KEY, time);
+    }
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
             put_supported_versions(&mut fields, request.versions);
@@ -192,6 +195,7 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
             raw_request.protocol_version,
             raw_request.app_version,
         ),
+        group_time_us: raw_request.group_time_us,
     })
 }
 
@@ -244,6 +248,7 @@ struct RawRequest<'a> {
     /// The protocol version. Like `app_version`, it is 0 if the field is absent.
     protocol_version: u32,
     app_version: u32,
+    group_time_us: Option<u64>,
 }
 
 impl<'a> RawRequest<'a> {
@@ -272,6 +277,7 @@ impl<'a> RawRequest<'a> {
                 LEASE_MS => lease_ms = Some(reader.int64(key)?.cast_unsigned()),
                 PROTOCOL_VERSION => raw_request.protocol_version = reader.int64(key)? as u32,
                 APP_VERSION => raw_request.app_version = reader.int64(key)? as u32,
+                GROUP_TIME => raw_request.group_time_us = Some(reader.int64(key)?.cast_unsigned()),
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
                     // A cluster ID consists of two numbers. Further values are ignored.
@@ -342,6 +348,8 @@ const APP_VERSION: u64 = 104;
 const APP_VERSION_KEY: [u8; 2] = [0xc0, 0x06];
 const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
+const GROUP_TIME: u64 = 120;
+const GROUP_TIME_KEY: [u8; 2] = [0xc0, 0x07];
 const PEER_UNHEALTHY: u64 = 130;
 const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
 

@@ -10,10 +10,10 @@ use bytes::{BufMut, Bytes};
 use jraft_spi::message::{
     AppendEntriesResponse, AppliedHash, ApplyProgress, GetFileResponse, InstallSnapshotResponse,
     MemberReport, RaftRequest, RaftResponse, ReadIndexResponse, RequestVoteResponse,
-    SupportedVersions, TimeoutNowResponse, VoteRejection,
+    SupportedVersions, TimeEstimate, TimeoutNowResponse, VoteRejection,
 };
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{LogIndex, RaftError, Status, pb};
+use jraft_spi::{LogIndex, RaftError, Status, Term, pb};
 use prost::Message;
 
 use super::fields::{parse_index, parse_message, parse_peer, parse_term, required};
@@ -45,6 +45,8 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 app_version: report.app_version,
                 wall_ms: report.wall_ms,
                 halted_at: report.halted_at,
+                group_time_us: report.group_time_us,
+                group_time_term: report.group_time_term,
                 applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
                 unready: append.report.is_unready.then_some(true),
                 applied_index,
@@ -99,6 +101,8 @@ fn to_pb_vote_response(vote: &RequestVoteResponse) -> pb::RequestVoteResponse {
         app_version: report.app_version,
         wall_ms: report.wall_ms,
         halted_at: report.halted_at,
+        group_time_us: report.group_time_us,
+        group_time_term: report.group_time_term,
     }
 }
 
@@ -215,23 +219,7 @@ pub fn decode_response(
             check_error_response(error)?;
             Ok(RaftResponse::Cli(response))
         }
-        Expected::RequestVote => {
-            let vote: pb::RequestVoteResponse = parse_message(content)?;
-            check_error_response(vote.error_response)?;
-            Ok(RaftResponse::RequestVote(RequestVoteResponse {
-                term: parse_term("term", vote.term)?,
-                granted: required("granted", vote.granted)?,
-                incarnation: vote.incarnation.unwrap_or_default(),
-                rejection: vote.rejection.and_then(VoteRejection::from_number),
-                report: ReportFields {
-                    protocol_version: vote.protocol_version,
-                    app_version: vote.app_version,
-                    wall_ms: vote.wall_ms,
-                    halted_at: vote.halted_at,
-                }
-                .into_report(),
-            }))
-        }
+        Expected::RequestVote => decode_vote(content),
         Expected::AppendEntries => decode_append(content),
         Expected::TimeoutNow => {
             let timeout_now: pb::TimeoutNowResponse = parse_message(content)?;
@@ -269,6 +257,26 @@ pub fn decode_response(
     }
 }
 
+fn decode_vote(content: &Bytes) -> Result<RaftResponse, ResponseError> {
+    let vote: pb::RequestVoteResponse = parse_message(content)?;
+    check_error_response(vote.error_response)?;
+    Ok(RaftResponse::RequestVote(RequestVoteResponse {
+        term: parse_term("term", vote.term)?,
+        granted: required("granted", vote.granted)?,
+        incarnation: vote.incarnation.unwrap_or_default(),
+        rejection: vote.rejection.and_then(VoteRejection::from_number),
+        report: ReportFields {
+            protocol_version: vote.protocol_version,
+            app_version: vote.app_version,
+            wall_ms: vote.wall_ms,
+            halted_at: vote.halted_at,
+            group_time_us: vote.group_time_us,
+            group_time_term: vote.group_time_term,
+        }
+        .into_report(),
+    }))
+}
+
 fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
     let append: pb::AppendEntriesResponse = parse_message(content)?;
     check_error_response(append.error_response)?;
@@ -281,6 +289,8 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
         app_version: append.app_version,
         wall_ms: append.wall_ms,
         halted_at: append.halted_at,
+        group_time_us: append.group_time_us,
+        group_time_term: append.group_time_term,
     };
     Ok(RaftResponse::AppendEntries(AppendEntriesResponse {
         term: parse_term("term", append.term)?,
@@ -329,16 +339,22 @@ struct ReportFields {
     app_version: Option<u32>,
     wall_ms: Option<u64>,
     halted_at: Option<u64>,
+    group_time_us: Option<u64>,
+    group_time_term: Option<u64>,
 }
 
 impl ReportFields {
-    fn from_report(MemberReport { versions, wall_ms, halted_at, .. }: MemberReport) -> Self {
+    fn from_report(
+        MemberReport { versions, wall_ms, halted_at, group_time, .. }: MemberReport,
+    ) -> Self {
         Self {
             protocol_version: Some(versions.protocol_version)
                 .filter(|protocol_version| *protocol_version > 1),
             app_version: Some(versions.app_version).filter(|version| *version > 1),
             wall_ms: Some(wall_ms).filter(|ms| *ms != 0),
             halted_at: halted_at.map(|index| index.0),
+            group_time_us: group_time.map(|estimate| estimate.micros),
+            group_time_term: group_time.map(|estimate| estimate.term.0),
         }
     }
 
@@ -348,6 +364,8 @@ impl ReportFields {
         MemberReport {
             versions: SupportedVersions::from_numbers(protocol_version, app_version),
             wall_ms: self.wall_ms.unwrap_or_default(),
+            group_time: (self.group_time_term.zip(self.group_time_us))
+                .map(|(term, micros)| TimeEstimate { term: Term(term), micros }),
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
             is_unready: false,

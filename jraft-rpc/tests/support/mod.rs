@@ -395,6 +395,7 @@ pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftReque
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }
 

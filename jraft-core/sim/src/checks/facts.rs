@@ -14,6 +14,9 @@ use super::confs::Confs;
 use super::node_view::NodeView;
 use super::record::{DiskCopy, DurabilityTracker, Fingerprint};
 
+/// The drift of a monotonic clock that the group time tolerates, in parts per million.
+pub const MAX_ACCURATE_DRIFT: i64 = 1_000;
+
 /// A node's state when it was last inspected.
 pub struct NodeFacts {
     /// Whether its process is running.
@@ -42,6 +45,8 @@ pub struct NodeFacts {
     pub lost_data: bool,
     /// The simulated time of its last clock jump.
     pub clock_jumped_at: Option<u64>,
+    /// The furthest that its wall clock has been ahead, in milliseconds.
+    pub max_wall_skew_ms: i64,
 }
 
 /// A committed entry.
@@ -76,6 +81,9 @@ pub struct Facts {
     /// The time at which the last message sent during the fault phase arrives. Until then, the
     /// network is not fully healthy: a delayed message also delays later ones on its connection.
     pub last_delayed_arrival: u64,
+    /// Whether a monotonic clock has jumped or drifted by more than [`MAX_ACCURATE_DRIFT`], or the
+    /// simulator has advanced the group time.
+    pub has_inaccurate_clock: bool,
     /// Whether a configuration was forced on a node without consensus, as `reset_peers` does.
     pub was_conf_forced: bool,
 }
@@ -101,6 +109,7 @@ impl Facts {
             durability,
             lost_data: false,
             clock_jumped_at: None,
+            max_wall_skew_ms: 0,
         };
         let nodes = trackers.into_iter().map(node).collect();
         let confs = Confs::new(Configuration::new(peers.clone(), Vec::new()));
@@ -114,6 +123,7 @@ impl Facts {
             nodes,
             committed: Vec::new(),
             last_delayed_arrival: 0,
+            has_inaccurate_clock: false,
             was_conf_forced: false,
         }
     }
@@ -243,7 +253,10 @@ impl Facts {
             }
             // The state machine has loaded a snapshot, whose last included entry is `last`.
             Observation::LoadsSnapshot { node, last, .. } => self.nodes[*node].applied = last.index,
-            Observation::ClockJumps { node } => self.nodes[*node].clock_jumped_at = Some(self.now),
+            Observation::ClockJumps { node } => {
+                self.nodes[*node].clock_jumped_at = Some(self.now);
+                self.has_inaccurate_clock = true;
+            }
             Observation::Appends { entries, .. } => {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 confs.for_each(|conf| self.confs.record(&conf));

@@ -34,6 +34,7 @@ pub mod replication;
 pub mod snapshots;
 #[cfg(test)]
 mod support;
+pub mod time_rate;
 pub mod transfer;
 pub mod truncation;
 pub mod votes;
@@ -169,9 +170,9 @@ pub enum Observation<'a> {
         at: LogId,
         /// The group time.
         time: GroupTime,
-        /// The highest time shown by any node's wall clock, ignoring clocks that the simulator has
-        /// skewed. It is an upper bound for `time`.
-        max_correct_time: GroupTime,
+        /// When a client first sent the entry's command, in simulated nanoseconds. `None` if the
+        /// time is delivered without a command.
+        sent_at: Option<u64>,
     },
     /// A node publishes a snapshot, that is, makes a completely written snapshot its current one.
     Publishes {
@@ -281,6 +282,7 @@ fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
         Box::new(completeness::Completeness::new(nodes)),
         Box::new(machine_safety::MachineSafety),
         Box::new(group_time::GroupTimes::new(nodes)),
+        Box::new(time_rate::TimeRate::default()),
         Box::new(bounds::Bounds::default()),
         Box::new(installs::Installs::default()),
         Box::new(transfer::Transfer),

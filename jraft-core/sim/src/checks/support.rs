@@ -303,6 +303,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     })
 }
 

@@ -20,7 +20,7 @@ use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
 
 pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
-pub use report::{AppliedHash, ApplyProgress, MemberReport, SupportedVersions};
+pub use report::{AppliedHash, ApplyProgress, MemberReport, SupportedVersions, TimeEstimate};
 
 /// A request to a node, from another node or from an admin client.
 #[derive(Clone, Debug, PartialEq)]
@@ -219,6 +219,9 @@ pub struct AppendEntriesRequest {
     /// The cluster version: the highest protocol version and the highest application version that
     /// every member supports, as far as the leader knows. Only set in heartbeats (extension).
     pub versions: SupportedVersions,
+    /// The leader's group time in microseconds since the Unix epoch, or 0 if the leader has not
+    /// initialized it yet. Only set in the heartbeats and probes of forwarding groups (extension).
+    pub group_time_us: Option<u64>,
 }
 
 /// A leader's request that a voter neither vote nor campaign for a period.

@@ -1,6 +1,6 @@
 //! Version and health information that members exchange in heartbeats and vote responses.
 
-use crate::entity::LogIndex;
+use crate::entity::{LogIndex, Term};
 
 /// The highest protocol and application versions that a member supports. A member that does not
 /// report them, such as a SOFAJRaft node, is assumed to support version 1 of both.
@@ -44,6 +44,8 @@ pub struct MemberReport {
     pub versions: SupportedVersions,
     /// The member's wall-clock time in milliseconds since the Unix epoch, or 0 if not reported.
     pub wall_ms: u64,
+    /// The member's estimate of the group time, if it has one.
+    pub group_time: Option<TimeEstimate>,
     /// The index at which its state machine halted, if it did.
     pub halted_at: Option<LogIndex>,
     /// The hash of its applied entries. Only set in heartbeat responses.
@@ -62,6 +64,15 @@ pub enum ApplyProgress {
     Applied(LogIndex),
     /// The state machine has halted for this reason. Only reported in heartbeat responses.
     Halted(String),
+}
+
+/// A lower bound on the group time, the clock that the members of a forwarding group share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeEstimate {
+    /// The term of the leader from which the member received the time.
+    pub term: Term,
+    /// The time, in microseconds since the Unix epoch.
+    pub micros: u64,
 }
 
 /// A hash of a range of applied entries. Members that applied the same entries have the same hash.

@@ -358,6 +358,10 @@ pub struct RequestVoteResponse {
     pub wall_ms: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "107")]
     pub halted_at: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "120")]
+    pub group_time_us: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "121")]
+    pub group_time_term: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesRequestHeader {
@@ -398,6 +402,8 @@ pub struct AppendEntriesRequest {
     pub app_version: ::core::option::Option<u32>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "120")]
+    pub group_time_us: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
     pub peer_unhealthy: ::core::option::Option<bool>,
 }
@@ -425,6 +431,10 @@ pub struct AppendEntriesResponse {
     pub halted_at: ::core::option::Option<u64>,
     #[prost(fixed64, repeated, tag = "108")]
     pub applied: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint64, optional, tag = "120")]
+    pub group_time_us: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "121")]
+    pub group_time_term: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
     pub unready: ::core::option::Option<bool>,
     #[prost(uint64, optional, tag = "140")]

@@ -357,7 +357,7 @@ impl Clock for SkewedClock {
 }
 
 #[test]
-fn rejects_request_id_from_skewed_member() {
+fn request_id_does_not_depend_on_wall_clock() {
     in_virtual_time(async {
         let host = TestHost::new();
         let conf = "a:1,b:1/learner";
@@ -369,12 +369,9 @@ fn rejects_request_id_from_skewed_member() {
         let learner = learner.start_forwarding(Journal::default()).await.unwrap();
         let valid_id = leader.handle().new_request_id();
         assert_eq!(learner.handle().propose_once(valid_id, "buy").await.unwrap(), "1 buy");
-        let future_id = learner.handle().new_request_id();
-        let error = learner.handle().propose_once(future_id, "buy").await.unwrap_err();
-        assert!(
-            error.is_rejected() && error.to_string().contains("ahead of the group time"),
-            "{error}"
-        );
+        let id = learner.handle().new_request_id();
+        assert!(id.created_at() - valid_id.created_at() < Duration::from_secs(10), "{id}");
+        assert_eq!(learner.handle().propose_once(id, "buy").await.unwrap(), "2 buy");
         learner.shutdown().await;
         host.runtime.shutdown().await;
     });

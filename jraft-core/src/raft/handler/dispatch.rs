@@ -73,6 +73,7 @@ impl NodeState {
                 step.push(Effect::Respond { responder, result });
             }
             Event::StateDiverged(index) => self.health.state_diverged_at = index,
+            Event::LogTimeKnown { term, time_ms } => self.on_log_time_known(term, time_ms, step),
             Event::ResetPeers(conf, responder) => {
                 let result = self.on_reset_peers(conf, step);
                 step.push(Effect::Respond { responder, result });

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | `election` | pre-vote, campaign, bootstrap, priorities, step down, leadership transfer |
 //! | `replication` | AppendEntries, commit quorum, persist-before-respond, backpressure |
-//! | `membership` | joint consensus, cluster ID, data loss, log divergence, cluster version |
+//! | `membership` | joint consensus, cluster ID, data loss, log divergence, versions, group time |
 //! | `read` | ReadIndex and leader leases |
 //! | `snapshot` | saving and installing snapshots, log compaction |
 //! | `health` | failure detection, full disks, halted state machines, the log hash check |

@@ -6,7 +6,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppliedHash, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{
-    Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status,
+    Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status, Term,
 };
 
 use super::effect::{
@@ -78,6 +78,9 @@ pub(crate) enum Event {
     ResetPeers(Configuration, Responder),
     /// A comparison of the members' state hashes found a mismatch at this index.
     StateDiverged(LogIndex),
+    /// The state machine has applied all entries before `term`, in which this node is leader.
+    /// `time_ms` is the highest group time in them.
+    LogTimeKnown { term: Term, time_ms: u64 },
 }
 
 impl Event {

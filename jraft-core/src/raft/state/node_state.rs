@@ -153,9 +153,7 @@ impl NodeState {
         let last = self.log.last().index;
         if let Some(leadership) = &mut self.leadership {
             leadership.add_member_replicators(&self.conf, last, step.now);
-            // Recompute two values that depend on the membership: the cluster version, which all
-            // members support, and the median of the voters' wall clocks.
-            self.update_cluster_version_and_clock(step.now);
+            self.update_cluster_version();
         }
     }
 

@@ -16,6 +16,8 @@ pub(crate) struct Setup {
     pub(crate) timing: Timing,
     /// The highest application version that this member supports.
     pub(crate) app_version: u32,
+    /// Whether the group maintains a group time, as forwarding groups do.
+    pub(crate) has_group_time: bool,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
     pub(crate) max_entry_bytes_per_request: usize,
 }
@@ -32,6 +34,7 @@ impl Setup {
             max_entry_bytes_per_request,
             timing: Timing::new(&options),
             app_version: 1,
+            has_group_time: false,
             id,
             options,
         }

@@ -1,22 +1,17 @@
-//! Tests of the cluster version (the highest versions that all members support) and the group time
-//! (a clock derived from the members' wall clocks). The leader computes both from heartbeat
-//! responses.
+//! Tests of the cluster version: the highest versions that all members support. The leader computes
+//! it from heartbeat responses.
 
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
-use super::time::START_MS;
 use crate::raft::state::effect::TimerKind;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
-const HOUR_MS: i64 = 3_600_000;
-
 impl Group {
     /// Creates a group in which node `i` has the application version `versions[i]`. Node 0 is the
-    /// leader, and has received each member's report: the versions and wall clock time in its
-    /// heartbeat response.
+    /// leader, and has received each member's report: the versions in its heartbeat response.
     fn with_versions(versions: &[u32]) -> Self {
         let mut group = Self::bootstrapped(versions.len(), NodeOptions::default());
         for (i, version) in versions.iter().enumerate() {
@@ -65,17 +60,9 @@ impl Group {
         app_version: u32,
         limiting_member: Option<usize>,
     ) {
-        let cluster_version = &self.state(i).group_info().cluster_version;
+        let cluster_version = self.state(i).cluster_version();
         assert_eq!(cluster_version.versions(), SupportedVersions { protocol_version, app_version });
         assert_eq!(cluster_version.limiting_member, limiting_member.map(peer));
-    }
-
-    /// Returns the offset of the group time on node `i` from the test clock, in milliseconds.
-    fn group_time_offset_ms(&self, i: usize) -> Option<i64> {
-        let clock = self.state(i).group_info().clock?;
-        let group_time_ms = clock.time_ms(self.now, self.members[i].wall_ms(self.now));
-        let true_time_ms = START_MS + self.now.as_nanos() / 1_000_000;
-        Some(group_time_ms.cast_signed() - true_time_ms.cast_signed())
     }
 }
 
@@ -150,7 +137,7 @@ fn unresponsive_member_holds_cluster_version_back() {
     group.elect(1);
     (0..200).for_each(|_| group.exchange_reports(1, &[]));
     group.assert_version(1, 1, 1, None);
-    assert_eq!(group.state(1).group_info().cluster_version.unreported_member, Some(peer(2)));
+    assert_eq!(group.state(1).cluster_version().unreported_member, Some(peer(2)));
 }
 
 #[test]
@@ -179,69 +166,6 @@ fn cluster_version_follows_membership() {
     group.heal();
     group.exchange_reports(1, &[]);
     group.assert_version(1, PROTOCOL_VERSION, 2, Some(3));
-}
-
-#[test]
-fn single_clock_jump_does_not_move_group_time() {
-    for jump in [HOUR_MS, -HOUR_MS, 63 * 365 * 24 * HOUR_MS, -(START_MS.cast_signed()), i64::MAX] {
-        for node in 0..3 {
-            let mut group = Group::with_versions(&[1, 1, 1]);
-            group.members[1].clock_offset_ms = 300;
-            group.members[2].clock_offset_ms = -300;
-            group.exchange_reports(0, &[]);
-            assert_eq!(group.group_time_offset_ms(0), Some(0));
-            group.members[node].clock_offset_ms = jump;
-            for _ in 0..3 {
-                let offset_ms =
-                    group.group_time_offset_ms(0).expect("a majority must have reported its clock");
-                assert!(
-                    offset_ms.abs() <= 300,
-                    "clock of node {node} jumped by {jump}, group time by {offset_ms}"
-                );
-                group.exchange_reports(0, &[]);
-            }
-        }
-    }
-}
-
-#[test]
-fn group_time_needs_majority_of_clocks() {
-    let mut group = Group::bootstrapped(3, NodeOptions::default());
-    group.members[0].clock_offset_ms = HOUR_MS;
-    group.elect(0);
-    assert_eq!(group.group_time_offset_ms(0), None);
-    group.exchange_reports(0, &[]);
-    assert_eq!(group.group_time_offset_ms(0), Some(0));
-    assert_eq!(group.group_time_offset_ms(1), None, "only the leader must have the group time");
-    // A voter's clock is ignored if its last response is too old or its report is empty.
-    group.isolate(1);
-    group.advance_ms(1000);
-    group.exchange_reports(0, &[]);
-    assert_eq!(
-        group.group_time_offset_ms(0),
-        Some(0),
-        "the group time must be the lower of two clocks"
-    );
-    group.exchange_reports(0, &[2]);
-    assert_eq!(group.group_time_offset_ms(0), None);
-}
-
-#[test]
-fn group_time_is_lower_of_two_clocks() {
-    let mut group = Group::with_versions(&[1, 1]);
-    for (offsets, expected_offset_ms) in [([0, HOUR_MS], 0), ([HOUR_MS, 0], 0), ([5, -7], -7)] {
-        [group.members[0].clock_offset_ms, group.members[1].clock_offset_ms] = offsets;
-        group.exchange_reports(0, &[]);
-        assert_eq!(group.group_time_offset_ms(0), Some(expected_offset_ms));
-    }
-    let mut single_node = Group::with_versions(&[1]);
-    single_node.assert_version(0, PROTOCOL_VERSION, 1, None);
-    single_node.members[0].clock_offset_ms = HOUR_MS;
-    assert_eq!(
-        single_node.group_time_offset_ms(0),
-        Some(HOUR_MS),
-        "a single node must use its own clock"
-    );
 }
 
 #[test]

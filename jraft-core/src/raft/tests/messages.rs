@@ -49,6 +49,7 @@ pub(super) fn append(
         is_peer_unhealthy: false,
         lease: None,
         versions: Default::default(),
+        group_time_us: None,
     }
 }
 

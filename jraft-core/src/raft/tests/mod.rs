@@ -16,6 +16,7 @@ mod elections;
 mod follower;
 mod forced_configuration;
 mod full_disk;
+mod group_time;
 mod halted;
 mod health;
 mod invariants;

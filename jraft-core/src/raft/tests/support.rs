@@ -90,6 +90,8 @@ pub(super) struct Group {
     /// The number of tasks proposed so far. Tasks are numbered from 1.
     pub(super) task_count: u64,
     pub(super) options: Arc<NodeOptions>,
+    /// Whether nodes that start from now on maintain a group time.
+    pub(super) has_group_time: bool,
     conf: Configuration,
     /// Generator state for the jitter of timeouts.
     pub(super) jitter_seed: u64,
@@ -146,6 +148,7 @@ impl Group {
             task_count: 0,
             options: Arc::new(options),
             conf: conf.parse().unwrap(),
+            has_group_time: false,
             jitter_seed: 0,
         };
         for (i, image) in images.into_iter().enumerate() {
@@ -190,8 +193,9 @@ impl Group {
         };
         member.generation += 1;
         member.applied = LogIndex::ZERO;
-        let app_version = member.app_version;
-        let setup = Setup { app_version, ..Setup::new(id, Arc::clone(&self.options)) };
+        let (app_version, has_group_time) = (member.app_version, self.has_group_time);
+        let setup =
+            Setup { app_version, has_group_time, ..Setup::new(id, Arc::clone(&self.options)) };
         member.state = Some(NodeState::new(setup, recovered_state, self.now));
     }
 
@@ -265,7 +269,9 @@ impl Group {
         handler: impl FnOnce(&mut NodeState, &mut Step) -> R,
     ) -> R {
         let member = &mut self.members[i];
+        let wall_ms = member.wall_ms(self.now);
         let state = member.state.as_mut().expect("the node must be up");
+        state.record_wall_clock(self.now, || wall_ms);
         let before = StateBeforeStep::capture(state);
         let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
         IS_IN_STEP.set(true);

@@ -23,8 +23,6 @@ pub struct NodeClock {
     drift: Drift,
     /// Offset of the wall clock from the monotonic clock, in nanoseconds.
     wall_offset: i64,
-    /// Whether a fault has skewed the wall clock.
-    is_skewed: bool,
     sleepers: BinaryHeap<Reverse<Sleeper>>,
     sleep_count: u64,
 }
@@ -65,7 +63,6 @@ impl NodeClock {
             segment_start_local: local,
             drift,
             wall_offset: 0,
-            is_skewed: false,
             sleepers: BinaryHeap::new(),
             sleep_count: 0,
         }
@@ -85,27 +82,20 @@ impl NodeClock {
         self.local_time(sim_time).saturating_add_signed(self.wall_offset)
     }
 
-    /// Returns the wall-clock time, or `None` if it is skewed.
-    pub fn correct_wall_time(&self, sim_time: u64) -> Option<u64> {
-        (!self.is_skewed).then(|| self.wall_time(sim_time))
-    }
-
-    /// Sets the wall clock and clears its skew. The monotonic clock is unaffected.
+    /// Sets the wall clock. The monotonic clock is unaffected.
     pub const fn set_wall_time(&mut self, sim_time: u64, nanos: i64) {
         self.wall_offset = nanos - self.local_time(sim_time).cast_signed();
-        self.is_skewed = false;
     }
 
-    /// Advances only the wall clock, without marking it as skewed.
+    /// Advances only the wall clock.
     pub fn advance_wall_time(&mut self, duration: Duration) {
         let nanos = i64::try_from(duration.as_nanos()).unwrap_or(i64::MAX);
         self.wall_offset = self.wall_offset.saturating_add(nanos);
     }
 
-    /// Moves the wall clock by `nanos` and marks it as skewed.
+    /// Moves the wall clock by `nanos`.
     pub const fn skew_wall_time(&mut self, nanos: i64) {
         self.wall_offset = self.wall_offset.saturating_add(nanos);
-        self.is_skewed = true;
     }
 
     /// Returns the number of local seconds that pass in a million simulated seconds.

@@ -180,12 +180,11 @@ impl Executor {
         f(&mut clocks[index], self.now())
     }
 
-    /// Returns the highest wall-clock time among the nodes whose clocks are not skewed, in
-    /// nanoseconds since the Unix epoch.
-    pub fn max_correct_wall_time(&self) -> Option<u64> {
+    /// Returns the highest wall-clock time of the nodes, in nanoseconds since the Unix epoch.
+    pub fn max_wall_time(&self) -> Option<u64> {
         let (clocks, now) = (self.clocks.lock(), self.now());
         let nodes = &clocks[..clocks.len() - 1];
-        nodes.iter().filter_map(|clock| clock.correct_wall_time(now)).max()
+        nodes.iter().map(|clock| clock.wall_time(now)).max()
     }
 
     /// Schedules `callback` to run after `nanos` nanoseconds of simulated time.

@@ -95,6 +95,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
             lease,
             is_peer_unhealthy: false,
             versions: Default::default(),
+            group_time_us: None,
         })
     };
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));

@@ -6,6 +6,8 @@ use std::time::Duration;
 use jraft_core::GroupTime;
 
 use crate::checks::Observation;
+use crate::checks::facts::MAX_ACCURATE_DRIFT;
+use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::observer::columns::LineKind;
@@ -56,6 +58,8 @@ impl World {
             }
             Action::Drift(node, drift) => {
                 self.executor.with_clock(Some(*node), |clock, now| clock.set_drift(now, *drift));
+                self.observer.checker.lock().facts.has_inaccurate_clock |=
+                    drift.abs() > MAX_ACCURATE_DRIFT;
                 self.fault_counts.lock().increment("clock drift");
             }
             Action::ClockJump(node, micros) => {
@@ -63,11 +67,7 @@ impl World {
                 self.observer.observe(&Observation::ClockJumps { node: *node });
                 self.fault_counts.lock().increment("clock jump");
             }
-            Action::SkewWallClock(node, millis) => {
-                self.executor
-                    .with_clock(Some(*node), |clock, _| clock.skew_wall_time(millis * 1_000_000));
-                self.fault_counts.lock().increment("wall clock skew");
-            }
+            Action::SkewWallClock(node, millis) => self.skew_wall_clock(*node, *millis),
             Action::AdvanceToWakeup => self.advance_to_wakeup(),
             Action::FailStateMachine(node, is_panic) => {
                 self.nodes[*node].armed_faults.lock().fail_state_machine = Some(*is_panic);
@@ -81,11 +81,22 @@ impl World {
         }
     }
 
-    /// Advances all wall clocks to the application's next scheduled wakeup (`wake_at`), or by an
-    /// hour if none is scheduled. Without this jump, a run would usually end before the wakeup.
+    fn skew_wall_clock(&self, node: usize, millis: i64) {
+        let skew_nanos = self.executor.with_clock(Some(node), |clock, now| {
+            clock.skew_wall_time(millis * 1_000_000);
+            clock.wall_time(now).cast_signed() - now.cast_signed() - START_WALL_NANOS
+        });
+        let max_skew_ms = &mut self.observer.checker.lock().facts.nodes[node].max_wall_skew_ms;
+        *max_skew_ms = (*max_skew_ms).max(skew_nanos / 1_000_000);
+        self.fault_counts.lock().increment("wall clock skew");
+    }
+
+    /// Advances the group time and all wall clocks to the application's next scheduled wakeup
+    /// (`wake_at`), or by an hour if none is scheduled. Without this jump, a run would usually end
+    /// before the wakeup.
     fn advance_to_wakeup(&self) {
         let Some((app_checker, latest_nanos)) =
-            self.observer.app_checker.get().zip(self.executor.max_correct_wall_time())
+            self.observer.app_checker.get().zip(self.executor.max_wall_time())
         else {
             return;
         };
@@ -96,7 +107,11 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             self.executor.with_clock(Some(node), |clock, _| clock.advance_wall_time(advance));
+            if let Some((_, member)) = self.observer.forwarder(node) {
+                member.advance_group_time(now + advance);
+            }
         }
+        self.observer.checker.lock().facts.has_inaccurate_clock = true;
         self.fault_counts.lock().increment("wall clock advance");
     }
 
@@ -243,16 +258,8 @@ impl World {
         // The minimum and maximum latency of a healthy disk, in microseconds.
         *sim_node.latency.lock() = DiskLatency { log: (100, 400), meta: (100, 400) };
         sim_node.disk.set_capacity(None);
-        let wall_time = self.executor.max_correct_wall_time().filter(|_| self.plan().forwarding);
-        self.executor.with_clock(Some(node), |clock, now| {
-            clock.set_drift(now, 0);
-            // Set this wall clock to the latest time on any clock that is not skewed. The group
-            // time (a clock replicated through the log) follows the median of the voters' wall
-            // clocks but never decreases, so it could otherwise stall until the lagging clocks have
-            // caught up. Only groups that forward proposals have a group time, so `wall_time` is
-            // `None` in runs without forwarding.
-            wall_time.inspect(|wall_time| clock.set_wall_time(now, wall_time.cast_signed()));
-        });
+        // A skewed wall clock stays wrong, because the group must work regardless.
+        self.executor.with_clock(Some(node), |clock, now| clock.set_drift(now, 0));
         self.executor.resume_disk(node);
         if self.executor.is_paused(node) {
             self.executor.resume(node);

@@ -41,7 +41,7 @@ pub fn app_plan(seed: u64) -> Plan {
         add_fault(&mut plan, &mut rng, at, kills_only);
         at += rng.within(50_000, 800_000);
     }
-    // Schedule up to three forward jumps of the wall clocks. Each jumps to the next wakeup time
+    // Schedule up to three forward jumps of the group time. Each jumps to the next wakeup time
     // that the application has requested.
     let mut rng = SimRng::new(seed, "time");
     for _ in 0..rng.below(4) {

@@ -10,6 +10,7 @@ pub(crate) mod rare_faults;
 pub mod shrink;
 pub mod swarm;
 pub(crate) mod text;
+mod wall_clocks;
 
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
@@ -76,8 +77,8 @@ pub enum Action {
     ClockJump(usize, u64),
     /// Moves the wall clock by this many milliseconds. The monotonic clock is unaffected.
     SkewWallClock(usize, i64),
-    /// Advances all wall clocks to the time that the application has requested with `App::wake_at`,
-    /// or by an hour if it has requested none.
+    /// Advances the group time and all wall clocks to the time that the application has requested
+    /// with `App::wake_at`, or by an hour if it has requested none.
     AdvanceToWakeup,
     /// Flips a bit in the named part of the data directory: `log`, `raft_meta` or `snapshot`. The
     /// number selects the file and the bit. The node must be down.

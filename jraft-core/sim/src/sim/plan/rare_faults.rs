@@ -5,6 +5,7 @@
 //! (see `rng.rs`). Probabilities passed to `chance` are per mille, and event times are in
 //! microseconds.
 
+use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
@@ -29,6 +30,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     add_node_failures(plan);
     add_foreign_requests(plan);
     enable_forwarding(plan);
+    add_wall_clock_faults(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -387,10 +389,6 @@ fn enable_forwarding(plan: &mut Plan) {
     }
     plan.events.sort_by_key(|event| event.at);
 }
-
-/// One hour in milliseconds.
-const HOUR_MS: i64 = 3_600_000;
-const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
 /// The maximum clock drift with lease reads, in parts per million. A leader uses only 90% of the
 /// lease that it was granted, so clock rates may differ by a factor of up to 1/0.9 = 1.111. With a

@@ -19,12 +19,11 @@ use super::command::{Call, Command, Output};
 use super::history::History;
 use super::requests::{Attempt, RequestTracker};
 use crate::checks::linear::Completion;
+use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::app::checker::AppChecker;
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 
-/// The wall-clock time at the start of a run (2023-11-14), in nanoseconds since the Unix epoch.
-pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
 /// The maximum number of attempts per request.
 const MAX_ATTEMPTS: u32 = 6;
 /// The maximum delay between a member's failure and the moment at which its status shows the
@@ -126,13 +125,16 @@ impl Client {
     /// IDs are backdated by up to 5 seconds, to simulate a request that is sent long after its ID
     /// was created.
     fn new_request_id(&mut self) -> RequestId {
-        let forwarder = self.observer.forwarder(self.target).filter(|_| self.rng.chance(300));
-        if let Some((_, member)) = forwarder {
-            return member.new_request_id();
+        let member_id =
+            self.observer.forwarder(self.target).map(|(_, member)| member.new_request_id());
+        if let Some(id) = member_id.filter(|_| self.rng.chance(300)) {
+            return id;
         }
         let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
-        let wall_time =
-            (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000 - age;
+        // The group time can be far from the correct time, so the client takes it from a member.
+        let correct_time =
+            (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000;
+        let wall_time = member_id.map_or(correct_time, |id| id.created_at().0) - age;
         let random_bits = u128::from(self.rng.below(u64::MAX));
         // UUIDv7: 48 bits of time, the version, random bits, the variant, random bits.
         let uuid = u128::from(wall_time) << 80 | 7 << 76 | 2 << 62 | random_bits >> 2;

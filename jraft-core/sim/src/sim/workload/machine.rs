@@ -315,21 +315,15 @@ impl SimStateMachine {
         }
     }
 
-    /// Advances the alarm to the new group time, and reports that time to the invariant checks. The
-    /// checks compare it with `max_correct_time`, the highest wall-clock time among the nodes whose
-    /// clocks are not skewed.
-    fn advance_time(&mut self, id: LogId, time: GroupTime) {
+    /// Advances the alarm to the new group time, and reports that time to the invariant checks.
+    /// `request` is the number of the entry's command, if the time is delivered with one.
+    fn advance_time(&mut self, at: LogId, time: GroupTime, request: Option<u64>) {
         self.machine_state.alarm.advance_time(time);
         if self.observer.executor.is_alive(self.pid) {
-            let max_correct_millis =
-                self.observer.executor.max_correct_wall_time().unwrap_or(u64::MAX) / 1_000_000;
-            let (node, max_correct_time) = (self.pid.node, GroupTime(max_correct_millis));
-            self.observer.observe(&Observation::TimeDelivered {
-                node,
-                at: id,
-                time,
-                max_correct_time,
-            });
+            let requests = self.observer.request_tracker.as_ref();
+            let sent_at = requests.and_then(|requests| requests.sent_at(request?));
+            let node = self.pid.node;
+            self.observer.observe(&Observation::TimeDelivered { node, at, time, sent_at });
         }
     }
 }
@@ -370,7 +364,7 @@ impl StateMachine for SimStateMachine {
                 continue;
             }
             self.record_applied(command.number, entry.id(), output);
-            self.advance_time(entry.id(), entry.time());
+            self.advance_time(entry.id(), entry.time(), Some(command.number));
             if matches!(command.call, Call::Add(1..)) {
                 self.machine_state.alarm.set(entry.time());
             }
@@ -427,7 +421,7 @@ impl ForwardingStateMachine for SimStateMachine {
         if let Some(requests) = &self.observer.request_tracker {
             requests.record_group_time(context.time);
         }
-        self.advance_time(context.id, context.time);
+        self.advance_time(context.id, context.time, /* request */ None);
         // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));
         self.published_state.lock().clone_from(&self.machine_state);

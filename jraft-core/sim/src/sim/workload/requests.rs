@@ -48,6 +48,8 @@ struct TrackerState {
 #[derive(Debug, Default)]
 struct Request {
     id: Option<RequestId>,
+    /// When the first attempt started.
+    sent_at: Option<u64>,
     attempts: u32,
     rejections: u32,
     /// The ID of the log entry at which the request was applied.
@@ -81,6 +83,7 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
         tracked.attempts += 1;
+        tracked.sent_at.get_or_insert(now);
         state.id_count += usize::from(id.is_some() && tracked.id.is_none());
         tracked.id = id;
         state.last_attempt_number += 1;
@@ -123,6 +126,11 @@ impl RequestTracker {
     /// was not applied.
     pub fn applied_output(&self, request: u64) -> Option<(Output, u64)> {
         self.0.lock().by_number.get(&request)?.output
+    }
+
+    /// Returns when the first attempt of a request started.
+    pub fn sent_at(&self, request: u64) -> Option<u64> {
+        self.0.lock().by_number.get(&request)?.sent_at
     }
 
     /// Returns the entry at which a request was applied.

@@ -35,15 +35,15 @@ use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
 use super::storage::log::DiskLatency;
 use super::trace::Trace;
-use super::workload::forwarding::START_WALL_NANOS;
 use super::workload::history::History;
 use super::workload::machine::MachineState;
 use super::workload::requests::RequestTracker;
 use crate::checks::Checker;
 use crate::checks::confs::Confs;
-use crate::checks::facts::Facts;
+use crate::checks::facts::{Facts, MAX_ACCURATE_DRIFT};
 use crate::checks::progress::election_timeouts_until_commit;
 use crate::checks::record::DurabilityTracker;
+use crate::checks::time_rate::START_WALL_NANOS;
 
 /// The parts of a node that outlive its processes.
 pub struct SimNode {
@@ -189,6 +189,7 @@ impl World {
         }
         let trackers = nodes.iter().map(|node| Arc::clone(&node.durability)).collect();
         let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
+        facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
         facts.confs = Confs::new(initial_conf(plan, &peers));
         let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
         trace.write_header(plan, &peers);

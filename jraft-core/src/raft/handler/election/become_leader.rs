@@ -34,15 +34,14 @@ impl NodeState {
         let setup = Arc::clone(&self.setup);
         let mut leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
         // Keep what the voters sent with their votes: their incarnations (data directory IDs), and
-        // their reports of supported versions and wall clock time.
+        // their reports of supported versions and clocks.
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
         leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
         self.leadership = Some(Box::new(leadership));
-        // Use the reports to compute the cluster version (what all members support) and the
-        // offsets of the voters' wall clocks.
-        self.update_cluster_version_and_clock(step.now);
+        self.update_cluster_version();
+        self.take_over_group_time(step.now);
         self.append_conf(conf.conf.clone(), conf.old_conf.clone(), step);
         step.update_timer(TimerKind::StepDown, TimerAction::Restart);
         step.update_timer(TimerKind::Heartbeat, TimerAction::Restart);
@@ -94,7 +93,7 @@ impl NodeState {
         }
         self.leadership = None;
         // Keep the cluster version that this leader computed until the next leader announces one.
-        self.retain_cluster_version(step.now);
+        self.retain_cluster_version();
         // Tasks that are still uncommitted become orphans: their outcome depends on the next
         // leader.
         step.push(Effect::OrphanPendingTasks {

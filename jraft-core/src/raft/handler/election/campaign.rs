@@ -295,7 +295,7 @@ impl NodeState {
             return step.record(LogEvent::DataLoss(sent.peer.clone()));
         }
         candidacy.incarnations.record(&sent.peer, response.incarnation);
-        // The voter's report carries the versions that it supports and its wall clock time.
+        // The voter's report carries the versions that it supports and its clocks.
         candidacy.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
         if candidacy.ballot.grant(&sent.peer) {
             self.become_leader(step);

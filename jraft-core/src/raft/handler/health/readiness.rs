@@ -35,6 +35,7 @@ impl NodeState {
             ("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
             ("log", self.log_problem(now, applied)),
             ("votes", self.vote_problem(now)),
+            ("time", self.group_time_problem()),
         ]
         .into_iter()
     }

@@ -23,6 +23,7 @@ impl NodeState {
             [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
+        self.add_group_time_to_report(now, report);
         report.log.applied = applied.0;
         self.add_to_log_report(now, &mut report.log);
         if let Some(leadership) = &self.leadership {

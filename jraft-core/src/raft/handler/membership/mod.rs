@@ -7,11 +7,13 @@
 //! | `data_loss` | excluding and readmitting voters that lost their data |
 //! | `incarnation` | detecting a data directory that is a stale copy or belongs to another member |
 //! | `divergence` | a leader whose log conflicts with an entry that is committed on this node |
-//! | `version` | the versions that all members support, and the median of the voters' wall clocks |
+//! | `version` | the versions that all members support |
+//! | `group_time` | the clock that the members of a forwarding group share |
 
 mod change;
 mod cluster_id;
 mod data_loss;
 mod divergence;
+mod group_time;
 mod incarnation;
 mod version;

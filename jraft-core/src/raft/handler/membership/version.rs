@@ -1,10 +1,9 @@
-//! The cluster version (the versions that every member supports) and the group time (the wall-clock
-//! time that the group uses). Both are derived from data in heartbeats and votes, rather than from
-//! log entries.
+//! The cluster version: the versions that every member supports. It is derived from data in
+//! heartbeats and votes, rather than from log entries.
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
-//! therefore reports its protocol version, its application version and its wall clock in vote and
-//! heartbeat responses. The cluster version is the minimum of each version over all members,
+//! therefore reports its protocol version and its application version in vote and heartbeat
+//! responses. The cluster version is the minimum of each version over all members,
 //! including learners. The leader computes it and announces it in its heartbeats. Until a member
 //! responds, a new leader assumes that the member supports the last announced version. A member
 //! that reports nothing, such as a SOFAJRaft node, counts as version 1.
@@ -13,11 +12,6 @@
 //! because it may return and an increase cannot be undone. The operator must remove a dead member.
 //! Groups that use proposal forwarding write each new cluster version to the log
 //! (`forwarding/versions.rs`), so that it stays in effect across restarts.
-//!
-//! The group time is the median of the voters' wall clocks. Only the leader knows it. The leader
-//! computes it from its own clock and the other voters' offsets from that clock (see
-//! `state::membership::group_clock`). A new leader learns the offsets from the votes that elected
-//! it.
 
 use std::sync::Arc;
 
@@ -29,7 +23,7 @@ use jraft_spi::message::{
 use crate::raft::state::effect::{Effect, ReplyTo, RequestKind, SentRequest, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::membership::cluster_version::{
-    AnnouncedVersion, ClusterVersion, GroupInfo, PROTOCOL_VERSION,
+    AnnouncedVersion, ClusterVersion, PROTOCOL_VERSION,
 };
 use crate::raft::state::membership::peer_reports::PeerReports;
 use crate::raft::state::node_state::NodeState;
@@ -49,16 +43,17 @@ impl NodeState {
         let applied_hash = self.health.applied_hashes.latest();
         let is_unready = !self.is_ready(step.now);
         response.report =
-            MemberReport { applied: applied_hash, is_unready, ..self.member_report() };
+            MemberReport { applied: applied_hash, is_unready, ..self.member_report(step.now) };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
     /// Returns the report that this member attaches to vote and heartbeat responses. The node
     /// driver fills in `wall_ms` when it sends the response.
-    pub(in crate::raft) fn member_report(&self) -> MemberReport {
+    pub(in crate::raft) fn member_report(&self, now: MonoTime) -> MemberReport {
         MemberReport {
             versions: self.supported_versions(),
             wall_ms: 0,
+            group_time: self.group_time_estimate(now),
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
             is_unready: false,
@@ -76,11 +71,10 @@ impl NodeState {
     pub(in crate::raft::handler) fn record_announced_cluster_version(
         &mut self,
         heartbeat: &AppendEntriesRequest,
-        now: MonoTime,
     ) {
         self.membership.announced_version =
             AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
-        self.update_cluster_version_and_clock(now);
+        self.update_cluster_version();
     }
 
     /// Returns the reports that a new leader assumes for the members until they respond. The last
@@ -113,46 +107,38 @@ impl NodeState {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
         leadership.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
-        self.update_cluster_version_and_clock(step.now);
+        self.update_cluster_version();
     }
 
     /// Called when this leader steps down. Keeps the current cluster version in effect until the
     /// next leader announces one.
-    pub(in crate::raft::handler) fn retain_cluster_version(&mut self, now: MonoTime) {
+    pub(in crate::raft::handler) fn retain_cluster_version(&mut self) {
         self.membership.announced_version = AnnouncedVersion {
-            versions: self.membership.group_info.cluster_version.versions(),
+            versions: self.membership.cluster_version.versions(),
             committed: self.committed(),
         };
-        self.update_cluster_version_and_clock(now);
+        self.update_cluster_version();
     }
 
-    /// Recomputes the cluster version and the group clock, after a report or a membership change.
-    pub(in crate::raft) fn update_cluster_version_and_clock(&mut self, now: MonoTime) {
+    /// Recomputes the cluster version, after a report or a membership change.
+    pub(in crate::raft) fn update_cluster_version(&mut self) {
         let own_versions = self.supported_versions();
-        let mut info = GroupInfo {
-            cluster_version: ClusterVersion::new(
-                self.membership.announced_version.versions.min(own_versions),
-                /* limiting_member */ None,
-            ),
-            clock: None,
-        };
+        let mut version = ClusterVersion::new(
+            self.membership.announced_version.versions.min(own_versions),
+            /* limiting_member */ None,
+        );
         if let Some(leadership) = &mut self.leadership {
-            let me = self.setup.me();
-            let voters = self.conf.list_peers();
-            let members = [&voters[..], &self.conf.list_learners()].concat();
-            let max_age = self.setup.timing.election_timeout;
-            info.cluster_version = leadership.reports.cluster_version(&members, me, own_versions);
-            info.clock = leadership.reports.group_clock(&voters, me, now, max_age);
+            let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
+            version = leadership.reports.cluster_version(&members, self.setup.me(), own_versions);
             // The leader announces these versions in its heartbeats.
-            leadership.outbound.versions = info.cluster_version.versions();
+            leadership.outbound.versions = version.versions();
         }
-        if *self.membership.group_info != info {
-            self.membership.group_info = Arc::new(info);
+        if *self.membership.cluster_version != version {
+            self.membership.cluster_version = Arc::new(version);
         }
     }
 
-    /// Returns the cluster version and the group clock.
-    pub(crate) const fn group_info(&self) -> &Arc<GroupInfo> {
-        &self.membership.group_info
+    pub(crate) const fn cluster_version(&self) -> &Arc<ClusterVersion> {
+        &self.membership.cluster_version
     }
 }

@@ -71,8 +71,9 @@ impl NodeState {
         self.election.last_leader_request_arrival = arrived_at;
         if request.kind == AppendKind::Heartbeat {
             self.record_health_from_heartbeat(request, step.now);
-            self.record_announced_cluster_version(request, step.now);
+            self.record_announced_cluster_version(request);
         }
+        self.follow_group_time(request, step.now);
         if self.has_lost_acknowledged_entries(request) {
             // This node has lost data, so it generates a new incarnation (the ID of its data
             // directory). When the leader sees the new ID, it excludes this node from quorums until

@@ -64,6 +64,7 @@ impl Leadership {
 impl NodeState {
     /// Sends a heartbeat to every peer.
     pub(in crate::raft) fn on_heartbeat_tick(&mut self, step: &mut Step) {
+        self.maintain_group_time(step.now);
         let Some(leadership) = &mut self.leadership else { return };
         for replicator in leadership.replicators.values_mut() {
             leadership.outbound.send_heartbeat(replicator, &self.log, step);

@@ -4,8 +4,6 @@
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{LogIndex, PeerId};
 
-use super::group_clock::GroupClock;
-
 /// The version of this library's formats for payloads, snapshots and RPCs. Increment it for each
 /// format that older releases cannot read, and for each change to how they apply the log.
 ///
@@ -42,18 +40,9 @@ impl ClusterVersion {
     }
 }
 
-/// The cluster version and the source of the group time, published to other threads.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupInfo {
-    pub(crate) cluster_version: ClusterVersion,
-    /// Computes the group time, which is the median of the voters' wall clocks. Set only on a
-    /// leader that has received clock readings from a majority.
-    pub(crate) clock: Option<GroupClock>,
-}
-
-impl Default for GroupInfo {
+impl Default for ClusterVersion {
     fn default() -> Self {
-        Self { cluster_version: ClusterVersion::new(SupportedVersions::MIN, None), clock: None }
+        Self::new(SupportedVersions::MIN, None)
     }
 }
 

@@ -15,8 +15,9 @@ use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
 use jraft_spi::{ClusterId, Configuration};
 
 use super::ids::WriteId;
-use cluster_version::{AnnouncedVersion, GroupInfo};
+use cluster_version::{AnnouncedVersion, ClusterVersion};
 use data_loss::DataLossHistory;
+use group_clock::GroupTimeState;
 
 /// The membership state of a node, apart from the active configuration.
 #[derive(Debug)]
@@ -48,8 +49,9 @@ pub(in crate::raft) struct MembershipState {
     /// The cluster version that the last leader announced. A cluster version consists of the
     /// protocol and application versions that all members support.
     pub(in crate::raft) announced_version: AnnouncedVersion,
-    /// The cluster version and the inputs of the group time, for other threads to read.
-    pub(in crate::raft) group_info: Arc<GroupInfo>,
+    /// The cluster version, for other threads to read.
+    pub(in crate::raft) cluster_version: Arc<ClusterVersion>,
+    pub(in crate::raft) time: GroupTimeState,
 }
 
 impl MembershipState {
@@ -70,7 +72,8 @@ impl MembershipState {
             divergence: meta.divergence.clone(),
             data_losses: DataLossHistory::default(),
             announced_version: AnnouncedVersion::default(),
-            group_info: Arc::default(),
+            cluster_version: Arc::default(),
+            time: GroupTimeState::default(),
         }
     }
 }

@@ -1,11 +1,10 @@
-//! What each member last reported to the leader: the versions that it supports, its wall clock, and
+//! What each member last reported to the leader: the versions that it supports, its clocks, and
 //! whether its state machine has halted.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{MemberReport, SupportedVersions};
+use jraft_spi::message::{MemberReport, SupportedVersions, TimeEstimate};
 use jraft_spi::{LogIndex, PeerId};
 
 use crate::raft::state::membership::cluster_version::ClusterVersion;
@@ -27,7 +26,7 @@ struct ReportEntry {
 #[derive(Clone, Copy, Debug)]
 struct Receipt {
     at: MonoTime,
-    /// The offset of the member's wall clock from the local monotonic clock, in milliseconds.
+    /// The offset of the member's wall clock from the local monotonic clock, in microseconds.
     /// `None` if the member did not report its clock.
     clock_offset: Option<i64>,
 }
@@ -114,23 +113,17 @@ impl PeerReports {
         }
     }
 
-    /// Returns the group clock, which is the median of the voters' wall clocks. Returns `None`
-    /// unless this node and the voters that reported their clocks within the last `max_age` form a
-    /// majority. Requiring a majority keeps a new leader from relying on its own clock alone, which
-    /// might be wrong.
-    pub(crate) fn group_clock(
-        &self,
-        voters: &[PeerId],
-        me: &PeerId,
-        now: MonoTime,
-        max_age: Duration,
-    ) -> Option<GroupClock> {
-        let recent_offset = |peer: &PeerId| {
-            let receipt = self.0.get(peer)?.receipt?;
-            receipt.clock_offset.filter(|_| now.since(receipt.at) <= max_age)
-        };
-        let offsets: Vec<i64> =
-            voters.iter().filter(|peer| *peer != me).filter_map(recent_offset).collect();
-        (2 * (offsets.len() + 1) > voters.len()).then(|| GroupClock::new(offsets))
+    /// Returns the offset of the member's wall clock, if the member has reported it.
+    pub(crate) fn wall_offset(&self, peer: &PeerId) -> Option<i64> {
+        self.0.get(peer)?.receipt?.clock_offset
+    }
+
+    /// Returns the members' estimates of the group time, advanced to `now`.
+    pub(crate) fn time_estimates(&self, now: MonoTime) -> impl Iterator<Item = TimeEstimate> {
+        self.0.values().filter_map(move |entry| {
+            let TimeEstimate { term, micros } = entry.report.group_time?;
+            // Counting from the arrival of the report keeps the estimate a lower bound.
+            Some(GroupClock::new(term, micros, entry.receipt?.at).lower_bound(now))
+        })
     }
 }

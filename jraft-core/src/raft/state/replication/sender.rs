@@ -18,6 +18,7 @@ use super::flow_control::transmission_timeout;
 use super::replicator::Replicator;
 use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step};
 use crate::raft::state::log::{BatchLimit, Log};
+use crate::raft::state::membership::group_clock::GroupClock;
 use crate::raft::state::setup::Setup;
 
 /// Builds a leader's requests. Holds the values that are common to all peers.
@@ -32,6 +33,8 @@ pub(crate) struct Sender {
     /// The protocol and application versions that all members support. Heartbeats announce them to
     /// the followers.
     pub(crate) versions: SupportedVersions,
+    /// A copy of the leader's clock for the group time, which heartbeats and probes carry.
+    pub(crate) group_clock: Option<GroupClock>,
     /// The index at which a hash check found that the members' state machines differ. Zero if they
     /// do not differ. Also zero if sending a snapshot cannot repair the difference.
     pub(crate) state_diverged_at: LogIndex,
@@ -52,6 +55,7 @@ impl Sender {
             lease,
             cluster_id: ClusterId::UNKNOWN,
             versions: SupportedVersions::MIN,
+            group_clock: None,
             state_diverged_at: LogIndex::ZERO,
             can_save_snapshot: false,
         }
@@ -199,6 +203,8 @@ impl Sender {
             } else {
                 SupportedVersions::MIN
             },
+            group_time_us: (self.setup.has_group_time && kind != AppendKind::Entries)
+                .then(|| self.group_clock.map_or(0, |clock| clock.time(step.now))),
         });
         let sent =
             SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind: request_kind };

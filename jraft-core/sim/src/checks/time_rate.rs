@@ -1,0 +1,248 @@
+//! Checks invariants I-47 to I-49 of `tests/sim/INVARIANTS.md`: the group time advances at the rate
+//! of real time, and follows the wall clocks only when no monotonic clock has measured it.
+//!
+//! The checks see a command as its client does: it gets its time at some moment between being sent
+//! and being applied. They assume accurate monotonic clocks, and end when one drifts or jumps.
+//! Times are in nanoseconds.
+
+use std::collections::BTreeMap;
+
+use jraft_core::GroupTime;
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
+use jraft_core::storage::{LogId, Term};
+
+use super::facts::Facts;
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
+
+/// The wall-clock time at the start of a run (2023-11-14), in nanoseconds since the Unix epoch.
+pub(crate) const START_WALL_NANOS: i64 = 1_700_000_000_000_000_000;
+const MILLISECOND: i128 = 1_000_000;
+/// How far the time of a command may be off, in addition to 1% of the elapsed time.
+const TOLERANCE: i128 = 10 * MILLISECOND;
+/// How far the leader may overestimate a wall clock. The error depends on the message delay.
+const WALL_CLOCK_TOLERANCE: i128 = 10_000 * MILLISECOND;
+
+/// Checks the rate of the group time (I-47, I-48) and its jumps (I-49).
+#[derive(Default)]
+pub struct TimeRate {
+    /// When each leader first sent each value of the group time.
+    sent_at: BTreeMap<(Term, u64), u64>,
+    /// The last group time that each node's process has sent or acknowledged.
+    samples: BTreeMap<usize, Sample>,
+    /// The granted votes, by term and candidate.
+    votes: BTreeMap<(Term, usize), Vec<Vote>>,
+    elections: BTreeMap<Term, Election>,
+    /// The entry of the last command, and when the first command of its term was applied.
+    last: (LogId, u64),
+    /// The group time must not exceed this value plus 101% of the simulated time.
+    upper_bound: Option<i128>,
+    /// The group time must reach this value plus 99% of the simulated time.
+    lower_bound: Option<i128>,
+    /// The highest skew that a quorum of wall clocks had when the group time could follow them.
+    max_skew_ms: i64,
+}
+
+/// A message that carried the group time.
+#[derive(Clone, Copy)]
+struct Sample {
+    term: Term,
+    sent_at: u64,
+    delay: u64,
+}
+
+struct Vote {
+    voter: usize,
+    sample: Option<Sample>,
+    at: u64,
+}
+
+/// What a new leader could know about the group time.
+struct Election {
+    /// The leader had an estimate from this term or a later one. Zero if it may have had none.
+    known_term: Term,
+    /// How far that estimate can be behind.
+    max_loss: u64,
+    voters: Vec<usize>,
+}
+
+impl Check for TimeRate {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        if facts.has_inaccurate_clock || facts.was_conf_forced {
+            return Ok(());
+        }
+        match observation {
+            Observation::Started { node, .. } => drop(self.samples.remove(node)),
+            Observation::Sends { node, request: RaftRequest::AppendEntries(request) } => {
+                if let Some(time @ 1..) = request.group_time_us {
+                    self.sent_at.entry((request.term, time)).or_insert(facts.now);
+                    let sample = Sample { term: request.term, sent_at: facts.now, delay: 0 };
+                    self.samples.insert(*node, sample);
+                }
+            }
+            Observation::Responds { node, request, response, .. } => {
+                self.on_response(*node, request, response, facts);
+            }
+            Observation::Inspected { node, view }
+                if view.role().is_leader_like() && !self.elections.contains_key(&view.term()) =>
+            {
+                self.on_election(*node, *view, facts);
+            }
+            Observation::TimeDelivered { at, time, sent_at: Some(sent_at), .. }
+                if at.index > self.last.0.index && *time != GroupTime(0) =>
+            {
+                return self.on_command(*at, *time, *sent_at, facts);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl TimeRate {
+    fn on_response(
+        &mut self,
+        node: usize,
+        request: &RaftRequest,
+        response: &RaftResponse,
+        facts: &Facts,
+    ) {
+        match (request, response) {
+            (RaftRequest::AppendEntries(request), RaftResponse::AppendEntries(response))
+                if response.term == request.term =>
+            {
+                let key = (request.term, request.group_time_us.unwrap_or(0));
+                if let Some(&sent_at) = self.sent_at.get(&key) {
+                    let sample = Sample { term: request.term, sent_at, delay: facts.now - sent_at };
+                    self.samples.insert(node, sample);
+                }
+            }
+            (RaftRequest::RequestVote(request), RaftResponse::RequestVote(response))
+                if response.granted && !request.pre_vote =>
+            {
+                let Some(candidate) = facts.node_index(&request.server) else { return };
+                let sample = self.samples.get(&node).copied();
+                let vote = Vote { voter: node, sample, at: facts.now };
+                self.votes.entry((request.term, candidate)).or_default().push(vote);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_election(&mut self, leader: usize, view: &dyn NodeView, facts: &Facts) {
+        let peers = view.conf().conf.peers();
+        let voters: Vec<_> = peers.iter().filter_map(|peer| facts.node_index(peer)).collect();
+        let mut votes = self.votes.remove(&(view.term(), leader)).unwrap_or_default();
+        let own = Vote { voter: leader, sample: self.samples.get(&leader).copied(), at: facts.now };
+        let loss = |vote: &Vote| {
+            let sample = vote.sample?;
+            Some(sample.delay + (facts.now - vote.at) + (facts.now - sample.sent_at) / 50)
+        };
+        let max_loss = votes.iter().chain([&own]).filter_map(loss).max().unwrap_or(0);
+        // The leader may have received only the least informed votes that form a quorum. A
+        // duplicated request gets two responses, of which the less informed one counts.
+        let term = |vote: &Vote| vote.sample.map_or(Term::ZERO, |sample| sample.term);
+        votes.sort_by_key(|vote| (vote.voter, term(vote)));
+        votes.dedup_by_key(|vote| vote.voter);
+        votes.sort_by_key(term);
+        let known_term = votes.iter().take(voters.len() / 2).map(term).fold(term(&own), Term::max);
+        self.elections.insert(view.term(), Election { known_term, max_loss, voters });
+    }
+
+    /// Checks a command when the first member applies it.
+    fn on_command(&mut self, at: LogId, time: GroupTime, sent_at: u64, facts: &Facts) -> Verdict {
+        let nanos = i128::from(time.0) * MILLISECOND;
+        let (sent, applied) = (i128::from(sent_at), i128::from(facts.now));
+        if at.term != self.last.0.term {
+            self.relax_bounds(at.term, facts);
+            self.last.1 = facts.now;
+        }
+        self.last.0 = at;
+        let wall_bound = i128::from(START_WALL_NANOS) + i128::from(self.max_skew_ms) * MILLISECOND;
+        let checks = [
+            (
+                self.upper_bound.map(|bound| nanos - bound - applied * 101 / 100),
+                "I-47",
+                "ahead of an earlier command's time plus the real time since",
+            ),
+            (
+                self.lower_bound.map(|bound| bound + sent * 99 / 100 - nanos),
+                "I-48",
+                "behind an earlier command's time plus the real time since",
+            ),
+            (
+                Some(nanos - wall_bound - WALL_CLOCK_TOLERANCE - applied * 101 / 100),
+                "I-49",
+                "ahead of what a quorum of wall clocks has reached",
+            ),
+        ];
+        for (excess, invariant, text) in checks {
+            if let Some(excess) = excess.filter(|excess| *excess > TOLERANCE) {
+                let ms = excess / MILLISECOND;
+                return Err(format!("{invariant}: the time at entry {at} is {ms} ms {text}"));
+            }
+        }
+        let upper = nanos - sent * 101 / 100;
+        self.upper_bound = Some(self.upper_bound.map_or(upper, |bound| bound.min(upper)));
+        // A new leader's first commands can get the time of the log before the leader's clock is
+        // raised to that time, so they do not show where that clock is.
+        if sent_at > self.last.1 {
+            self.lower_bound = self.lower_bound.max(Some(nanos - applied * 99 / 100));
+        }
+        Ok(())
+    }
+
+    /// Adjusts the bounds for the leader changes between the last command and `term`.
+    fn relax_bounds(&mut self, term: Term, facts: &Facts) {
+        let last_term = self.last.0.term;
+        for (_, election) in self.elections.range(last_term.next()..).filter(|(t, _)| **t <= term) {
+            self.lower_bound = self.lower_bound.map(|bound| bound - i128::from(election.max_loss));
+            if election.known_term == Term::ZERO {
+                let skew = |voter: &usize| facts.nodes[*voter].max_wall_skew_ms;
+                let mut skews: Vec<_> = election.voters.iter().map(skew).collect();
+                skews.sort_unstable();
+                self.max_skew_ms = self.max_skew_ms.max(skews[(skews.len() - 1) / 2]);
+            }
+            // No voter may have known the clock from which the last command got its time.
+            if election.known_term < last_term || election.known_term == Term::ZERO {
+                (self.upper_bound, self.lower_bound) = (None, None);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::support::{World, assert_violates, id};
+    use super::*;
+
+    /// Applies a command at `now_ms`, whose time is `error_ms` ahead of the correct time.
+    fn apply(world: &mut World<TimeRate>, index: u64, now_ms: u64, error_ms: i64) -> Verdict {
+        world.facts.now = now_ms * 1_000_000;
+        let time_ms = START_WALL_NANOS / 1_000_000 + now_ms.cast_signed() + error_ms;
+        let (time, sent_at) = (GroupTime(time_ms.cast_unsigned()), Some(world.facts.now));
+        world.observe(&Observation::TimeDelivered { node: 0, at: id(index, 1), time, sent_at })
+    }
+
+    #[test]
+    fn detects_fast_or_slow_time() {
+        for (error_ms, invariant) in
+            [(20, None), (-20, None), (21, Some("I-47")), (-21, Some("I-48"))]
+        {
+            let mut world = World::new(TimeRate::default());
+            apply(&mut world, 2, 999, 0).unwrap();
+            apply(&mut world, 3, 1000, 0).unwrap();
+            let verdict = apply(&mut world, 4, 2000, error_ms);
+            match invariant {
+                Some(invariant) => assert_violates(&verdict, invariant),
+                None => verdict.unwrap(),
+            }
+        }
+    }
+
+    #[test]
+    fn detects_time_ahead_of_wall_clocks() {
+        apply(&mut World::new(TimeRate::default()), 2, 1000, 10_000).unwrap();
+        assert_violates(&apply(&mut World::new(TimeRate::default()), 2, 1000, 11_000), "I-49");
+    }
+}
