@@ -46,6 +46,14 @@ groups:
       summary: "The state machines of group {{ $labels.group }} have diverged: clients get inconsistent results."
       description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the member. See the entry for JraftStateDiverged in docs/operations.md."
 
+  - alert: JraftMemberLostData
+    expr: jraft_lost_data == 1
+    for: 5m  # a repair usually takes seconds
+    labels: {severity: page}
+    annotations:
+      summary: "{{ $labels.node }} of group {{ $labels.group }} has lost data and is not repaired yet. It does not vote."
+      description: "Start all other members. See the entry for JraftMemberLostData in docs/operations.md."
+
   - alert: JraftNoFailureTolerance
     expr: min by (group) (jraft_failure_tolerance) == 0 and max by (group) (jraft_voters) > 2
     for: 5m  # longer than one step of a rolling restart

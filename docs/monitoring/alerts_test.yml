@@ -95,6 +95,16 @@ tests:
     eval_time: 6m
     exp_samples: [{labels: '{alertname="JraftStateDiverged"}', value: 1}]
 
+- name: one member is repaired quickly after data loss, another is not
+  interval: 30s
+  input_series:
+  - {series: 'jraft_lost_data{group="orders",node="a"}', values: '0x16 1x2 0x10'}
+  - {series: 'jraft_lost_data{group="orders",node="b"}', values: '0x4 1x24'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 9m
+    exp_samples: [{labels: '{alertname="JraftMemberLostData"}', value: 1}]
+
 - name: split brain after an incorrect reset-peers
   interval: 30s
   input_series:

@@ -59,6 +59,9 @@ pub struct NodeReport {
     /// A description of the mismatch, if the members' hashes of their applied entries or of their
     /// state differ. Set only on the leader, which compares the hashes.
     pub state_divergence: Option<String>,
+    /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
+    #[serde(default)]
+    pub lost_data: bool,
     /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,
     /// Log, snapshot and disk metrics.
@@ -91,6 +94,7 @@ impl NodeReport {
             failure_tolerance: None,
             warnings: Vec::new(),
             state_divergence: None,
+            lost_data: false,
             checks: Vec::new(),
             log: LogReport::default(),
             proposals: ProposalReport::default(),

@@ -5,6 +5,7 @@
 mod admin_errors;
 mod cli_service;
 mod conformance;
+mod corruption;
 mod flight_recorder;
 mod fsm_stall;
 mod group_time;

@@ -6,10 +6,8 @@
 
 mod builds;
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -127,69 +125,6 @@ fn data_directory_has_one_owner() {
     server.kill();
     let _server = Server::start(dir.path(), &me, &me, &[]).wait_until_ready();
     assert_eq!(run_client(&me, &["get"]), "2");
-}
-
-/// Starts a server, adds 3 to the counter, kills the server, and returns the path of its metadata
-/// file.
-fn add_three_and_kill(start: impl Fn() -> Server, me: &str, dir: &Path) -> std::path::PathBuf {
-    let server = start().wait_until_ready();
-    assert_eq!(run_client(me, &["add", "3"]), "3");
-    server.kill();
-    only_file_named(dir, "raft_meta")
-}
-
-#[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
-fn log_without_metadata_is_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
-    let start = || Server::start(dir.path(), &me, &me, &[]);
-    let meta = add_three_and_kill(start, &me, dir.path());
-    let bytes = fs::read(&meta).unwrap();
-    fs::remove_file(&meta).unwrap();
-    let (status, text) = start().wait_for_exit();
-    assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("could vote twice"), "{text}");
-    // The failed start must not have modified anything, so the node starts again once the file is
-    // restored.
-    assert!(!meta.exists());
-    fs::write(&meta, bytes).unwrap();
-    let _server = start().wait_until_ready();
-    assert_eq!(run_client(&me, &["get"]), "3");
-}
-
-#[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
-fn corrupt_metadata_is_rejected() {
-    let dir = tempfile::tempdir().unwrap();
-    let [me] = free_addresses();
-    let start = || Server::start(dir.path(), &me, &me, &[]);
-    let meta = add_three_and_kill(start, &me, dir.path());
-    let mut bytes = fs::read(&meta).unwrap();
-    let last = bytes.len() - 1;
-    bytes.truncate(last);
-    fs::write(&meta, bytes).unwrap();
-    let (status, text) = start().wait_for_exit();
-    assert_eq!(status, Some(1), "{text}");
-    assert!(text.contains("raft_meta"), "{text}");
-}
-
-/// Returns the only file named `name` below `dir`.
-fn only_file_named(dir: &Path, name: &str) -> std::path::PathBuf {
-    let mut found = Vec::new();
-    let mut dirs = vec![dir.to_owned()];
-    while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                dirs.push(path);
-            } else if path.file_name().is_some_and(|found| found == name) {
-                found.push(path);
-            }
-        }
-    }
-    assert_eq!(found.len(), 1, "{found:?}");
-    found.remove(0)
 }
 
 /// Acts as an OpenTelemetry collector: responds to one HTTP export request and returns the

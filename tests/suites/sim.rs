@@ -29,10 +29,13 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 38] = [
+const FAULTS: [&str; 41] = [
     // A node receives requests from another group with the same name.
     "foreign group",
     "bit flip",
+    "block zeroed",
+    "file deleted",
+    "file truncated",
     "clock jump",
     "disk stall",
     "clock drift",

@@ -68,6 +68,11 @@ pub(super) const METRICS: &[Metric] = &[
         "1 if the leader has detected a member with a different state or applied log",
         Gauge(|report| flag(report.state_divergence.is_some())),
     ),
+    metric(
+        "lost_data",
+        "1 if this node has lost data and is excluded from the quorum until a leader readmits it",
+        Gauge(|report| flag(report.lost_data)),
+    ),
     metric("term", "Current Raft term", Gauge(|report| report.status.term.0 as f64)),
     metric(
         "voters",

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::driver::NodeDriver;
 use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
-use super::recovery::checked_meta;
+use super::recovery::recover_meta;
 use super::view::StatusWatch;
 use crate::closure::Rejection;
 use crate::fsm::StateMachine;
@@ -72,17 +72,17 @@ impl NodeImpl {
             Some(snapshots) => snapshots.open().await.map(OpenedSnapshot::from),
             None => Ok(OpenedSnapshot::default()),
         };
-        let checked = snapshot.and_then(|mut snapshot| {
+        let checked = async {
+            let mut snapshot = snapshot?;
             // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
             // then leave a log that ends before the snapshot's last entry. Treat this case as an
             // interrupted snapshot install, for which recovery keeps the log only if it contains
             // the snapshot's last entry or starts right after it.
             let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
             snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
-            let meta = checked_meta(&id, opened.meta.as_ref(), &opened.recovered, &snapshot)?;
-            Ok((meta, snapshot))
-        });
-        let (meta, snapshot) = match checked {
+            Ok((recover_meta(&id, &env, &log, &opened, &snapshot).await?, snapshot))
+        };
+        let (meta, snapshot) = match checked.await {
             Ok(meta_and_snapshot) => meta_and_snapshot,
             Err(error) => {
                 snapshots.iter().for_each(|snapshots| snapshots.close());

@@ -1,77 +1,205 @@
-//! Checks at startup that the metadata, log and snapshot are consistent with each other.
+//! Detects at startup that a node has lost entries, votes or a snapshot.
 //!
-//! A crash cannot make them inconsistent. The log worker never writes an entry whose term is higher
-//! than the persisted term. A snapshot becomes the latest one only after the log is durable up to
-//! the snapshot's last entry, or after a marker is written to show that its installation is in
-//! progress.
+//! The storage reports corrupt files. In addition, the metadata, log and snapshot must be
+//! consistent with each other, and a crash cannot make them inconsistent. The log worker never
+//! writes an entry whose term is higher than the persisted term. A snapshot becomes the latest one
+//! only after the log is durable up to the snapshot's last entry, or after a marker is written to
+//! show that its installation is in progress.
 //!
-//! An inconsistency therefore means that data was lost. The node could then vote twice or lack
-//! committed entries, so it refuses to start.
+//! A node that has lost data could vote twice, or vote for a candidate that lacks committed
+//! entries. It therefore starts with a new incarnation and with [`RaftMeta::lost_data`], and the
+//! leader repairs it (`raft::handler::membership::incarnation`).
 
+use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
-use jraft_spi::{LogIndex, NodeId};
+use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, NodeId, PeerId, Term};
 
 use crate::raft::state::snapshot::OpenedSnapshot;
+use crate::worker::log::{LogThread, OpenedGroup};
 
-/// Returns the metadata to start with, after checking it against the log and the snapshot.
-pub(super) fn checked_meta(
+/// Returns the metadata to start with. If the node has lost data, persists that fact first.
+pub(super) async fn recover_meta(
     id: &NodeId,
-    meta: Option<&RaftMeta>,
-    log: &Recovered,
+    env: &Env,
+    log: &LogThread,
+    opened: &OpenedGroup,
     snapshot: &OpenedSnapshot,
 ) -> Result<RaftMeta, StorageError> {
-    if let Some(reason) = &log.data_loss {
-        return Err(data_loss(reason.clone()));
-    }
-    check_log(id, log, snapshot)?;
-    let last = log.last.max(snapshot.last.id.index);
-    let meta = match meta {
-        Some(meta) => meta.clone(),
-        None if last == LogIndex::ZERO => return Ok(RaftMeta::default()),
-        None => {
-            return Err(data_loss(format!(
-                "term and vote of {id} are missing, but its log ends at index {last}: this \
-                 node could vote twice in a term"
-            )));
-        }
-    };
-    let last_term = log.terms.last().map(|&(_, term)| term).unwrap_or_default();
-    let last_term = last_term.max(snapshot.last.id.term);
-    if last_term > meta.term {
-        return Err(data_loss(format!(
-            "the log of {id} ends in term {last_term}, but its metadata has term {}: \
-             metadata was lost",
-            meta.term
-        )));
-    }
+    let stored = Stored { meta: opened.meta.as_ref(), log: &opened.recovered, snapshot };
+    let Some(loss) = stored.data_loss() else { return Ok(opened.meta.clone().unwrap_or_default()) };
+    // The incarnation is not derived from stored state, because a second loss could take that state
+    // back and repeat the number. The time distinguishes restarts that share a seeded generator.
+    let purpose = format!("incarnation of {id} at {}", env.clock.now().as_nanos());
+    let meta = stored.meta_after_loss(&id.peer, &loss, env.rng.stream(&purpose)())?;
+    log.record_data_loss(opened.slot, meta.clone()).await?;
+    slog::warn!(
+        env.log,
+        "this node has lost data, and does not vote until a leader has repaired it. See \
+         \"Corrupt files\" in docs/operations.md";
+        "node" => %id, "reason" => loss
+    );
     Ok(meta)
 }
 
-/// Checks that the log contains the snapshot's last entry or starts immediately after it
-/// (`Recovered::continues`). The check is skipped if a crash interrupted a snapshot installation,
-/// because the snapshot then replaces the log.
-fn check_log(id: &NodeId, log: &Recovered, snapshot: &OpenedSnapshot) -> Result<(), StorageError> {
-    let first = log.first;
-    let last = log.last;
-    let snapshot_end = snapshot.last.id;
-    if snapshot.is_install_interrupted || log.continues(snapshot_end) {
-        return Ok(());
-    }
-    Err(data_loss(if first > snapshot_end.index.next() && snapshot_end.index == LogIndex::ZERO {
-        format!("the log of {id} starts at index {first}, but there is no snapshot")
-    } else if first > snapshot_end.index.next() {
-        format!(
-            "the log of {id} starts at index {first}, but the latest readable snapshot ends \
-             at {snapshot_end}: a newer snapshot was lost"
-        )
-    } else {
-        format!(
-            "the latest snapshot of {id} ends at {snapshot_end}, but its log ends at index {last}: \
-             the log was lost"
-        )
-    }))
+/// What the storage of a node contains at startup.
+struct Stored<'a> {
+    /// `None` if the metadata is missing or corrupt.
+    meta: Option<&'a RaftMeta>,
+    log: &'a Recovered,
+    snapshot: &'a OpenedSnapshot,
 }
 
-fn data_loss(message: String) -> StorageError {
-    StorageError::Other(format!("{message}; {DATA_LOSS_REMEDY}"))
+impl Stored<'_> {
+    /// Describes what the node has lost. Returns `None` if its data is complete.
+    fn data_loss(&self) -> Option<String> {
+        self.log.data_loss.clone().or_else(|| self.gap()).or_else(|| self.meta_loss())
+    }
+
+    /// Returns the metadata with which the node `me` starts after the loss `loss`.
+    ///
+    /// Fails if nothing shows that the group's leaders record the node's incarnation. Such leaders,
+    /// for example SOFAJRaft nodes, would count the node toward the quorum although it may have
+    /// forgotten its term, and would never readmit it.
+    fn meta_after_loss(
+        &self,
+        me: &PeerId,
+        loss: &str,
+        new_incarnation: u64,
+    ) -> Result<RaftMeta, StorageError> {
+        let conf = self.latest_conf();
+        let has_cluster_id = self.meta.is_some_and(|meta| meta.cluster_id != ClusterId::UNKNOWN);
+        let may_be_voter = conf.contains(me) || conf.id == LogId::NONE;
+        if may_be_voter && conf.incarnation(me).is_none() && !has_cluster_id {
+            return Err(StorageError::Other(format!(
+                "{me} has lost data ({loss}), and cannot be repaired automatically because no \
+                 leader has recorded its data directory. While the other members have a leader, \
+                 {DATA_LOSS_REMEDY}"
+            )));
+        }
+        let mut meta = self.meta.cloned().unwrap_or_default();
+        if meta.term < self.last_term() {
+            (meta.term, meta.voted_for) = (self.last_term(), None);
+        }
+        if self.meta.is_none() {
+            meta.cluster_id = conf.cluster_id;
+        }
+        // The operator forced that configuration on the data as it was before the loss.
+        meta.forced_conf = None;
+        meta.incarnation = new_incarnation.max(1);
+        meta.lost_data = true;
+        Ok(meta)
+    }
+
+    /// Describes the gap between the snapshot and the log, if there is one. A gap is expected if a
+    /// crash interrupted a snapshot installation, because the snapshot then replaces the log.
+    fn gap(&self) -> Option<String> {
+        let Recovered { first, last, .. } = *self.log;
+        let snapshot_end = self.snapshot.last.id;
+        if self.snapshot.is_install_interrupted || self.log.continues(snapshot_end) {
+            return None;
+        }
+        Some(if snapshot_end.index == LogIndex::ZERO {
+            format!("the log starts at index {first}, but there is no intact snapshot")
+        } else if first > snapshot_end.index.next() {
+            format!(
+                "the log starts at index {first}, but the latest intact snapshot ends at \
+                 {snapshot_end}"
+            )
+        } else {
+            format!(
+                "the latest snapshot ends at {snapshot_end}, but the log ends at index {last}: \
+                 the log was lost"
+            )
+        })
+    }
+
+    fn meta_loss(&self) -> Option<String> {
+        let (last, last_term) = (self.log.last.max(self.snapshot.last.id.index), self.last_term());
+        match self.meta {
+            None => (last > LogIndex::ZERO).then(|| {
+                format!("term and vote (raft_meta) are missing, but its log ends at index {last}")
+            }),
+            Some(RaftMeta { term, .. }) => (last_term > *term).then(|| {
+                format!("the log ends in term {last_term}, but raft_meta has term {term}")
+            }),
+        }
+    }
+
+    fn last_term(&self) -> Term {
+        let log_term = self.log.terms.last().map(|&(_, term)| term).unwrap_or_default();
+        log_term.max(self.snapshot.last.id.term)
+    }
+
+    /// Returns the latest configuration in the log or the snapshot.
+    fn latest_conf(&self) -> ConfigurationEntry {
+        let mut latest = self.snapshot.last.clone();
+        for conf in &self.log.configurations {
+            if conf.id.index > latest.id.index {
+                let previous = std::mem::replace(&mut latest, conf.clone());
+                latest.inherit_missing(&previous);
+            }
+        }
+        latest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::storage::ForcedConfiguration;
+    use jraft_spi::{Configuration, LogEntry};
+
+    use super::*;
+
+    const CLUSTER_ID: ClusterId = ClusterId { current: 5, ..ClusterId::UNKNOWN };
+
+    fn peer(text: &str) -> PeerId {
+        text.parse().unwrap()
+    }
+
+    /// Returns a log with one configuration entry of term 3, which records only the incarnation of
+    /// `a:1`.
+    fn log() -> Recovered {
+        let id = LogId::new(LogIndex(1), Term(3));
+        let members = "a:1,b:1,l:1/learner".parse().unwrap();
+        let mut conf = ConfigurationEntry::new(id, members, Configuration::default());
+        conf.record_incarnation(&peer("a:1"), 1);
+        conf.cluster_id = CLUSTER_ID;
+        let mut log = Recovered::empty();
+        log.push(&LogEntry::configuration(id, conf.to_peers()));
+        log
+    }
+
+    fn meta_after_loss(me: &str, meta: Option<&RaftMeta>) -> Result<RaftMeta, StorageError> {
+        let stored = Stored { meta, log: &log(), snapshot: &OpenedSnapshot::default() };
+        stored.meta_after_loss(&peer(me), "a loss", /* new_incarnation */ 9)
+    }
+
+    #[test]
+    fn rebuilds_lost_metadata_from_log() {
+        let mut expected = RaftMeta::new(Term(3), None);
+        (expected.cluster_id, expected.incarnation, expected.lost_data) = (CLUSTER_ID, 9, true);
+        assert_eq!(meta_after_loss("a:1", None).unwrap(), expected);
+    }
+
+    #[test]
+    fn keeps_term_and_vote_but_not_forced_configuration() {
+        let mut meta = RaftMeta::new(Term(4), Some(peer("b:1")));
+        let mut expected = meta.clone();
+        (expected.incarnation, expected.lost_data) = (9, true);
+        let members = "a:1".parse().unwrap();
+        meta.forced_conf = Some(ForcedConfiguration { members, up_to_term: Term(3) });
+        assert_eq!(meta_after_loss("a:1", Some(&meta)).unwrap(), expected);
+    }
+
+    #[test]
+    fn voter_without_recorded_incarnation_needs_cluster_id() {
+        let mut meta = RaftMeta::new(Term(3), None);
+        for meta in [None, Some(&meta)] {
+            let error = meta_after_loss("b:1", meta).unwrap_err().to_string();
+            assert!(error.contains("(a loss)") && error.contains(DATA_LOSS_REMEDY), "{error}");
+        }
+        meta.cluster_id = CLUSTER_ID;
+        assert!(meta_after_loss("b:1", Some(&meta)).unwrap().lost_data);
+        assert!(meta_after_loss("l:1", None).unwrap().lost_data, "a learner has no incarnation");
+    }
 }

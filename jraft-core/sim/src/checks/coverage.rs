@@ -209,6 +209,7 @@ impl CoverageTracker {
             | Observation::Applies { .. } => {}
             Observation::Compacts { .. }
             | Observation::Wiped { .. }
+            | Observation::Corrupted { .. }
             | Observation::ForcedConfiguration => {}
             Observation::ClockJumps { .. }
             | Observation::HealthyQuorum { .. }

@@ -43,6 +43,10 @@ pub struct NodeFacts {
     pub durability: Arc<Mutex<DurabilityTracker>>,
     /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
     pub lost_data: bool,
+    /// The simulated time at which it last started or changed its log.
+    pub log_changed_at: u64,
+    /// The simulated time at which its last process exited.
+    pub exited_at: u64,
     /// The simulated time of its last clock jump.
     pub clock_jumped_at: Option<u64>,
     /// The furthest that its wall clock has been ahead, in milliseconds.
@@ -108,6 +112,8 @@ impl Facts {
             applied: LogIndex::ZERO,
             durability,
             lost_data: false,
+            log_changed_at: 0,
+            exited_at: 0,
             clock_jumped_at: None,
             max_wall_skew_ms: 0,
         };
@@ -234,13 +240,17 @@ impl Facts {
         match observation {
             Observation::Started { node, epoch } => {
                 let node = &mut self.nodes[*node];
-                (node.up, node.epoch) = (true, *epoch);
+                (node.up, node.epoch, node.log_changed_at) = (true, *epoch, self.now);
                 (node.role, node.leader) = (Role::Uninitialized, None);
                 (node.committed, node.applied) = (LogIndex::ZERO, LogIndex::ZERO);
                 (node.last, node.voted_for, node.leader_since) = (LogId::NONE, None, None);
                 node.durability.lock().process_started();
             }
-            Observation::Exited { node } => self.nodes[*node].up = false,
+            Observation::Exited { node } => {
+                self.nodes[*node].up = false;
+                self.nodes[*node].exited_at = self.now;
+            }
+            Observation::Corrupted { node } => self.nodes[*node].lost_data = true,
             Observation::Wiped { node } => self.wipe(*node),
             Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
@@ -257,7 +267,11 @@ impl Facts {
                 self.nodes[*node].clock_jumped_at = Some(self.now);
                 self.has_inaccurate_clock = true;
             }
-            Observation::Appends { entries, .. } => {
+            Observation::Compacts { node, .. }
+            | Observation::Resets { node, .. }
+            | Observation::Truncates { node, .. } => self.nodes[*node].log_changed_at = self.now,
+            Observation::Appends { node, entries, .. } => {
+                self.nodes[*node].log_changed_at = self.now;
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 confs.for_each(|conf| self.confs.record(&conf));
             }
@@ -267,12 +281,9 @@ impl Facts {
             | Observation::Receives { .. }
             | Observation::Responds { .. }
             | Observation::ResponseReceived { .. }
-            | Observation::Compacts { .. }
-            | Observation::Resets { .. }
             | Observation::Publishes { .. }
             | Observation::Sends { .. }
             | Observation::TimeDelivered { .. }
-            | Observation::Truncates { .. }
             | Observation::ConnectionRefused { .. } => {}
         }
     }

@@ -10,6 +10,7 @@ pub mod changes;
 pub mod commit_rule;
 pub mod completeness;
 pub mod confs;
+pub mod corruption;
 pub mod coverage;
 pub mod disk_log;
 pub mod election_safety;
@@ -67,6 +68,11 @@ pub enum Observation<'a> {
     },
     /// The disk of a stopped node was replaced with an empty one.
     Wiped {
+        /// The node.
+        node: usize,
+    },
+    /// A file of a stopped node is about to be corrupted.
+    Corrupted {
         /// The node.
         node: usize,
     },
@@ -263,6 +269,7 @@ impl Checker {
 fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),
+        Box::new(corruption::Corruption::new(nodes)),
         Box::new(failure::StopOnDiskFailure::new(nodes)),
         Box::new(membership::Membership),
         Box::new(changes::Changes),

@@ -84,7 +84,9 @@ impl Check for Order {
         match observation {
             Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
             Observation::Started { node, .. } => self.0[*node].was_inspected_since_start = false,
-            Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
+            Observation::Wiped { node } | Observation::Corrupted { node } => {
+                self.0[*node] = NodeHistory::default()
+            }
             Observation::Sends { node, request: RaftRequest::RequestVote(request) }
                 if !request.pre_vote =>
             {

@@ -139,6 +139,8 @@ pub struct DurabilityTracker {
     snapshots_pending: VecDeque<Pending<LogId>>,
     /// Whether the newest snapshot may be corrupt, so that recovery may find an older one or none.
     snapshot_may_be_corrupt: bool,
+    /// Whether a file is corrupt, so that the next start may not recover all durable data.
+    may_lose_data: bool,
     /// Whether the last start recovered less than the node had written.
     lost_writes_on_restart: bool,
     /// Whether a write or fsync of the current process failed, even if the process has not received
@@ -166,6 +168,7 @@ impl DurabilityTracker {
             snapshot: LogId::NONE,
             snapshots_pending: VecDeque::new(),
             snapshot_may_be_corrupt: false,
+            may_lose_data: false,
             lost_writes_on_restart: false,
             has_write_failed: false,
             has_received_disk_error: false,
@@ -319,6 +322,10 @@ impl DurabilityTracker {
     /// writes (I-15, I-16).
     pub fn on_log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
+        if self.may_lose_data {
+            // The storage may drop corrupt entries that a snapshot covers without reporting a loss.
+            self.log_pending.push_front((Change::CompactBefore(recovered.as_slice().first), None));
+        }
         self.lost_writes_on_restart = self.written_log() != *recovered;
         if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
             let (recovered, description) = (recovered.as_slice(), self.describe());
@@ -333,6 +340,22 @@ impl DurabilityTracker {
         self.log_pending.clear();
         self.log_pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
         self.notify_listener();
+    }
+
+    /// Records the log that remains after the storage has reported data loss. A crash alone must
+    /// not cause such a report (I-42).
+    pub fn on_log_opened_with_loss(&mut self, recovered: &DiskLog, loss: &str, op: u64) {
+        self.advance_durable();
+        if !self.may_lose_data {
+            self.violation.get_or_insert(format!("I-42: no file is corrupt, but: {loss}"));
+        }
+        self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
+        self.notify_listener();
+    }
+
+    /// Records whether a file is corrupt.
+    pub const fn set_may_lose_data(&mut self, may_lose_data: bool) {
+        self.may_lose_data = may_lose_data;
     }
 
     /// Returns the log with all changes applied, durable or not.
@@ -389,6 +412,7 @@ impl DurabilityTracker {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
         let is_known = self.meta.as_ref() == recovered
+            || self.may_lose_data && recovered.is_none()
             || self.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
         if !is_known {
             let violation =

@@ -91,8 +91,8 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
 impl Check for Votes {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         match observation {
-            // A wiped node has lost its earlier votes, so it may vote again.
-            Observation::Wiped { node } => {
+            // A node that has lost its earlier votes may vote again.
+            Observation::Wiped { node } | Observation::Corrupted { node } => {
                 self.0.retain(|(other, _), _| other != node);
                 Ok(())
             }

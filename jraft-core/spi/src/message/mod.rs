@@ -120,8 +120,9 @@ pub struct RequestVoteRequest {
     pub last_log: LogId,
     /// Whether this is a pre-vote.
     pub pre_vote: bool,
-    /// Whether the candidate has an empty log, and therefore considers itself elected only if all
-    /// voters vote for it. Electing such a candidate bootstraps a new group (extension).
+    /// Whether the candidate considers itself elected only if all voters vote for it. This applies
+    /// if its log is empty, so that it would bootstrap a new group, or if an operator has forced
+    /// its configuration (extension).
     pub needs_all_votes: bool,
 }
 
@@ -159,17 +160,20 @@ pub enum VoteRejection {
     /// knows that the group already has data, or if the request does not set
     /// [`RequestVoteRequest::needs_all_votes`].
     BootstrapDenied = 6,
+    /// The node has lost data, and no leader has readmitted it to the quorum yet.
+    DataLoss = 7,
 }
 
 impl VoteRejection {
     /// All reasons, in wire order.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::HasLeader,
         Self::NewerLog,
         Self::NotMember,
         Self::LeaseActive,
         Self::AlreadyVoted,
         Self::BootstrapDenied,
+        Self::DataLoss,
     ];
 
     /// Returns the reason for a wire value, or `None` if this version does not know it.

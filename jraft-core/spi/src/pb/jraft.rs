@@ -182,6 +182,8 @@ pub struct StablePbMeta {
     pub skipped: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, repeated, packed = "false", tag = "110")]
     pub skip_pending: ::prost::alloc::vec::Vec<u64>,
+    #[prost(bool, optional, tag = "111")]
+    pub lost_data: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigurationPbMeta {

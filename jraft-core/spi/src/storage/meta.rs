@@ -37,10 +37,12 @@ pub struct RaftMeta {
     /// A configuration that an operator has forced, and that is not in the log yet.
     pub forced_conf: Option<ForcedConfiguration>,
     /// Overrides the node's [incarnation](crate::ConfigurationEntry::incarnation) (the random ID of
-    /// its data directory). The node generates this value when it detects that its directory is a
-    /// stale copy. Until then it is 0, and the node uses the incarnation that the log storage
-    /// reports.
+    /// its data directory). The node generates this value when it detects that it has lost data.
+    /// Until then it is 0, and the node uses the incarnation that the log storage reports.
     pub incarnation: u64,
+    /// Whether the node has lost entries or votes, and has not seen a committed configuration with
+    /// its new incarnation since. Such a node does not vote.
+    pub lost_data: bool,
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.
     pub divergence: Option<LogDivergence>,
@@ -107,6 +109,7 @@ impl RaftMeta {
             longest_lease_ms: Some(self.longest_lease_ms).filter(|ms| *ms != 0),
             cluster_id: self.cluster_id.to_wire().collect(),
             incarnation: Some(self.incarnation).filter(|incarnation| *incarnation != 0),
+            lost_data: self.lost_data.then_some(true),
             forced_conf: self.forced_conf.as_ref().map(|forced| forced.members.to_string()),
             forced_conf_term: self.forced_conf.as_ref().map(|forced| forced.up_to_term.0),
             diverged_leader: self
@@ -146,6 +149,7 @@ impl RaftMeta {
         meta.longest_lease_ms = message.longest_lease_ms.unwrap_or_default();
         meta.cluster_id = ClusterId::from_wire(&message.cluster_id);
         meta.incarnation = message.incarnation.unwrap_or_default();
+        meta.lost_data = message.lost_data.unwrap_or_default();
         if let Some((members, term)) = message.forced_conf.zip(message.forced_conf_term) {
             let members = parse_field("forced configuration", &members)?;
             meta.forced_conf = Some(ForcedConfiguration { members, up_to_term: Term(term) });
@@ -197,6 +201,7 @@ mod tests {
                 up_to_term: Term(2),
             }),
             incarnation: 7,
+            lost_data: true,
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }
@@ -213,7 +218,7 @@ mod tests {
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";
-        assert_eq!(all_fields().encode(), expected);
+        assert_eq!(RaftMeta { lost_data: false, ..all_fields() }.encode(), expected);
     }
 
     #[test]

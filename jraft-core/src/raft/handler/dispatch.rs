@@ -45,7 +45,7 @@ impl NodeState {
             // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
-                Err(status) => self.on_error(&status, step),
+                Err(status) => self.on_log_read_failed(&peer, version, status, step),
             },
             Event::Snapshot(job_id, snapshot_event) => {
                 self.on_snapshot_event(job_id, snapshot_event, step)

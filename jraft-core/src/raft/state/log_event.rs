@@ -83,6 +83,14 @@ pub(crate) enum LogEvent {
          is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
+    #[error("this node is repaired after its data loss, and votes again")]
+    Readmitted,
+    /// The leader could not read the entries that `peer` needs next.
+    #[error(
+        "cannot read entries for a peer, sending a snapshot instead; peer={peer} error={}",
+        error.message()
+    )]
+    UnreadableEntries { peer: PeerId, error: Status },
     /// This node rejected a request from a node with a different cluster ID. The sender belongs to
     /// another group, or to this group as it was before `reset_peers` forced a new configuration.
     #[error(
@@ -183,6 +191,7 @@ impl LogEvent {
             | Self::VoteGranted { .. }
             | Self::AwaitingMembership
             | Self::VoterReadmitted(_)
+            | Self::Readmitted
             | Self::DiskSpaceAvailable
             | Self::SnapshotSaved(_)
             | Self::SnapshotFetching { .. }

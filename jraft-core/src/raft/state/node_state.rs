@@ -68,13 +68,15 @@ impl NodeState {
         let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
-        let mut interrupted_install = None;
-        if snapshot.is_install_interrupted {
-            interrupted_install = Some(InterruptedInstall::LogMatches);
-            if !recovered.continues(snapshot.last.id) {
-                // The log neither contains the snapshot's last entry nor starts right after it.
-                interrupted_install = Some(InterruptedInstall::LogNeedsReset);
-                recovered = Recovered::empty_after(snapshot.last.id.index);
+        let mut interrupted_install =
+            snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
+        let mut persist = PersistState::default();
+        if !recovered.continues(snapshot.last.id) {
+            // The log neither contains the snapshot's last entry nor starts right after it.
+            recovered = Recovered::empty_after(snapshot.last.id.index);
+            match &mut interrupted_install {
+                Some(install) => *install = InterruptedInstall::LogNeedsReset,
+                None => persist.pending_log_reset = Some(recovered.first),
             }
         }
         let log = Log::new(&recovered, &snapshot.last);
@@ -82,7 +84,7 @@ impl NodeState {
         let conf = Self::active_conf(&log, &initial_conf, meta.forced_conf.as_ref());
         Self {
             election: ElectionState::new(&setup, &conf, now),
-            persist: PersistState::default(),
+            persist,
             membership: MembershipState::new(&meta, directory_id, initial_conf),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
@@ -280,10 +282,15 @@ impl NodeState {
     ///   up-to-date log wins.
     pub(in crate::raft) fn new_election_ballot(&self) -> Ballot {
         let old_conf = (!self.conf.is_stable()).then_some(&self.conf.old_conf);
-        if !self.has_log() || self.has_forced_conf() {
+        if self.needs_all_votes() {
             return Ballot::unanimous(&self.conf.conf, old_conf);
         }
         Ballot::new(&self.conf.conf, old_conf)
+    }
+
+    /// Returns whether [`Self::new_election_ballot`] needs the votes of all voters.
+    pub(in crate::raft) fn needs_all_votes(&self) -> bool {
+        !self.has_log() || self.has_forced_conf()
     }
 
     /// Ends a step: persists the metadata if it changed, and checks the invariants.
@@ -351,6 +358,7 @@ impl NodeState {
         self.commit_range(from, upto, step);
         if commits_conf {
             self.adopt_committed_cluster_id();
+            self.clear_lost_data_if_readmitted(step);
             self.on_conf_committed(step);
         }
     }

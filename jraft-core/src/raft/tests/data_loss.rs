@@ -536,6 +536,7 @@ fn stale_copy_is_detected_by_append_before_heartbeat() {
     group.settle();
     // The incarnation in the metadata is 0 until the node detects a stale copy.
     assert_ne!(group.disk(2).durable.meta.incarnation, 0, "the node must have a new incarnation");
+    assert!(group.disk(2).durable.meta.lost_data);
 }
 
 #[test]

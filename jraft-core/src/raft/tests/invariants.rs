@@ -328,6 +328,9 @@ impl InvariantChecker {
     /// message, for the assertion text.
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
+        let recorded = member.state.as_ref().and_then(|state| state.conf().incarnation(&member.id));
+        let may_vote = !meta.lost_data || recorded == Some(meta.incarnation);
+        assert!(may_vote || request.needs_all_votes, "I-44: {i} sent {kind} after losing data");
         let is_durable =
             meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
         assert!(

@@ -23,6 +23,7 @@ mod invariants;
 mod leader;
 mod leases;
 mod log_install;
+mod lost_data;
 mod membership;
 mod messages;
 mod net;

@@ -13,6 +13,7 @@ use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
 use crate::raft::state::log::EntrySlice;
+use crate::worker::read_error_status;
 
 /// Limit for one read of committed entries from disk.
 const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
@@ -82,7 +83,7 @@ impl FsmWorker {
 
     fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
         let io_error = |text: String| Status::new(RaftError::EIO, text);
-        self.reader.read(from, READ_LIMIT, entries).map_err(|error| io_error(error.to_string()))?;
+        self.reader.read(from, READ_LIMIT, entries).map_err(|error| read_error_status(&error))?;
         match entries.first() {
             Some(first) if first.id.index == from => Ok(()),
             _ => Err(io_error(format!("Corrupted entry at index={from}, not found"))),

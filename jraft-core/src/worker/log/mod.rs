@@ -39,7 +39,9 @@ pub(crate) struct OpenedGroup {
     /// Identifies the group in later commands.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
+    /// The log. Its `data_loss` also reports corrupt metadata.
     pub(crate) recovered: Recovered,
+    /// `None` if the metadata is missing or corrupt.
     pub(crate) meta: Option<RaftMeta>,
 }
 
@@ -48,6 +50,12 @@ pub(crate) type Writes = Vec<(Write, WriteId)>;
 
 pub(crate) enum Command {
     Open(OpenGroup, oneshot::Sender<Result<OpenedGroup, StorageError>>),
+    /// Save metadata that records a data loss, then make the engine stop reporting that loss.
+    RecordDataLoss {
+        slot: u64,
+        meta: RaftMeta,
+        reply: oneshot::Sender<Result<(), StorageError>>,
+    },
     /// Report the group's durable writes and errors to the node that owns `inbox`.
     Attach {
         slot: u64,
@@ -89,6 +97,18 @@ impl LogThread {
     pub(crate) async fn open(&self, group: OpenGroup) -> Result<OpenedGroup, StorageError> {
         let (sender, receiver) = oneshot::channel();
         self.thread.push(Command::Open(group, sender));
+        receiver.await.map_err(|_| closed_error())?
+    }
+
+    /// Persists `meta`, which records that the group has lost data, and then clears the loss in the
+    /// log engine. After a crash at any point, at least one of the two still reports the loss.
+    pub(crate) async fn record_data_loss(
+        &self,
+        slot: u64,
+        meta: RaftMeta,
+    ) -> Result<(), StorageError> {
+        let (reply, receiver) = oneshot::channel();
+        self.thread.push(Command::RecordDataLoss { slot, meta, reply });
         receiver.await.map_err(|_| closed_error())?
     }
 

@@ -20,7 +20,7 @@ use crate::raft::state::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};
-use crate::worker::{Inbox, storage_error_status};
+use crate::worker::{Inbox, read_error_status};
 
 /// A read of entries for replication.
 pub(crate) struct ReplicationReadJob {
@@ -162,7 +162,7 @@ impl ReplicationReadJob {
     }
 
     fn notify(self, entries: Result<Vec<LogEntry>, StorageError>) {
-        let entries = entries.map_err(|error| storage_error_status(&error));
+        let entries = entries.map_err(|error| read_error_status(&error));
         self.inbox.send(Event::LogRead { peer: self.peer, version: self.version, entries });
     }
 }

@@ -17,7 +17,7 @@ use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
-use crate::worker::{Inbox, storage_error_status};
+use crate::worker::{Inbox, describe_corruption, storage_error_status};
 
 /// Once this many payload bytes are unsynced, an fsync starts without waiting for the end of the
 /// batch. This bounds the latency of a large batch.
@@ -66,6 +66,17 @@ struct Group {
     last_unsynced_write: Option<WriteId>,
 }
 
+impl Group {
+    async fn save_meta(&mut self, meta: &RaftMeta) -> Result<(), StorageError> {
+        sim_point!("before meta save");
+        let (sender, receiver) = oneshot::channel();
+        self.meta.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
+        let result = receiver.await.unwrap_or_else(|_| Err(closed_error()));
+        sim_point!("after meta save");
+        result
+    }
+}
+
 struct LogWorker {
     handle: Arc<LogThread>,
     engine: Box<dyn LogEngine>,
@@ -93,6 +104,9 @@ impl Worker for LogWorker {
     async fn execute(&mut self, command: Command) {
         match command {
             Command::Open(group, reply) => drop(reply.send(self.open(group))),
+            Command::RecordDataLoss { slot, meta, reply } => {
+                drop(reply.send(self.record_data_loss(slot, &meta).await));
+            }
             Command::Attach { slot, inbox } => self.attach(slot, inbox),
             Command::Write { slot, writes } => {
                 for (write, write_id) in writes {
@@ -201,9 +215,13 @@ impl LogWorker {
         if let Some(fatal_error) = fatal_error {
             return Err(fatal_error);
         }
-        let OpenedLog { storage, reader, recovered, .. } = self.engine.open(&open.group)?;
+        let OpenedLog { storage, reader, mut recovered, .. } = self.engine.open(&open.group)?;
         let mut meta_storage = open.meta;
-        let meta = meta_storage.load()?;
+        let meta = meta_storage.load().or_else(|error| {
+            let Some(corruption) = describe_corruption(&error) else { return Err(error) };
+            recovered.data_loss.get_or_insert(corruption);
+            Ok(None)
+        })?;
         sim_point!("group opened");
         let slot = self.next_slot;
         self.next_slot += 1;
@@ -216,6 +234,17 @@ impl LogWorker {
         };
         self.groups.insert(slot, group);
         Ok(OpenedGroup { slot, reader, recovered, meta })
+    }
+
+    async fn record_data_loss(&mut self, slot: u64, meta: &RaftMeta) -> Result<(), StorageError> {
+        let group = self.groups.get_mut(&slot).ok_or_else(closed_error)?;
+        group.save_meta(meta).await?;
+        let result = group.storage.clear_data_loss();
+        if let Some(error) = result.as_ref().err().filter(|error| !error.is_full()) {
+            self.fatal_error.lock().get_or_insert_with(|| error.clone());
+            self.report_if_failed();
+        }
+        result
     }
 
     async fn write(&mut self, slot: u64, mut write: Write, write_id: WriteId) {
@@ -312,12 +341,8 @@ impl LogWorker {
             return Ok(());
         }
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
-        sim_point!("before meta save");
         let start = self.clock.now();
-        let (sender, receiver) = oneshot::channel();
-        group.meta.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
-        let result = receiver.await.unwrap_or_else(|_| Err(closed_error()));
-        sim_point!("after meta save");
+        let result = group.save_meta(meta).await;
         self.handle.metrics.end_meta_fsync(start, &*self.clock);
         self.handle.meta_saves.fetch_add(1, Ordering::Relaxed);
         match result {

@@ -43,6 +43,7 @@ impl World {
             Action::Wipe(node) => self.wipe(*node),
             Action::Backup(node) => self.back_up(*node),
             Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
+            Action::Corrupt(node, damage, selector) => self.corrupt_file(*node, *damage, *selector),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
             // The node receives requests from a different group that has the same name.
             Action::ForeignGroup(node) => self.send_foreign_requests(*node),

@@ -68,10 +68,7 @@ impl World {
     /// them has persisted the member's incarnation (the random ID of its data directory). It also
     /// does nothing while an earlier wiped member does not count towards the quorum yet.
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
-        let mut others = (0..self.voter_count()).filter(|&other| other != node);
-        if !self.is_wiped_member_readmitted()
-            || !others.all(|other| self.knows_incarnation(other, node))
-        {
+        if !self.is_wiped_member_readmitted() || !self.do_others_know_incarnation(node) {
             return;
         }
         let Some(old_incarnation) = self.committed_incarnation(node) else { return };
@@ -105,9 +102,10 @@ impl World {
         conf.incarnation(&self.peers()[node]).filter(|_| conf.is_stable())
     }
 
-    /// Returns whether `node` has persisted the incarnation of `member`.
-    fn knows_incarnation(&self, node: usize, member: usize) -> bool {
-        self.persisted_conf(node).incarnation(&self.peers()[member]).is_some()
+    /// Returns whether all other voters have persisted an incarnation of `node`.
+    pub(crate) fn do_others_know_incarnation(&self, node: usize) -> bool {
+        let mut others = (0..self.voter_count()).filter(|&other| other != node);
+        others.all(|other| self.persisted_conf(other).incarnation(&self.peers()[node]).is_some())
     }
 
     /// Returns the latest configuration that `node` has persisted.
@@ -142,21 +140,29 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
 
 /// Waits until a member that lost its data is readmitted.
 fn await_readmission(world: &Arc<World>) {
+    let violation = "I-27: a wiped member was not readmitted";
+    await_catch_up(world, World::is_wiped_member_readmitted, violation);
+}
+
+/// Waits for a condition that needs a member to catch up. Reports `violation` on timeout.
+pub(super) fn await_catch_up(
+    world: &Arc<World>,
+    is_done: impl Fn(&World) -> bool,
+    violation: &str,
+) {
     if world.executor.violation().is_some() {
         return;
     }
     let timeout = MAX_ELECTION_TIMEOUTS * world.max_election_timeout().as_nanos() as u64;
     // Pause the clients after a quarter of the time limit, so that the member can catch up.
     let pause_at = world.executor.now() + timeout / 4;
-    let is_readmitted = |world: &Arc<World>| {
+    let poll = |world: &Arc<World>| {
         world.history.set_clients_paused(world.executor.now() >= pause_at);
-        let was_readmitted = world.is_wiped_member_readmitted();
+        let was_done = is_done(world);
         restart_down_nodes(world);
-        was_readmitted
+        was_done
     };
-    await_or_fail(world, timeout, is_readmitted, || {
-        "I-27: a wiped member was not readmitted".to_owned()
-    });
+    await_or_fail(world, timeout, poll, || violation.to_owned());
     world.history.set_clients_paused(false);
 }
 

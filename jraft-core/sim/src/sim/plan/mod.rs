@@ -5,6 +5,7 @@
 //! application. [`shrink`] minimizes a failing plan.
 
 pub mod app;
+mod corruption;
 pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
@@ -85,6 +86,11 @@ pub enum Action {
     FlipBit(usize, String, u64),
     /// Deletes the named part of the data directory (see [`Self::FlipBit`]). The node must be down.
     DeletePart(usize, String),
+    /// Damages any file of the data directory. The number selects the file and the position.
+    ///
+    /// Like the two actions above, this one is skipped unless the node is down, has shut down or
+    /// was idle before its crash, and all other nodes are intact.
+    Corrupt(usize, Damage, u64),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
     /// Erases the disk and restarts the node.
@@ -112,6 +118,43 @@ pub enum Action {
     RollBack(usize),
     /// Crashes all nodes at once.
     Blackout(CrashMode),
+}
+
+/// What [`Action::Corrupt`] does to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// Flips one bit.
+    FlipBit,
+    /// Zeroes an aligned block of 4 KiB.
+    ZeroBlock,
+    /// Removes the end of the file.
+    Truncate,
+    /// Removes the file.
+    Delete,
+}
+
+impl Damage {
+    const ALL: [Self; 4] = [Self::FlipBit, Self::ZeroBlock, Self::Truncate, Self::Delete];
+
+    /// Returns the name in the text of a plan.
+    const fn keyword(self) -> &'static str {
+        match self {
+            Self::FlipBit => "flip-bit",
+            Self::ZeroBlock => "zero-block",
+            Self::Truncate => "truncate",
+            Self::Delete => "delete",
+        }
+    }
+
+    /// Returns the name under which the fault is counted.
+    pub(crate) const fn fault_name(self) -> &'static str {
+        match self {
+            Self::FlipBit => "bit flip",
+            Self::ZeroBlock => "block zeroed",
+            Self::Truncate => "file truncated",
+            Self::Delete => "file deleted",
+        }
+    }
 }
 
 /// A scheduled action.
@@ -252,9 +295,7 @@ impl Plan {
 
     /// Returns whether the plan corrupts a disk, after which a node may fail to start.
     pub fn corrupts_disk(&self) -> bool {
-        let corrupts =
-            |event: &Event| matches!(event.action, Action::FlipBit(..) | Action::DeletePart(..));
-        self.events.iter().any(corrupts)
+        self.events.iter().any(|event| event.action.corrupts_disk())
     }
 
     /// Returns whether the run may involve a membership change. This includes the readmission of a
@@ -268,6 +309,10 @@ impl Plan {
 }
 
 impl Action {
+    const fn corrupts_disk(&self) -> bool {
+        matches!(self, Self::FlipBit(..) | Self::DeletePart(..) | Self::Corrupt(..))
+    }
+
     /// Returns the nodes that the action refers to.
     pub fn nodes(&self) -> Vec<usize> {
         match self {
@@ -301,6 +346,7 @@ impl Action {
             | Self::Disconnect(node)
             | Self::ForeignGroup(node)
             | Self::DeletePart(node, _)
+            | Self::Corrupt(node, ..)
             | Self::FlipBit(node, ..) => vec![*node],
         }
     }

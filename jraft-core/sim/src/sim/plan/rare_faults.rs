@@ -5,6 +5,7 @@
 //! (see `rng.rs`). Probabilities passed to `chance` are per mille, and event times are in
 //! microseconds.
 
+use super::corruption::add_file_corruptions;
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
@@ -31,6 +32,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     add_foreign_requests(plan);
     enable_forwarding(plan);
     add_wall_clock_faults(plan);
+    add_file_corruptions(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -189,7 +191,7 @@ pub(crate) fn add_continuous_membership_changes(plan: &mut Plan) {
 
 /// Returns whether `action` may destroy a node's data.
 const fn loses_data(action: &Action) -> bool {
-    matches!(action, Action::FlipBit(..) | Action::DeletePart(..) | Action::Wipe(_))
+    action.corrupts_disk() || matches!(action, Action::Wipe(_))
 }
 
 fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
@@ -293,9 +295,9 @@ fn emulate_sofajraft(plan: &mut Plan) {
     }
     plan.sofajraft = (0..plan.nodes).filter(|_| rng.chance(500)).collect();
     // SOFAJRaft counts a member that has lost its data towards the quorum, which is unsafe. Remove
-    // the wipes and the stale backups, because they would cause violations.
-    let is_data_loss = |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
-    plan.events.retain(|event| !is_data_loss(event));
+    // the wipes, corruptions and stale backups, because they would cause violations.
+    let is_data_loss = |action: &Action| loses_data(action) || matches!(action, Action::Backup(_));
+    plan.events.retain(|event| !is_data_loss(&event.action));
 }
 
 /// Overrides options on individual nodes, so that the members' options differ.

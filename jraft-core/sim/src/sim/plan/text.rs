@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Action, CrashMode, Event, Plan, Workload};
+use super::{Action, CrashMode, Damage, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
 use crate::sim::net::links::NetProfile;
@@ -67,6 +67,9 @@ impl fmt::Display for Action {
             Self::AdvanceToWakeup => f.write_str("advance-to-wakeup"),
             Self::FlipBit(node, part, number) => write!(f, "flip-bit {node} {part} {number}"),
             Self::DeletePart(node, part) => write!(f, "delete-part {node} {part}"),
+            Self::Corrupt(node, damage, number) => {
+                write!(f, "corrupt {node} {} {number}", damage.keyword())
+            }
             Self::ForeignGroup(node) => write!(f, "foreign-group {node}"),
             Self::Wipe(node) => write!(f, "wipe {node}"),
             Self::Backup(node) => write!(f, "backup {node}"),
@@ -170,6 +173,14 @@ impl<'a> Words<'a> {
         DATA_DIR_PARTS.contains(&word).then(|| word.to_owned()).ok_or_else(error)
     }
 
+    fn damage(&mut self) -> Result<Damage, String> {
+        let word = self.word()?;
+        Damage::ALL.into_iter().find(|damage| damage.keyword() == word).ok_or_else(|| {
+            let keywords = Damage::ALL.map(Damage::keyword).join(", ");
+            format!("unknown damage {word:?}: expected one of {keywords}")
+        })
+    }
+
     fn rest(&mut self) -> String {
         self.0.by_ref().collect::<Vec<_>>().join(" ")
     }
@@ -213,6 +224,7 @@ impl FromStr for Action {
             "advance-to-wakeup" => Self::AdvanceToWakeup,
             "flip-bit" => Self::FlipBit(words.value()?, words.data_dir_part()?, words.value()?),
             "delete-part" => Self::DeletePart(words.value()?, words.data_dir_part()?),
+            "corrupt" => Self::Corrupt(words.value()?, words.damage()?, words.value()?),
             "foreign-group" => Self::ForeignGroup(words.value()?),
             "wipe" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
@@ -414,10 +426,10 @@ impl Plan {
         if self.survivors > 0 && 2 * self.survivors >= self.nodes - self.learners {
             return Err(format!("{} survivors are not a minority of the voters", self.survivors));
         }
-        // A node with a corrupt disk may fail to start, so a membership change that removes it
-        // could not be followed by one that adds it back.
-        if self.changes_members() && self.corrupts_disk() {
-            return Err("a plan cannot both corrupt a disk and change the membership".to_owned());
+        // The repair of a corrupt node needs a quorum of intact voters, and a leader that readmits
+        // the node.
+        if self.corrupts_disk() && (self.nodes - self.learners < 3 || !self.sofajraft.is_empty()) {
+            return Err("corruption needs three voters, and no SOFAJRaft members".to_owned());
         }
         if self.forwarding && !self.sofajraft.is_empty() {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());

@@ -22,7 +22,7 @@ use super::app::checker::{AppChecker, AppSpec};
 use super::app::stats::AppStats;
 use super::executor::{current_process, panics};
 use super::fault::armed::FaultCounts;
-use super::fault::{membership, transfer};
+use super::fault::{corruption, membership, transfer};
 use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::Plan;
@@ -104,6 +104,9 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     if plan.changes_members() && world.executor.violation().is_none() {
         // Make all nodes members again. This also tests restoring a node from a stale backup.
         membership::restore_membership(&world);
+    }
+    if world.executor.violation().is_none() {
+        corruption::await_repair(&world);
     }
     if plan.healthy_quorum && world.executor.violation().is_none() {
         healthy_quorum::run(&world, plan.load);

@@ -212,7 +212,13 @@ impl LogEngine for SimLogEngine {
         let (first, last) = (inner.recovered.first, inner.recovered.last);
         let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
         let context = &self.context;
-        context.durability.lock().on_log_opened(&recovered_log, context.disk.last_op_number());
+        let op = context.disk.last_op_number();
+        match &inner.recovered.data_loss {
+            Some(loss) => {
+                context.durability.lock().on_log_opened_with_loss(&recovered_log, loss, op)
+            }
+            None => context.durability.lock().on_log_opened(&recovered_log, op),
+        }
         context.observer.trace.write_recovered_log(
             context.executor.now(),
             context.pid.node,
@@ -344,6 +350,10 @@ impl LogStorage for SimLog {
         let result = self.inner.reset(next);
         self.record_failure(result)
     }
+
+    fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+        self.inner.clear_data_loss()
+    }
 }
 
 /// The term and vote storage of a process.
@@ -391,7 +401,12 @@ async fn run_saves(
 
 impl RaftMetaStorage for SimMeta {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        let meta = self.file.lock().load()?;
+        let result = self.file.lock().load();
+        // The node treats corrupt metadata as missing.
+        let meta = match &result {
+            Err(StorageError::Corrupt { .. }) => None,
+            _ => result.clone()?,
+        };
         let context = &self.context;
         context.durability.lock().on_meta_loaded(meta.as_ref(), context.disk.last_op_number());
         context.observer.trace.write_recovered_vote(
@@ -399,7 +414,7 @@ impl RaftMetaStorage for SimMeta {
             context.pid.node,
             meta.as_ref(),
         );
-        Ok(meta)
+        result
     }
 
     fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {

@@ -137,9 +137,9 @@ impl World {
         }
         match result {
             Ok(service) => {
-                // Any injected disk corruption was harmless. Otherwise the node would have failed
-                // to start, or the check of its recovered state (invariant I-15) would have failed.
-                *sim_node.is_corrupt.lock() = false;
+                // Any injected disk corruption was harmless, or the node has recorded its loss.
+                // Invariants I-15 and I-42 check this.
+                self.set_corrupt(pid.node, false);
                 *sim_node.start_error.lock() = None;
                 service.attach_clients(&self.observer, &self.history, pid, &self.plan);
                 *sim_node.service.lock() = Some(service);
@@ -159,12 +159,13 @@ impl World {
             // Discard any violation found in the recovered state, because the node never used that
             // state.
             sim_node.durability.lock().take_violation();
-            self.fault_counts.lock().increment("start failed");
-            *sim_node.start_error.lock() = Some(reason.to_owned());
         } else if !sim_node.armed_faults.lock().may_fail_to_start() {
             self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
         }
         self.crash(pid.node, CrashMode::Kill);
+        if is_corrupt {
+            self.on_corrupt_start_error(pid.node, reason);
+        }
     }
 
     fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {

@@ -102,6 +102,8 @@ pub struct World {
     /// The last node whose disk was wiped, and its incarnation (the random ID of its data
     /// directory) before the wipe.
     pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
+    /// The last node whose disk was corrupted.
+    pub(crate) last_corrupted: Mutex<Option<usize>>,
 }
 
 /// The addresses of the nodes.
@@ -215,6 +217,7 @@ impl World {
             dead_services: Mutex::default(),
             has_dead_process: Mutex::new(false),
             last_wiped: Mutex::default(),
+            last_corrupted: Mutex::default(),
         });
         world.install_disk_hooks();
         world.set_net_profile(plan.net);

@@ -87,16 +87,14 @@ impl NodeState {
     /// could not return results to clients. A node that granted a lease to the leader must wait
     /// until the lease expires.
     fn campaign_blocker(&self, now: MonoTime) -> Option<CampaignBlocker> {
+        let may_lack_entries = self.has_lost_data() || self.is_barred_from_voting();
         let conditions = [
-            (!self.promotable(), CampaignBlocker::NotVoter),
             // A leader has sent an entry that conflicts with one of this node's committed entries.
             (self.membership.divergence.is_some(), CampaignBlocker::LogDiverged),
-            // The configuration records a different incarnation (data directory ID) for this node,
-            // so the other members would not count its votes or acknowledgements.
-            (
-                !self.conf.matches_incarnation(self.me(), self.membership.incarnation),
-                CampaignBlocker::DataLoss,
-            ),
+            // By forcing a configuration, the operator has accepted the most up-to-date log among
+            // its members.
+            (may_lack_entries && !self.has_forced_conf(), CampaignBlocker::DataLoss),
+            (!self.promotable(), CampaignBlocker::NotVoter),
             (self.health.disk.is_stalled(), CampaignBlocker::DiskStalled),
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
             // A node with no entries and no snapshot campaigns only to bootstrap a new group.
@@ -156,9 +154,7 @@ impl NodeState {
                 term,
                 last_log,
                 pre_vote: kind != RequestKind::Vote,
-                // A candidate with an empty log would bootstrap a new group, which requires every
-                // vote.
-                needs_all_votes: last_log == LogId::NONE,
+                needs_all_votes: self.needs_all_votes(),
                 cluster_id: self.cluster_id(),
             });
             let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };
@@ -187,11 +183,11 @@ impl NodeState {
         self.election.no_leader.record(
             &sent.peer,
             match response.granted {
-                false => VoteResult::Rejected(response.rejection),
+                false => VoteResult::rejected(response.rejection),
                 true if has_same_incarnation => VoteResult::Granted,
                 true => match self.directory_owner(&sent.peer, response.incarnation) {
                     Some(owner) => VoteResult::GrantedWithDirectoryOf(owner),
-                    None => VoteResult::GrantedAfterDataLoss,
+                    None => VoteResult::LostData,
                 },
             },
         );
@@ -288,7 +284,7 @@ impl NodeState {
             return self
                 .election
                 .no_leader
-                .record(&sent.peer, VoteResult::Rejected(response.rejection));
+                .record(&sent.peer, VoteResult::rejected(response.rejection));
         }
         let Some(candidacy) = &mut self.election.candidacy else { return };
         if !self.conf.matches_incarnation(&sent.peer, response.incarnation) {

@@ -27,7 +27,7 @@
 //!
 //! After an operator forces a configuration with `reset_peers`, the first leader also needs all
 //! votes. Some members may have lost data, and unanimity ensures that the member with the most
-//! complete log wins.
+//! complete log wins. Members with `lost_data` vote only in such unanimous elections.
 //!
 //! SOFAJRaft nodes bootstrap with only a majority, and do not set `needs_all_votes`. Nodes of this
 //! library therefore reject a SOFAJRaft candidate with an empty log. It can still win if SOFAJRaft

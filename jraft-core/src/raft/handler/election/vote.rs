@@ -124,6 +124,10 @@ impl NodeState {
     /// Returns the reason to reject the candidate because of its log, or `None` if that log is at
     /// least as up to date as the local one. `NewerLog` means that the local log is newer.
     ///
+    /// A node that has lost data cannot make this comparison, because the candidate may lack the
+    /// lost entries. It votes only in an election that needs all votes, in which the other voters
+    /// compare their logs too.
+    ///
     /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
     /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
     /// voter with data would reject that candidate, so a unanimous vote proves that the new group
@@ -133,6 +137,9 @@ impl NodeState {
         request: &RequestVoteRequest,
         now: MonoTime,
     ) -> Option<VoteRejection> {
+        if self.is_barred_from_voting() && !request.needs_all_votes {
+            return Some(VoteRejection::DataLoss);
+        }
         if request.last_log < self.log.last() {
             return Some(VoteRejection::NewerLog);
         }

@@ -64,7 +64,7 @@ impl NodeState {
             () if !conf.contains(me) && !conf.is_learner(me) => {
                 "node is waiting to be added to a group"
             }
-            () if !conf.matches_incarnation(me, self.membership.incarnation) => {
+            () if self.has_lost_data() => {
                 "node lost its data and is excluded from the quorum until the leader readmits it"
             }
             // The old voters must still form a quorum without this node.

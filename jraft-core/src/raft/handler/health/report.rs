@@ -24,6 +24,7 @@ impl NodeState {
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         self.add_group_time_to_report(now, report);
+        report.lost_data = self.has_lost_data();
         report.log.applied = applied.0;
         self.add_to_log_report(now, &mut report.log);
         if let Some(leadership) = &self.leadership {

@@ -1,18 +1,56 @@
-//! Detects a data directory that belongs to another member, or that is a stale copy.
+//! The side of a node that has lost data. The leader's side is in `data_loss`.
 //!
 //! Each data directory has a random ID, its *incarnation*. The configuration stores the incarnation
-//! of each member. A node that runs on a stale copy, such as a restored backup, no longer has the
-//! votes and entries that it persisted after the copy was made. It must therefore be treated like a
-//! node that lost its data.
+//! of each voter. A node can lose part of its data and keep its directory: a file is corrupt or
+//! missing (`node/recovery.rs`), or the directory is a stale copy, such as a restored backup. The
+//! node then persists a new incarnation and the flag `lost_data` before it responds to any request.
+//!
+//! A candidate ignores a vote whose incarnation differs from the recorded one. That is not enough,
+//! because the candidate may lag so far behind that it has no incarnation for the node, or it may
+//! be a SOFAJRaft node. With `lost_data`, the node therefore neither votes nor campaigns until its
+//! own log has a configuration with the new incarnation. A leader appended that entry after the
+//! loss, so the node has again every entry that was committed with its earlier acknowledgements.
+//! The flag is cleared when the entry is committed and can no longer be truncated.
+//!
+//! The exception is an election that needs the votes of all voters, as after `reset_peers`. The
+//! most up-to-date log wins such an election, whichever members have lost data.
 
-use jraft_spi::PeerId;
 use jraft_spi::message::{AppendEntriesRequest, AppendKind};
+use jraft_spi::{ConfigurationEntry, PeerId};
 
 use crate::raft::state::effect::Step;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
+    /// Returns whether this node has lost data, or all of its directory, and is excluded from the
+    /// quorum until a leader readmits it.
+    pub(in crate::raft) fn has_lost_data(&self) -> bool {
+        // Configurations do not record the incarnations of learners, and a learner is not part of
+        // any quorum. It keeps the flag until it is promoted.
+        (self.is_barred_from_voting() && !self.conf.is_learner(self.me()))
+            || !self.conf.matches_incarnation(self.me(), self.membership.incarnation)
+    }
+
+    /// Returns whether this node knows that it has lost data, and its latest configuration does not
+    /// record its new incarnation.
+    pub(in crate::raft::handler) fn is_barred_from_voting(&self) -> bool {
+        self.membership.lost_data && !self.is_recorded_in(&self.conf)
+    }
+
+    /// Clears `lost_data` if the committed configuration records this node's incarnation.
+    pub(in crate::raft) fn clear_lost_data_if_readmitted(&mut self, step: &mut Step) {
+        if self.membership.lost_data && self.is_recorded_in(self.log.conf_at(self.committed())) {
+            self.membership.lost_data = false;
+            self.persist.membership_changed = true;
+            step.record(LogEvent::Readmitted);
+        }
+    }
+
+    fn is_recorded_in(&self, conf: &ConfigurationEntry) -> bool {
+        conf.incarnation(self.me()) == Some(self.membership.incarnation)
+    }
+
     /// Looks up `incarnation` in the configuration, and returns the member that it belongs to,
     /// unless that member is `node`. It belongs to another member if two data directories were
     /// swapped, or if a node's address changed.
@@ -44,7 +82,7 @@ impl NodeState {
     ) -> bool {
         request.kind == AppendKind::Heartbeat
             && request.cluster_id.current != 0
-            && self.conf.incarnation(self.me()) == Some(self.membership.incarnation)
+            && self.is_recorded_in(&self.conf)
             && self.setup.options.raft.sync
             && !self.log.matches(request.prev)
     }
@@ -55,6 +93,7 @@ impl NodeState {
     pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &mut Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);
+        self.membership.lost_data = true;
         self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
         step.record(LogEvent::StaleDirectory);
     }

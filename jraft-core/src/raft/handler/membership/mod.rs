@@ -5,7 +5,7 @@
 //! | `change` | membership changes by joint consensus, and configurations forced without a quorum |
 //! | `cluster_id` | distinguishing groups with the same name |
 //! | `data_loss` | excluding and readmitting voters that lost their data |
-//! | `incarnation` | detecting a data directory that is a stale copy or belongs to another member |
+//! | `incarnation` | a node that has lost data, or whose directory belongs to another member |
 //! | `divergence` | a leader whose log conflicts with an entry that is committed on this node |
 //! | `version` | the versions that all members support |
 //! | `group_time` | the clock that the members of a forwarding group share |

@@ -12,7 +12,7 @@
 //! persisting the term and vote before it starts any later write. A crash therefore leaves a prefix
 //! of the writes, and no entry on disk has a term above the persisted term. If a node finds such an
 //! entry at startup, or finds a log but no persisted term, it has lost a file and could vote twice,
-//! so it fails to start.
+//! so it does not vote until a leader has repaired it (`node/recovery.rs`).
 //!
 //! # Persist before responding
 //!

@@ -65,6 +65,7 @@ impl NodeState {
         meta.cluster_id = self.membership.cluster_id;
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = incarnation;
+        meta.lost_data = self.membership.lost_data;
         meta.divergence = self.membership.divergence.clone();
         self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), write_id });
@@ -78,6 +79,9 @@ impl NodeState {
         last: LogIndex,
         step: &mut Step,
     ) {
+        if let Some(next) = self.persist.pending_log_reset.take() {
+            self.persist_log_change(Write::Log(LogChange::Reset(next)), next.prev(), step);
+        }
         self.persist_meta(step);
         let write_id = self.persist.writes.allocate_write_id();
         self.log.record_write(write_id, last);

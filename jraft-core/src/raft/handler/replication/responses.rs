@@ -297,6 +297,35 @@ impl NodeState {
         }
     }
 
+    /// Handles a failed read of the entries for a lagging peer. The peer gets a snapshot in their
+    /// place.
+    ///
+    /// The node stops if no snapshot can cover the entries, because they are not committed or
+    /// snapshots cannot be saved. At the next start, recovery then detects a corrupt entry as data
+    /// loss, and another leader repairs this node.
+    pub(in crate::raft) fn on_log_read_failed(
+        &mut self,
+        peer: &PeerId,
+        version: Version,
+        error: Status,
+        step: &mut Step,
+    ) {
+        let committed = self.committed();
+        let coverable_index =
+            if self.can_save_snapshot(step.now) { committed } else { self.snapshots.last.index };
+        let Some(leadership) = &mut self.leadership else { return };
+        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
+        let Some(replicator) = leadership.replicators.get_mut(peer).filter(is_current) else {
+            return;
+        };
+        if replicator.next_index() > coverable_index {
+            return self.on_error(&error, step);
+        }
+        // Any entry of the batch may be the unreadable one, so cover as many as possible.
+        replicator.skip_unreadable_entries(coverable_index);
+        step.record(LogEvent::UnreadableEntries { peer: peer.clone(), error });
+    }
+
     /// Counts the leader's own durable entries toward the quorum.
     pub(super) fn acknowledge_own_entries(&mut self, step: &mut Step) {
         if self.leadership.is_some() {

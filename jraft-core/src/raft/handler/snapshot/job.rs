@@ -159,6 +159,7 @@ impl NodeState {
         }
         self.activate_latest_conf(step);
         self.adopt_committed_cluster_id();
+        self.clear_lost_data_if_readmitted(step);
     }
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {

@@ -21,8 +21,8 @@ pub(crate) struct NoLeader {
 pub(crate) enum VoteResult {
     Granted,
     Rejected(Option<VoteRejection>),
-    /// Granted, but it does not count because the voter lost its data.
-    GrantedAfterDataLoss,
+    /// The voter lost its data. It rejected the request, or its vote does not count.
+    LostData,
     /// Granted, but it does not count because the voter is using a data directory that belongs to
     /// the given member.
     GrantedWithDirectoryOf(PeerId),
@@ -32,6 +32,15 @@ pub(crate) enum VoteResult {
     ClusterIdMismatch(String),
     /// There was no response, because of this error.
     Unreachable(String),
+}
+
+impl VoteResult {
+    pub(crate) const fn rejected(reason: Option<VoteRejection>) -> Self {
+        match reason {
+            Some(VoteRejection::DataLoss) => Self::LostData,
+            reason => Self::Rejected(reason),
+        }
+    }
 }
 
 /// A condition that prevents a node from campaigning.
@@ -143,10 +152,7 @@ impl NoLeader {
             )
         });
         let voters_without_data = count_voters(|result| {
-            matches!(
-                result,
-                Some(VoteResult::GrantedAfterDataLoss | VoteResult::GrantedWithDirectoryOf(_))
-            )
+            matches!(result, Some(VoteResult::LostData | VoteResult::GrantedWithDirectoryOf(_)))
         });
         let voters = context.other_voters.len() + 1;
         // The first election of a new group, or of a forced configuration, needs every voter's
@@ -216,14 +222,15 @@ impl NoLeader {
         if let Some(owner) = &context.directory_owner {
             parts.push(format!("this node's data directory belongs to {owner}"));
         }
-        let has_lost_data =
-            |result: &VoteResult| matches!(result, VoteResult::GrantedAfterDataLoss);
+        let has_lost_data = |result: &VoteResult| matches!(result, VoteResult::LostData);
         let has_swapped_directory =
             |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
         let is_other_cluster =
             |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
         let advice = match () {
-            () if !context.has_log => self.bootstrap_advice(context),
+            () if !context.has_log && context.blocker != Some(CampaignBlocker::DataLoss) => {
+                self.bootstrap_advice(context)
+            }
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
             () if context.has_forced_conf => FORCED_CONF_ADVICE,
             () if context.directory_owner.is_some()
@@ -247,7 +254,7 @@ impl NoLeader {
             Some(VoteResult::Rejected(reason)) => {
                 format!("{peer} rejected the vote request{}", rejection_suffix(*reason))
             }
-            Some(VoteResult::GrantedAfterDataLoss) => {
+            Some(VoteResult::LostData) => {
                 format!("{peer} is excluded from the quorum because it lost its data")
             }
             Some(VoteResult::GrantedWithDirectoryOf(owner)) => {
@@ -323,6 +330,7 @@ pub(crate) const fn rejection_suffix(reason: Option<VoteRejection>) -> &'static 
             ": it voted for another candidate, or has a higher term"
         }
         Some(VoteRejection::BootstrapDenied) => ": it knows of a member that has data",
+        Some(VoteRejection::DataLoss) => ": it lost data, and has not been readmitted",
         None => "",
     }
 }

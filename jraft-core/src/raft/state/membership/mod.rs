@@ -29,9 +29,10 @@ pub(in crate::raft) struct MembershipState {
     /// The random ID of the data directory, or 0 if the node has none.
     pub(in crate::raft) directory_id: u64,
     /// The ID by which other members detect that this node has lost data. It equals `directory_id`,
-    /// unless the node generated a new incarnation after finding that its data directory is a stale
-    /// copy.
+    /// unless the node generated a new incarnation after finding that it has lost data.
     pub(in crate::raft) incarnation: u64,
+    /// Whether the node has lost data, and no committed configuration records `incarnation` yet.
+    pub(in crate::raft) lost_data: bool,
     /// The write that persists a newly generated `incarnation`. The node rejects requests until
     /// that write is durable.
     pub(in crate::raft) incarnation_write_id: WriteId,
@@ -65,6 +66,7 @@ impl MembershipState {
             forced_conf: meta.forced_conf.clone(),
             directory_id,
             incarnation: if meta.incarnation == 0 { directory_id } else { meta.incarnation },
+            lost_data: meta.lost_data,
             incarnation_write_id: WriteId::default(),
             cluster_id: meta.cluster_id,
             leader_cluster_id: ClusterId::UNKNOWN,

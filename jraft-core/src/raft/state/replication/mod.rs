@@ -9,6 +9,8 @@ pub(in crate::raft) mod flow_control;
 pub(in crate::raft) mod replicator;
 pub(in crate::raft) mod sender;
 
+use jraft_spi::LogIndex;
+
 use after_persist::AfterPersist;
 
 /// Tracks what must still be persisted, and the messages that wait for it.
@@ -20,8 +22,12 @@ pub(in crate::raft) struct PersistState {
     /// current step. If so, a write ID is already allocated for it, and outgoing messages are
     /// deferred until that write is durable.
     pub(in crate::raft) meta_changed: bool,
-    /// Whether a committed entry changed the cluster ID, or ended a forced configuration (one that
-    /// an operator set with `reset_peers`). Either change also causes a write of `RaftMeta`, but no
-    /// message waits for that write.
+    /// Whether a committed entry changed the cluster ID, readmitted this node, or ended a forced
+    /// configuration (one that an operator set with `reset_peers`). Such a change also causes a
+    /// write of `RaftMeta`, but no message waits for that write.
     pub(in crate::raft) membership_changed: bool,
+    /// Set if the log on disk is unusable because it does not continue the snapshot. The log is
+    /// reset to this index only before the next write to it. Until then the operator can still
+    /// bring back a missing snapshot, for example by mounting its file system.
+    pub(in crate::raft) pending_log_reset: Option<LogIndex>,
 }

@@ -103,6 +103,8 @@ pub(crate) struct Replicator {
     /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
     /// The peer then does not replay an entry on which its state machine may have halted.
     min_snapshot_index: LogIndex,
+    /// The peer gets the entries up to this index as a snapshot, because reading them failed.
+    unreadable_upto: LogIndex,
 }
 
 impl Replicator {
@@ -134,6 +136,7 @@ impl Replicator {
             pending_incarnation: 0,
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
+            unreadable_upto: LogIndex::ZERO,
         }
     }
 
@@ -168,10 +171,19 @@ impl Replicator {
         }
     }
 
-    /// Returns the index that the peer's first snapshot should include, if the peer lost its data
-    /// and its log is still empty. Otherwise returns zero.
+    /// Handles a failed log read: the peer gets a snapshot that includes the index `upto`.
+    pub(crate) fn skip_unreadable_entries(&mut self, upto: LogIndex) {
+        self.end_log_read();
+        self.mark_needs_snapshot();
+        self.unreadable_upto = upto;
+    }
+
+    /// Returns the index that a snapshot for the peer should include, or zero if any snapshot will
+    /// do. It is nonzero if the peer lost its data and its log is still empty, or if entries for
+    /// the peer could not be read.
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
-        if self.next_index == LogIndex(1) { self.min_snapshot_index } else { LogIndex::ZERO }
+        let is_empty = self.next_index == LogIndex(1);
+        self.unreadable_upto.max(if is_empty { self.min_snapshot_index } else { LogIndex::ZERO })
     }
 
     /// Returns the new incarnation of a voter that is not readmitted yet, or 0.

@@ -62,13 +62,14 @@ impl Sender {
     }
 
     /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
-    /// zero if there is none. This applies in two cases:
+    /// zero if there is none. This applies in three cases:
     ///
     /// - The members' state machines have diverged. Replaying the entries up to the divergence
     ///   could make the peer diverge again.
     /// - The peer has lost its data. The operator may have wiped it because an entry halted its
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
+    /// - The leader could not read the entries from its disk.
     pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save_snapshot {
             self.state_diverged_at.max(replicator.required_snapshot_index())

@@ -1,6 +1,7 @@
 //! Tests of the log worker. They use a fake engine, so that each test controls when an fsync
 //! completes.
 
+mod data_loss;
 mod full_disk;
 
 use std::future::Future;

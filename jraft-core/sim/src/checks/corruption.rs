@@ -1,0 +1,140 @@
+//! Invariants I-42 and I-44 of `tests/sim/INVARIANTS.md`: a node that has lost entries to a corrupt
+//! file knows it, and does not vote until a leader has repaired it.
+
+use jraft_core::rpc::message::{
+    RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
+};
+use jraft_core::storage::LogId;
+
+use super::facts::Facts;
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
+
+/// Checks that corruption is never silent (I-42), and that a node that has lost data does not vote
+/// (I-44).
+pub struct Corruption(Vec<NodeHistory>);
+
+#[derive(Clone, Default)]
+struct NodeHistory {
+    /// The last durable entry and the persisted incarnation when the disk was corrupted. Set until
+    /// the node has started again.
+    before_corruption: Option<(LogId, u64)>,
+    /// The incarnation that the node generated after a loss, until its configuration records it.
+    unrecorded_incarnation: Option<u64>,
+    /// Whether the node has been inspected since it last started.
+    was_inspected: bool,
+}
+
+impl Corruption {
+    /// Creates the check for `nodes` nodes.
+    pub fn new(nodes: usize) -> Self {
+        Self(vec![NodeHistory::default(); nodes])
+    }
+
+    fn on_corrupted(&mut self, node: usize, facts: &Facts) {
+        let mut disk = facts.nodes[node].durability.lock();
+        let index = disk.durable_last_index();
+        let last = LogId::new(index, disk.durable_term_at(index).unwrap_or_default());
+        self.0[node].before_corruption = Some((last, disk.durable_meta().incarnation));
+    }
+
+    fn inspect(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+        let history = &mut self.0[node];
+        if !std::mem::replace(&mut history.was_inspected, true) {
+            let meta = facts.durable_meta(node);
+            if meta.lost_data {
+                history.unrecorded_incarnation = Some(meta.incarnation);
+            }
+            if let Some((last, old_incarnation)) = history.before_corruption.take()
+                && view.last_log() < last
+                && facts.guarantees_durability()
+                && !(meta.lost_data && meta.incarnation != old_incarnation)
+            {
+                return Err(format!(
+                    "I-42: node {node} lost {last} to corruption, but started with {meta:?}"
+                ));
+            }
+        }
+        let recorded = || view.conf().incarnation(&facts.peers[node]);
+        history.unrecorded_incarnation.take_if(|incarnation| recorded() == Some(*incarnation));
+        Ok(())
+    }
+
+    /// Checks a vote request that `node` has sent or granted.
+    fn check_vote(&self, node: usize, request: &RequestVoteRequest) -> Verdict {
+        if request.needs_all_votes || self.0[node].unrecorded_incarnation.is_none() {
+            return Ok(());
+        }
+        Err(format!("I-44: node {node} has lost data, but supports {}", request.server))
+    }
+}
+
+impl Check for Corruption {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match observation {
+            Observation::Corrupted { node } => self.on_corrupted(*node, facts),
+            Observation::Wiped { node } => self.0[*node] = NodeHistory::default(),
+            Observation::Started { node, .. } => self.0[*node].was_inspected = false,
+            Observation::Inspected { node, view } => return self.inspect(*node, *view, facts),
+            Observation::Sends { node, request: RaftRequest::RequestVote(request) }
+            | Observation::Responds {
+                node,
+                request: RaftRequest::RequestVote(request),
+                response: RaftResponse::RequestVote(RequestVoteResponse { granted: true, .. }),
+                ..
+            } => return self.check_vote(*node, request),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::status::Role;
+    use jraft_core::storage::{RaftMeta, Term};
+
+    use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
+    use super::*;
+
+    const NEW_INCARNATION: u64 = 7;
+
+    /// Corrupts the disk of node 0, which has two entries, and starts the node.
+    fn corrupted_world(persists_loss: bool) -> World<Corruption> {
+        let mut world = World::new(Corruption::new(3));
+        world.persist_entries(0, &[1, 1]);
+        world.observe(&Observation::Corrupted { node: 0 }).unwrap();
+        world.start(0).unwrap();
+        if persists_loss {
+            let mut meta = RaftMeta::new(Term(1), None);
+            (meta.lost_data, meta.incarnation) = (true, NEW_INCARNATION);
+            let mut disk = world.facts.nodes[0].durability.lock();
+            disk.on_meta_save_started(&meta);
+            disk.on_meta_saved(/* op */ 1, &Ok(()));
+        }
+        world
+    }
+
+    #[test]
+    fn detects_silent_loss() {
+        let node = |log| FakeNode::new(Role::Follower, 1, log);
+        corrupted_world(false).inspect(0, &node(&[1, 1])).unwrap();
+        corrupted_world(true).inspect(0, &node(&[1])).unwrap();
+        assert_violates(&corrupted_world(false).inspect(0, &node(&[1])), "I-42");
+    }
+
+    #[test]
+    fn detects_vote_before_repair() {
+        let mut world = corrupted_world(true);
+        let mut node = FakeNode::new(Role::Follower, 1, &[1]);
+        world.inspect(0, &node).unwrap();
+        let request =
+            vote(/* candidate */ 1, /* term */ 2, (1, 1), /* pre_vote */ false);
+        world.responds(0, &request, &vote_response(2, false)).unwrap();
+        assert_violates(&world.responds(0, &request, &vote_response(2, true)), "I-44");
+        assert_violates(&world.sends(0, &vote(0, 2, (1, 1), true)), "I-44");
+        node.conf.record_incarnation(&peer(0), NEW_INCARNATION);
+        world.inspect(0, &node).unwrap();
+        world.responds(0, &request, &vote_response(2, true)).unwrap();
+    }
+}

@@ -1,0 +1,62 @@
+//! Plans that corrupt a file of one member while another member lags.
+
+use super::{Action, CrashMode, Damage, Event, Plan};
+use crate::sim::rng::SimRng;
+
+/// Adds one to three corruptions to some of the plans. They replace the plan's other faults that
+/// destroy data, so that a quorum stays intact.
+pub(super) fn add_file_corruptions(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "corrupt files");
+    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
+    let is_eligible = plan.nodes - plan.learners >= 3 && plan.sofajraft.is_empty() && !is_fsync_off;
+    if !is_eligible || plan.corrupts_disk() || !rng.chance(200) {
+        return;
+    }
+    // Every configuration needs three voters, because a repair needs a quorum without the member.
+    plan.non_members = 0;
+    plan.events.retain(|event| match &event.action {
+        Action::Members(voters, _) => voters.len() > 2,
+        Action::Wipe(_) | Action::Backup(_) => false,
+        _ => true,
+    });
+    for _ in 0..rng.choose(&[1, 2, 3]) {
+        let at = rng.within(plan.fault_ms * 100, plan.fault_ms * 700);
+        let actions = corruption_steps(plan.nodes, &mut rng);
+        let events = actions.into_iter().map(|(offset, action)| Event { at: at + offset, action });
+        plan.events.extend(events.filter(|event| event.at < plan.fault_ms * 1000));
+    }
+    plan.events.sort_by_key(|event| event.at);
+}
+
+/// Returns the actions of one corruption, each with its time offset in microseconds. One node stops
+/// early and misses writes. It returns together with the corrupt node, often before all others.
+fn corruption_steps(nodes: usize, rng: &mut SimRng) -> Vec<(u64, Action)> {
+    let corrupt = rng.index(nodes);
+    let lagging = (corrupt + 1 + rng.index(nodes - 1)) % nodes;
+    let mut steps = vec![(0, Action::Crash(lagging, CrashMode::Kill))];
+    let mut at = rng.choose(&[50_000, 300_000, 1_000_000]);
+    let others: Vec<usize> = (0..nodes).filter(|node| ![corrupt, lagging].contains(node)).collect();
+    let crashes = rng.chance(300);
+    // Without the other nodes, the log of the corrupt node stops changing before it crashes.
+    if crashes || rng.chance(600) {
+        steps.extend(others.iter().map(|&node| (at, Action::Crash(node, CrashMode::Kill))));
+    }
+    if crashes {
+        at += 2_600_000;
+        steps.push((at, Action::Crash(corrupt, rng.choose(&[CrashMode::Kill, CrashMode::Power]))));
+    } else {
+        steps.push((at, Action::Stop(corrupt)));
+    }
+    at += 400_000;
+    steps.push((at, Action::Corrupt(corrupt, rng.choose(&Damage::ALL), rng.below(1 << 30))));
+    if rng.chance(300) {
+        // Crash while the node records the loss.
+        let mode = CrashMode::Tear(rng.below(1 << 20));
+        steps.push((at, Action::CrashAtOp(corrupt, mode, rng.within(1, 60))));
+    }
+    steps.extend([corrupt, lagging].map(|node| (at + 50_000, Action::Boot(node))));
+    steps.push((at + 300_000, Action::Boot(corrupt)));
+    at += rng.choose(&[100_000, 1_000_000, 3_000_000]);
+    steps.extend(others.iter().map(|&node| (at, Action::Boot(node))));
+    steps
+}

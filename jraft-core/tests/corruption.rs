@@ -1,0 +1,337 @@
+//! Corrupt files on one member of a group with data directories. The group loses no acknowledged
+//! write, and repairs the member without an operator.
+#![cfg(all(feature = "wal", feature = "bolt"))]
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jraft_core::status::Role;
+use jraft_core::{AppHandle, Node, RaftGroupService};
+use jraft_rpc::io::PipeNet;
+
+use crate::recovery::builder;
+use crate::support::counter::Counter;
+use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, sleep_ms, wait_until};
+
+// Indexes into `PEERS`.
+const A: usize = 0;
+const B: usize = 1;
+const C: usize = 2;
+
+const BLOCK_BYTES: usize = 4096;
+
+/// Three counters with small log segments.
+struct Cluster {
+    dirs: tempfile::TempDir,
+    net: PipeNet,
+    services: [Option<RaftGroupService<AppHandle<Counter>>>; 3],
+}
+
+impl Cluster {
+    /// Starts all members, makes A the leader, and counts to 10.
+    async fn start_and_add_10() -> Self {
+        let dirs = tempfile::tempdir().unwrap();
+        let mut cluster = Self { dirs, net: PipeNet::new(), services: Default::default() };
+        cluster.start(&[A, B, C]).await;
+        cluster.make_leader(A).await;
+        cluster.add(A, 10).await;
+        sleep_ms(500).await;
+        cluster
+    }
+
+    async fn start(&mut self, members: &[usize]) {
+        for &i in members {
+            let builder = builder(&self.net, PEERS[i], &PEERS.join(","), &self.path(i, ""));
+            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
+            self.services[i] = Some(builder.start_app(Counter::default()).await.unwrap());
+        }
+    }
+
+    async fn stop(&mut self, members: &[usize]) {
+        for &i in members {
+            self.services[i].take().unwrap().shutdown().await;
+        }
+    }
+
+    fn node(&self, i: usize) -> &Node {
+        self.services[i].as_ref().unwrap().node()
+    }
+
+    fn handle(&self, i: usize) -> &AppHandle<Counter> {
+        self.services[i].as_ref().unwrap().handle()
+    }
+
+    async fn make_leader(&self, i: usize) {
+        let leader = self.node(i).wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        let leader = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
+        let target = Some(self.node(i).id().clone());
+        self.node(leader).transfer_leadership(target, TEST_TIMEOUT).await.unwrap();
+        wait_until(|| self.node(i).is_leader()).await;
+    }
+
+    /// Adds 1 to the counter `count` times.
+    async fn add(&self, i: usize, count: usize) {
+        for _ in 0..count {
+            self.handle(i).propose(1).await.unwrap();
+        }
+    }
+
+    fn path(&self, i: usize, file: &str) -> PathBuf {
+        self.dirs.path().join(i.to_string()).join(file)
+    }
+
+    /// Returns the log segments of member `i` that contain entries, oldest first.
+    fn segments(&self, i: usize) -> Vec<PathBuf> {
+        let paths = fs::read_dir(self.path(i, "log")).unwrap().map(|entry| entry.unwrap().path());
+        let mut paths: Vec<_> = paths
+            .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
+            .filter(|path| used_bytes(&fs::read(path).unwrap()) > BLOCK_BYTES)
+            .collect();
+        paths.sort();
+        paths
+    }
+
+    fn newest_segment(&self, i: usize) -> PathBuf {
+        self.segments(i).pop().unwrap()
+    }
+
+    /// Asserts that all members count `expected`, and that each is a voter with all its data.
+    async fn assert_repaired(&self, expected: i64) {
+        for i in [A, B, C] {
+            let is_ready = || self.node(i).report().checks.iter().all(|c| c.problem.is_none());
+            wait_until(is_ready).await;
+            assert_eq!(self.handle(i).read(|sum| sum.0).await.unwrap(), expected);
+            assert!(!self.node(i).report().lost_data);
+            assert_eq!(self.node(i).status().conf.to_string(), PEERS.join(","));
+        }
+    }
+
+    async fn assert_no_leader(&self, i: usize) {
+        let leader = self.node(i).wait_for_leader(Duration::from_secs(5)).await;
+        assert!(leader.is_err(), "too few intact voters are running, but {leader:?} leads");
+    }
+}
+
+/// Returns the length of `bytes` without trailing zeros.
+fn used_bytes(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |position| position + 1)
+}
+
+/// Changes a file. `change` receives its bytes without trailing zeros.
+fn edit(path: PathBuf, change: impl FnOnce(&mut [u8])) {
+    let mut bytes = fs::read(&path).unwrap();
+    let used = used_bytes(&bytes);
+    change(&mut bytes[..used]);
+    fs::write(path, bytes).unwrap();
+}
+
+/// Flips a bit in the last record of a segment.
+fn flip_bit_near_end(segment: PathBuf) {
+    edit(segment, |bytes| bytes[bytes.len() - 6] ^= 1);
+}
+
+/// Counts to 60 while C is down after 10. Stops B and A, calls `corrupt`, and starts B and C. These
+/// two must wait for A, the only intact member with all writes.
+async fn assert_b_and_c_wait_for_a(mut cluster: Cluster, corrupt: impl FnOnce(&Cluster)) {
+    cluster.stop(&[B, A]).await;
+    corrupt(&cluster);
+    cluster.start(&[B, C]).await;
+    cluster.assert_no_leader(C).await;
+    assert!(cluster.node(B).report().lost_data);
+    let warnings = cluster.node(C).report().warnings.concat();
+    assert!(warnings.contains("b:1 is excluded from the quorum because it lost"), "{warnings}");
+    // The loss is still known after a restart, when the files no longer show it.
+    cluster.stop(&[B]).await;
+    cluster.start(&[B]).await;
+    cluster.assert_no_leader(C).await;
+    cluster.start(&[A]).await;
+    cluster.assert_repaired(60).await;
+    // B counts toward the quorum again.
+    cluster.stop(&[A]).await;
+    assert_eq!(cluster.handle(C).propose(1).await.unwrap(), 61);
+}
+
+/// Returns a group that has counted to 60, and in which C was stopped at 10.
+async fn cluster_with_lagging_c() -> Cluster {
+    let mut cluster = Cluster::start_and_add_10().await;
+    cluster.stop(&[C]).await;
+    cluster.add(A, 50).await;
+    cluster
+}
+
+#[test]
+fn deleted_newest_segment_loses_no_write() {
+    in_virtual_time(async {
+        // Also delete the empty segment that is prepared in advance, so that no gap remains.
+        let delete = |cluster: &Cluster| {
+            let newest = cluster.newest_segment(B);
+            let entries = fs::read_dir(cluster.path(B, "log")).unwrap();
+            let paths = entries.map(|entry| entry.unwrap().path());
+            paths.filter(|path| *path >= newest).for_each(|path| fs::remove_file(path).unwrap());
+        };
+        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, delete).await;
+    });
+}
+
+#[test]
+fn zeroed_last_block_loses_no_write() {
+    in_virtual_time(async {
+        let zero_last_block = |cluster: &Cluster| {
+            edit(cluster.newest_segment(B), |bytes| {
+                bytes.chunks_mut(BLOCK_BYTES).last().unwrap().fill(0);
+            });
+        };
+        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, zero_last_block).await;
+    });
+}
+
+#[test]
+fn flipped_bit_in_last_entry_after_kill_loses_no_write() {
+    in_virtual_time(async {
+        let cluster = cluster_with_lagging_c().await;
+        sleep_ms(5000).await;
+        // The files of a running node are what a kill would leave.
+        let files: Vec<_> = ["", "log", "raft_meta"]
+            .into_iter()
+            .flat_map(|dir| fs::read_dir(cluster.path(B, dir)).unwrap())
+            .map(|entry| entry.unwrap().path())
+            .filter_map(|path| Some((fs::read(&path).ok()?, path)))
+            .collect();
+        let kill_and_flip = |cluster: &Cluster| {
+            files.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+            flip_bit_near_end(cluster.newest_segment(B));
+        };
+        assert_b_and_c_wait_for_a(cluster, kill_and_flip).await;
+    });
+}
+
+#[test]
+fn missing_or_corrupt_metadata_is_repaired() {
+    in_virtual_time(async {
+        let meta = |cluster: &Cluster| cluster.path(B, "raft_meta/raft_meta");
+        let delete = |cluster: &Cluster| fs::remove_file(meta(cluster)).unwrap();
+        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, delete).await;
+        let flip_bit = |cluster: &Cluster| flip_bit_near_end(meta(cluster));
+        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, flip_bit).await;
+    });
+}
+
+/// C installs a snapshot, which is then the only place where it stores the early entries.
+#[test]
+fn missing_snapshot_is_replaced_and_can_be_brought_back_until_then() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start_and_add_10().await;
+        cluster.stop(&[C]).await;
+        fs::remove_dir_all(cluster.path(C, "")).unwrap();
+        cluster.start(&[C]).await;
+        cluster.assert_repaired(10).await;
+        cluster.add(A, 5).await;
+        cluster.assert_repaired(15).await;
+        cluster.stop(&[C, B, A]).await;
+        let (snapshots, moved) = (cluster.path(C, "snapshot"), cluster.dirs.path().join("moved"));
+        fs::rename(&snapshots, &moved).unwrap();
+        cluster.start(&[C]).await;
+        assert_eq!(cluster.node(C).status().last_log.index.0, 0);
+        cluster.assert_no_leader(C).await;
+
+        cluster.stop(&[C]).await;
+        fs::remove_dir_all(&snapshots).unwrap();
+        fs::rename(&moved, &snapshots).unwrap();
+        cluster.start(&[C]).await;
+        let log = cluster.node(C).report().log;
+        assert!(log.last >= log.snapshot + 5, "the log must not have been discarded: {log:?}");
+
+        cluster.stop(&[C]).await;
+        fs::remove_dir_all(&snapshots).unwrap();
+        cluster.start(&[A, B, C]).await;
+        cluster.assert_repaired(15).await;
+        cluster.stop(&[C]).await;
+        cluster.start(&[C]).await;
+        assert!(!cluster.node(C).report().lost_data);
+    });
+}
+
+#[test]
+fn forced_configuration_recovers_group_with_too_few_intact_voters() {
+    in_virtual_time(async {
+        let mut cluster = cluster_with_lagging_c().await;
+        cluster.stop(&[B, A]).await;
+        fs::remove_file(cluster.path(A, "raft_meta/raft_meta")).unwrap();
+        fs::remove_file(cluster.newest_segment(B)).unwrap();
+        cluster.start(&[A, B, C]).await;
+        cluster.assert_no_leader(C).await;
+        for i in [C, B, A] {
+            cluster.node(i).reset_peers(PEERS.join(",").parse().unwrap()).await.unwrap();
+        }
+        cluster.assert_repaired(60).await;
+    });
+}
+
+/// The leader has restarted, so it must read the entries for C from its disk.
+#[test]
+fn leader_sends_snapshot_in_place_of_corrupt_entry() {
+    // C lags or has an empty disk, and the leader's snapshot covers the corrupt entry or does not.
+    for (is_wiped, is_covered) in [(false, false), (false, true), (true, true)] {
+        in_virtual_time(async {
+            let mut cluster = cluster_with_lagging_c().await;
+            if is_covered {
+                cluster.node(A).snapshot().await.unwrap();
+            }
+            cluster.stop(&[A]).await;
+            cluster.start(&[A]).await;
+            cluster.make_leader(A).await;
+            assert_eq!(cluster.handle(A).read(|sum| sum.0).await.unwrap(), 60);
+            flip_bit_near_end(cluster.segments(A).remove(0));
+            if is_wiped {
+                fs::remove_dir_all(cluster.path(C, "")).unwrap();
+            }
+            let term = cluster.node(A).status().term;
+            cluster.start(&[C]).await;
+            cluster.assert_repaired(60).await;
+            let status = cluster.node(A).status();
+            assert_eq!((status.role, status.term), (Role::Leader, term));
+            assert!(cluster.node(C).report().log.snapshot > 60);
+            // The corrupt entry does no harm at the next start either.
+            cluster.stop(&[A]).await;
+            cluster.start(&[A]).await;
+            cluster.assert_repaired(60).await;
+        });
+    }
+}
+
+/// B has checked its log at startup, but applies it only once there is a leader.
+#[test]
+fn restart_repairs_corrupt_entry_that_is_not_applied() {
+    in_virtual_time(async {
+        let mut cluster = cluster_with_lagging_c().await;
+        cluster.stop(&[B, A]).await;
+        cluster.start(&[B]).await;
+        flip_bit_near_end(cluster.segments(B).remove(0));
+        cluster.start(&[A, C]).await;
+        wait_until(|| cluster.node(B).status().role == Role::Error).await;
+        let error = cluster.node(B).status().error.unwrap().to_string();
+        assert!(error.contains(".wal is corrupt at entry") && error.contains("restart"), "{error}");
+        cluster.stop(&[B]).await;
+        cluster.start(&[B]).await;
+        cluster.assert_repaired(60).await;
+    });
+}
+
+#[test]
+fn single_voter_without_metadata_waits_for_operator() {
+    in_virtual_time(async {
+        let (dir, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
+        let start = || builder(&net, "a:1", "a:1", dir.path()).start_app(Counter::default());
+        let service = start().await.unwrap();
+        service.handle().propose(3).await.unwrap();
+        service.shutdown().await;
+        fs::remove_file(dir.path().join("raft_meta/raft_meta")).unwrap();
+        let service = start().await.unwrap();
+        service.node().wait_for_leader(Duration::from_secs(5)).await.unwrap_err();
+        let warnings = service.node().report().warnings.concat();
+        assert!(warnings.contains("lost its data") && warnings.contains("reset-peers"));
+        service.node().reset_peers("a:1".parse().unwrap()).await.unwrap();
+        assert_eq!(service.handle().propose(1).await.unwrap(), 4);
+    });
+}
