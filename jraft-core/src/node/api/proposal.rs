@@ -267,5 +267,7 @@ mod tests {
         assert_eq!(ProposeError::RequestIdReused { at: LogIndex(1) }.http_status(), 400);
         let evicted = ProposeError::ReplyEvicted { at: LogIndex(1) };
         assert_eq!(evicted.http_status(), 500);
+        let status = crate::worker::fsm::replaced_by_snapshot_status();
+        assert_eq!(ProposeError::Unknown { status }.http_status(), 504, "a retry can succeed");
     }
 }

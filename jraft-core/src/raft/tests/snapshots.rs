@@ -424,6 +424,23 @@ fn snapshot_is_saved_when_log_reaches_size_limit() {
 }
 
 #[test]
+fn dropped_snapshot_requests_do_not_accumulate() {
+    let mut node = SingleNode::with_log(&[1, 3, 3]);
+    node.step(NodeState::on_start);
+    let mut request = || {
+        let (sender, response) = oneshot::channel();
+        node.step(|state, step| {
+            state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
+        });
+        response
+    };
+    let _first = request();
+    (0..10).for_each(|_| drop(request()));
+    let _last = request();
+    assert_eq!(node.state.snapshots.responders.len(), 2);
+}
+
+#[test]
 fn failed_save_does_not_block_later_saves() {
     let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);

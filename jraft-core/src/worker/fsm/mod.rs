@@ -332,7 +332,7 @@ pub(crate) fn shutdown_status() -> Status {
     Status::new(RaftError::ESHUTDOWN, "the node has shut down")
 }
 
-pub(super) fn replaced_by_snapshot_status() -> Status {
+pub(crate) fn replaced_by_snapshot_status() -> Status {
     let text = "the entry was replaced by an installed snapshot, so its reply is unavailable";
     // Not `ESTALE`, which means that the request ID is too old and that a retry cannot succeed.
     Status::new(RaftError::ECANCELED, text)

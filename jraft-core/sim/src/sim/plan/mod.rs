@@ -205,6 +205,11 @@ pub struct Plan {
     /// Whether the members forward proposals to the leader. Clients then send commands to any
     /// member, and retry them.
     pub forwarding: bool,
+    /// Whether each process runs watches on its member. Has an effect only with `forwarding`.
+    pub watchers: bool,
+    /// Whether a client floods the group with request IDs from a fast clock, and reuses IDs. Has an
+    /// effect only with `forwarding`.
+    pub id_abuse: bool,
     /// Whether messages pass through the real codec and transport.
     pub real_transport: bool,
     /// The task scheduling policy.
@@ -252,6 +257,8 @@ impl Default for Plan {
             priorities: Vec::new(),
             sofajraft: Vec::new(),
             forwarding: false,
+            watchers: false,
+            id_abuse: false,
             real_transport: false,
             policy: Policy::Fair,
             net: NetProfile::default(),

@@ -33,6 +33,8 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     enable_forwarding(plan);
     add_wall_clock_faults(plan);
     add_file_corruptions(plan);
+    enable_id_abuse(plan);
+    enable_watchers(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -390,6 +392,31 @@ fn enable_forwarding(plan: &mut Plan) {
         plan.events.push(Event { at, action });
     }
     plan.events.sort_by_key(|event| event.at);
+}
+
+/// Adds a client that misuses request IDs to some forwarding groups. Its floods would saturate a
+/// slow uplink.
+fn enable_id_abuse(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "request ID abuse");
+    plan.id_abuse = plan.forwarding && plan.net.uplink == 0 && rng.chance(300);
+}
+
+/// Enables watches in half of the forwarding groups. If the load is light, the fault phase may end
+/// with an outage of one member that lasts longer than a watch on that member may wait.
+fn enable_watchers(plan: &mut Plan) {
+    const OUTAGE_MS: u64 = 40_000;
+    let mut rng = SimRng::new(plan.seed, "watchers");
+    plan.watchers = plan.forwarding && rng.chance(500);
+    let has_light_load = plan.load.think_time.0 >= 20_000 && !plan.id_abuse;
+    if !plan.watchers || plan.nodes < 3 || !has_light_load || !rng.chance(400) {
+        return;
+    }
+    let (at, node) = (plan.fault_ms * 1000, rng.index(plan.nodes));
+    let stall = Action::StallDisk(node, OUTAGE_MS * 1000);
+    let action = if rng.chance(500) { Action::Isolate(node) } else { stall };
+    plan.events.push(Event { at, action });
+    plan.events.sort_by_key(|event| event.at);
+    plan.fault_ms += OUTAGE_MS;
 }
 
 /// The maximum clock drift with lease reads, in parts per million. A leader uses only 90% of the

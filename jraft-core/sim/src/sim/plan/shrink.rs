@@ -87,7 +87,7 @@ struct Shrinker<'a> {
 /// A description, and a function that simplifies one of a plan's settings.
 type Simplification = (&'static str, fn(&mut Plan));
 
-const SIMPLIFICATIONS: [Simplification; 27] = [
+const SIMPLIFICATIONS: [Simplification; 29] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
     ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
@@ -96,6 +96,8 @@ const SIMPLIFICATIONS: [Simplification; 27] = [
     ("no non-members", |plan| plan.non_members = 0),
     ("no priorities", |plan| plan.priorities.clear()),
     ("no SOFAJRaft members", |plan| plan.sofajraft.clear()),
+    ("no watchers", |plan| plan.watchers = false),
+    ("no abuse of request IDs", |plan| plan.id_abuse = false),
     ("one client", |plan| plan.load.clients = 1),
     ("half of the clients", |plan| plan.load.clients = plan.load.clients.div_ceil(2)),
     ("one key", |plan| plan.load.keys = 1),

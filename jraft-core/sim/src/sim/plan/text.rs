@@ -260,8 +260,13 @@ impl fmt::Display for Plan {
         if !self.sofajraft.is_empty() {
             writeln!(f, "sofajraft{}", format_numbers(&self.sofajraft))?;
         }
-        if self.forwarding {
-            writeln!(f, "forwarding")?;
+        let flags = [
+            (self.forwarding, "forwarding"),
+            (self.watchers, "watchers"),
+            (self.id_abuse, "id-abuse"),
+        ];
+        for (_, name) in flags.iter().filter(|(is_set, _)| *is_set) {
+            writeln!(f, "{name}")?;
         }
         if self.real_transport {
             writeln!(f, "wire")?;
@@ -368,6 +373,8 @@ impl Plan {
             "priorities" => self.priorities = words.values()?,
             "sofajraft" => self.sofajraft = words.values()?,
             "forwarding" => self.forwarding = true,
+            "watchers" => self.watchers = true,
+            "id-abuse" => self.id_abuse = true,
             "wire" => self.real_transport = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net_profile()?,

@@ -27,9 +27,9 @@ use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::Plan;
 use super::trace::Trace;
-use super::workload::client;
 use super::workload::history::OperationCounts;
 use super::workload::requests::RequestTracker;
+use super::workload::{client, id_abuse};
 use super::world::World;
 use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
@@ -208,6 +208,9 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
     }
     (0..plan.nodes).for_each(|node| world.ensure_running(node));
     client::start(&world.observer, &world.history, plan.load);
+    if plan.id_abuse {
+        id_abuse::start(&world.observer, plan);
+    }
     let end = plan.fault_ms * 1_000_000;
     world.run_until(end, |_| false);
     world.history.throttle_clients();

@@ -5,5 +5,7 @@ pub mod client;
 pub mod command;
 pub(crate) mod forwarding;
 pub mod history;
+pub(crate) mod id_abuse;
 pub mod machine;
 pub mod requests;
+pub(crate) mod watcher;

@@ -12,6 +12,7 @@ use crate::sim::observer::Observer;
 use crate::sim::plan::Plan;
 use crate::sim::workload::history::History;
 use crate::sim::workload::machine::SimStateMachine;
+use crate::sim::workload::watcher;
 
 /// A running service.
 pub(crate) enum Service {
@@ -48,6 +49,9 @@ impl Service {
         let Self::Forwarding(service, client_fn) = self else { return };
         if let Some(client_fn) = client_fn {
             sessions::start_clients(observer, history, pid, service.handle(), client_fn, plan);
+        }
+        if plan.watchers {
+            watcher::start(observer, history, pid, service.handle());
         }
         observer.set_forwarder(pid, service.handle().clone());
     }

@@ -1,0 +1,152 @@
+//! A client that misuses request IDs: it floods the group with IDs from a fast clock, and reuses
+//! IDs for other commands. The group must not evict an ID that is more than 5 s ahead of the group
+//! time, and must detect each reuse (I-54).
+//!
+//! The client's commands only read, and are not part of the history. The request tracker still
+//! checks that none is applied twice (I-24).
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jraft_core::{ProposeError, RaftError, RequestId};
+
+use super::command::{Call, Command};
+use crate::sim::observer::Observer;
+use crate::sim::plan::Plan;
+use crate::sim::rng::SimRng;
+
+/// The number of this client's first command. It is above the numbers of all other operations.
+const FIRST_NUMBER: u64 = 1 << 40;
+/// How far the greatest evicted ID may be ahead of the group time, in milliseconds.
+const MAX_HORIZON_LEAD_MS: u64 = 5_000;
+/// How far the IDs of a flood are ahead of the group time, in milliseconds.
+const LEADS_MS: [u64; 4] = [2_000, 8_000, 540_000, 540_000];
+/// The number of requests that are sent together. A flood is long enough to fill the dedup table.
+const BATCH_LEN: u64 = 20;
+const BATCHES_PER_FLOOD: u64 = 11;
+
+struct Abuser {
+    observer: Arc<Observer>,
+    nodes: usize,
+    rng: SimRng,
+    next_number: u64,
+    /// The ID and the number of one applied command per batch.
+    applied: Vec<(RequestId, u64)>,
+}
+
+/// Starts the client, which runs until the fault phase ends.
+pub(crate) fn start(observer: &Arc<Observer>, plan: &Plan) {
+    let mut abuser = Abuser {
+        observer: Arc::clone(observer),
+        nodes: plan.nodes,
+        rng: SimRng::new(plan.seed, "request ID abuser"),
+        next_number: FIRST_NUMBER,
+        applied: Vec::new(),
+    };
+    let end = observer.executor.sleep(/* node */ None, Duration::from_millis(plan.fault_ms));
+    let task = async move {
+        tokio::select! {
+            biased;
+            () = end => {}
+            () = abuser.run() => {}
+        }
+    };
+    observer.executor.spawn(/* pid */ None, "client", Box::pin(task));
+}
+
+impl Abuser {
+    async fn run(&mut self) {
+        loop {
+            let lead_ms = self.rng.choose(&LEADS_MS);
+            for _ in 0..BATCHES_PER_FLOOD {
+                self.send_batch(lead_ms).await;
+            }
+            // An ID just beyond the limit reveals a horizon that has moved too far.
+            self.send_batch(MAX_HORIZON_LEAD_MS + 2_000).await;
+            for _ in 0..10 {
+                self.sleep(300).await;
+                self.reuse_id().await;
+            }
+        }
+    }
+
+    fn sleep(&self, millis: u64) -> impl Future<Output = ()> + use<> {
+        self.observer.executor.sleep(/* node */ None, Duration::from_millis(millis))
+    }
+
+    async fn send_batch(&mut self, lead_ms: u64) {
+        self.sleep(10).await;
+        let node = self.rng.index(self.nodes);
+        let Some((_, member)) = self.observer.forwarder(node) else { return };
+        let time = member.new_request_id().created_at().0 + lead_ms;
+        let numbers = self.next_number..self.next_number + BATCH_LEN;
+        self.next_number = numbers.end;
+        let requests: Vec<_> = numbers.map(|number| (request_id(time, number), number)).collect();
+        let send = |&(id, number)| propose(&self.observer, node, id, number);
+        let results = join_all(requests.iter().map(send)).await;
+        let is_applied = |(_, result): &(_, Option<Result<(), _>>)| matches!(result, Some(Ok(())));
+        let first_applied = requests.into_iter().zip(results).find(is_applied);
+        self.applied.extend(first_applied.map(|(request, _)| request));
+    }
+
+    /// Sends an applied ID again, either with its command or with that command's bytes reordered.
+    async fn reuse_id(&mut self) {
+        if self.applied.is_empty() {
+            return;
+        }
+        let (id, number) = self.rng.choose(&self.applied);
+        let node = self.rng.index(self.nodes);
+        let is_reordered = self.rng.chance(700);
+        // The rotated number is also above those of all other operations.
+        let number = if is_reordered { number.rotate_left(8) } else { number };
+        let result = propose(&self.observer, node, id, number).await;
+        let problem = match result {
+            Some(Ok(())) if is_reordered => "succeeded with another command",
+            Some(Err(ProposeError::RequestIdReused { .. })) if !is_reordered => {
+                "was reported as reused by its own retry"
+            }
+            _ => return,
+        };
+        self.observer.executor.fail(format!("I-54: request {id} {problem} (node {node})"));
+    }
+}
+
+/// Returns a UUIDv7: 48 bits of time, the version, the variant, and `number` as the random bits.
+fn request_id(time_ms: u64, number: u64) -> RequestId {
+    let uuid = u128::from(time_ms) << 80 | 7 << 76 | 2 << 62 | u128::from(number);
+    uuid.try_into().expect("the bits must form a valid UUIDv7")
+}
+
+/// Proposes the command `number` on `node`, and checks the horizon if `id` is evicted. Returns
+/// `None` if the node is down, does not respond, or does not have the rules of I-54 in effect yet.
+async fn propose(
+    observer: &Observer,
+    node: usize,
+    id: RequestId,
+    number: u64,
+) -> Option<Result<(), ProposeError>> {
+    let (executor, requests) = (&observer.executor, observer.request_tracker.as_ref()?);
+    let (pid, member) = observer.forwarder(node)?;
+    if member.recorded_protocol_version() < 3 {
+        return None;
+    }
+    let command = Command { number, key: 0, call: Call::Read };
+    // The tracker counts the IDs, to know whether the dedup table can be full.
+    requests.end_attempt(requests.begin(number, Some(id), pid, executor.now()));
+    let result = tokio::select! {
+        biased;
+        result = member.propose_once(id, command.encode(/* padding */ 0)) => result,
+        () = executor.sleep(/* node */ None, Duration::from_secs(1)) => return None,
+    };
+    let lead_ms = id.created_at().0.saturating_sub(requests.max_group_time().0);
+    if let Err(ProposeError::Unknown { status }) = &result
+        && status.is(RaftError::ESTALE)
+        && lead_ms > MAX_HORIZON_LEAD_MS
+    {
+        executor.fail(format!("I-54: an ID that is {lead_ms} ms ahead was evicted: {status}"));
+    }
+    Some(result.map(drop))
+}

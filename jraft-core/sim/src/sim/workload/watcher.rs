@@ -1,0 +1,124 @@
+//! A client in each process that runs watches on its member. A watch must not see a state that is
+//! older than its start (I-52). It must end even if its member cannot follow the log, and must free
+//! its memory when it is dropped (I-53).
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use jraft_core::task::RawHandle;
+
+use super::history::History;
+use crate::sim::executor::ProcessId;
+use crate::sim::observer::Observer;
+use crate::sim::rng::SimRng;
+
+/// The interval at which the watcher checks the progress of the group, in milliseconds.
+const TICK_MS: u64 = 100;
+/// The maximum duration of one ReadIndex attempt, in milliseconds: the wait for an earlier request,
+/// the request itself, and the wait for the index to be applied.
+const MAX_READ_ATTEMPT_MS: u64 = 2_000 + 2_000 + 2_500;
+
+struct Watcher {
+    observer: Arc<Observer>,
+    pid: ProcessId,
+    member: RawHandle,
+}
+
+/// Starts the watcher of process `pid`.
+pub(crate) fn start(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    pid: ProcessId,
+    member: &RawHandle,
+) {
+    let watcher = Watcher { observer: Arc::clone(observer), pid, member: member.clone() };
+    let history = Arc::clone(history);
+    let name = format!("watcher of node {} in process {}", pid.node, pid.epoch);
+    let mut rng = SimRng::new(observer.executor.seed, &name);
+    let task = async move {
+        let executor = &watcher.observer.executor;
+        // The first watch starts together with the process, before the log is replayed.
+        while !history.are_clients_stopped() {
+            let verdict = tokio::select! {
+                biased;
+                () = history.stopped() => return,
+                verdict = watcher.watch(&mut rng) => verdict,
+            };
+            if let Err(error) = verdict {
+                return executor.fail(format!("{error} (node {})", pid.node));
+            }
+            let pause = Duration::from_millis(rng.choose(&[10, 100, 500]));
+            executor.sleep(Some(pid.node), pause).await;
+        }
+    };
+    observer.executor.spawn(Some(pid), "watcher", Box::pin(task));
+}
+
+impl Watcher {
+    /// Runs one watch, which waits for a few more entries to be applied.
+    async fn watch(&self, rng: &mut SimRng) -> Result<(), String> {
+        let committed_at_start = self.committed();
+        let target = committed_at_start + rng.choose(&[0, 1, 10, 100]);
+        let oldest_seen = Arc::new(AtomicU64::new(u64::MAX));
+        let (node, seen) = (self.member.node().clone(), Arc::clone(&oldest_seen));
+        let watch = self.member.wait_for(move || {
+            let applied = node.status().applied.0;
+            seen.fetch_min(applied, Ordering::Relaxed);
+            (applied >= target).then_some(())
+        });
+        let drop_after = Duration::from_millis(rng.choose(&[20, 3_600_000, 3_600_000]));
+        tokio::select! {
+            biased;
+            _ = watch => {}
+            () = self.observer.executor.sleep(Some(self.pid.node), drop_after) => {}
+            error = self.overdue(target) => return Err(error),
+        }
+        if !self.observer.executor.is_alive(self.pid) {
+            return Ok(());
+        }
+        if Arc::strong_count(&oldest_seen) > 1 {
+            return Err("I-53: the closure of a dropped watch was not freed".to_owned());
+        }
+        let oldest_seen = oldest_seen.load(Ordering::Relaxed);
+        if oldest_seen < committed_at_start && self.keeps_committed_entries() {
+            return Err(format!(
+                "I-52: a watch saw the state at index {oldest_seen}, but index \
+                 {committed_at_start} was committed before the watch started"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Resolves to a violation once a watch for the index `target` should have ended.
+    ///
+    /// The time is counted in short sleeps, so that a pause or a clock jump does not count.
+    async fn overdue(&self, target: u64) -> String {
+        let options = self.member.node().options();
+        // At worst, a read barrier with an older index completes, and so does the first check of
+        // the state. The next barrier starts an election timeout later, and fails in its last try.
+        let limit_ms = 3 * MAX_READ_ATTEMPT_MS
+            + 2 * options.rpc.rpc_default_timeout
+            + 2 * options.election_timeout_ms;
+        let mut waited_ms = 0;
+        while waited_ms <= limit_ms {
+            let tick = Duration::from_millis(TICK_MS);
+            self.observer.executor.sleep(Some(self.pid.node), tick).await;
+            if self.committed() >= target && self.keeps_committed_entries() {
+                waited_ms += TICK_MS;
+            }
+        }
+        format!("I-53: a watch is still waiting {waited_ms} ms after its index {target} committed")
+    }
+
+    fn committed(&self) -> u64 {
+        self.observer.checker.lock().facts.committed.len() as u64
+    }
+
+    fn keeps_committed_entries(&self) -> bool {
+        let facts = &self.observer.checker.lock().facts;
+        facts.guarantees_durability() && !facts.was_conf_forced
+    }
+}
