@@ -11,6 +11,7 @@ mod fsm_stall;
 mod group_time;
 mod halt;
 mod health;
+mod histories;
 mod lifetimes;
 mod log_hash_check;
 mod membership;

@@ -24,9 +24,20 @@ const LOST_MEMBER: &str = "lost:1";
 /// Returns a builder for a member that stores its data in `dir` and communicates with the Bolt
 /// protocol over in-memory pipes.
 pub(crate) fn builder(net: &PipeNet, address: &str, conf: &str, dir: &Path) -> RaftGroupBuilder {
+    named_builder("sum", net, address, conf, dir)
+}
+
+/// Like [`builder`], for the group called `group`.
+pub(crate) fn named_builder(
+    group: &str,
+    net: &PipeNet,
+    address: &str,
+    conf: &str,
+    dir: &Path,
+) -> RaftGroupBuilder {
     let runtime = runtime();
     let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
-    RaftGroupService::builder("sum", address)
+    RaftGroupService::builder(group, address)
         .initial_conf(conf)
         .runtime(&runtime)
         .rpc(Arc::new(rpc))

@@ -95,6 +95,27 @@ impl LogId {
         Self { index, term }
     }
 
+    /// Returns a fencing token: a number that is greater for every later entry of the group.
+    ///
+    /// The token is the sum of the term and the index. Unlike the index alone, it also grows across
+    /// a restore from a backup and a forced configuration, which may discard entries. After such a
+    /// recovery, the term starts at the wall clock time of the first leader, in microseconds since
+    /// 1970. The token therefore grows if that clock is correct, and if the group has averaged
+    /// fewer than a million entries per second since its previous recovery.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use jraft_spi::{LogId, LogIndex, Term};
+    ///
+    /// let before_restore = LogId::new(LogIndex(103), Term(2));
+    /// let after_restore = LogId::new(LogIndex(4), Term(1_767_225_600_000_000));
+    /// assert!(after_restore.fencing_token() > before_restore.fencing_token());
+    /// ```
+    pub const fn fencing_token(self) -> u64 {
+        self.term.0.saturating_add(self.index.0)
+    }
+
     /// Computes the CRC-64 of the index and term.
     pub fn checksum(self) -> u64 {
         crc64_pair(self.index.0, self.term.0)
