@@ -155,7 +155,7 @@ pub(crate) enum Command {
         /// The new leader, or `best` for the most up-to-date follower
         to: TransferTarget,
     },
-    /// Save a snapshot on one node and wait for it to finish
+    /// Save a snapshot on one node; exit with 1 if it may lack acknowledged writes
     Snapshot {
         /// The node
         #[arg(value_parser = parse_peer)]

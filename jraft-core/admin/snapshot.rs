@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use jraft_core::PeerId;
-use jraft_core::admin::MemberStatus;
+use jraft_core::admin::{MemberStatus, leader_with_quorum};
 use jraft_core::members::Configuration;
 use serde_json::json;
 
@@ -17,47 +17,56 @@ const MAX_POLLS: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
+    /// Saves a snapshot on `peer`. Does so even if the snapshot may lack acknowledged writes,
+    /// because it may be the best one left, but fails in that case.
     pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
-        // A follower's commit index lags behind the leader's. Before the snapshot is saved, wait
-        // until `peer` has applied everything that the leader has committed.
-        let commit_index = self.leader_commit_index(peer).await;
-        if let Some(commit_index) = commit_index {
-            self.wait_until_applied(peer, commit_index).await;
+        let leader = self.leader_with_quorum_of(peer).await;
+        // The commit index of a new leader may not cover all acknowledged writes yet, but its log
+        // does. A SOFAJRaft leader reports neither.
+        let required_index =
+            leader.as_ref().and_then(|leader| Some(leader.status()?.last_log.index.0));
+        if let Some(required_index) = required_index {
+            self.wait_until_applied(peer, required_index).await;
         }
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_admin_error)?;
         let conf = Configuration::new(vec![peer.clone()], Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let Some(report) = find_member(&statuses, peer).and_then(|member| member.report.as_ref())
-        else {
-            return Ok(Output::message(format!("{peer} saved a snapshot")));
-        };
-        let index = report.log.snapshot;
-        let mut text = format!("{peer} saved a snapshot at index {index}");
-        let missing_count = commit_index.map(|commit_index| commit_index.saturating_sub(index));
+        let report = find_member(&statuses, peer).and_then(|member| member.report.as_ref());
+        let index = report.map(|report| report.log.snapshot);
+        let mut text = format!("{peer} saved a snapshot");
+        text.extend(index.map(|index| format!(" at index {index}")));
+        let missing_count =
+            required_index.zip(index).map(|(required, index)| required.saturating_sub(index));
         match missing_count {
             Some(0) => {}
             Some(missing_count) => {
                 text += &format!(
-                    "; it is missing {missing_count} committed entries: try another member"
+                    "; it lacks {missing_count} of the leader's entries: try another member"
                 );
             }
-            None => text += "; the commit index is unknown, so other members may have more entries",
+            None if leader.is_none() => {
+                text += "; it may lack acknowledged writes, because the member follows no leader \
+                         that has a quorum";
+            }
+            None => text += "; it could not be compared with the leader's log",
         }
         let json = json!({ "message": text, "index": index, "missing": missing_count });
-        Ok(Output::new(text, json)
-            .fail_if(missing_count.is_some_and(|missing_count| missing_count > 0)))
+        let is_incomplete = leader.is_none() || missing_count.is_some_and(|count| count > 0);
+        Ok(Output::new(text, json).fail_if(is_incomplete))
     }
 
-    /// Returns the commit index of the leader that `peer` follows.
-    async fn leader_commit_index(&self, peer: &PeerId) -> Option<u64> {
+    /// Returns the leader that `peer` follows, provided that a quorum follows it too. Otherwise a
+    /// later leader may have acknowledged more writes.
+    async fn leader_with_quorum_of(&self, peer: &PeerId) -> Option<MemberStatus> {
         let mut peers = self.peers.peers().to_vec();
         if !peers.contains(peer) {
             peers.push(peer.clone());
         }
         let conf = Configuration::new(peers, Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let leader = find_member(&statuses, peer)?.leader.as_ref().ok()?;
-        Some(find_member(&statuses, leader)?.report.as_ref()?.log.committed)
+        let member = find_member(&statuses, peer)?;
+        let leader = leader_with_quorum(&statuses, member.status())?;
+        (member.leader == leader.leader).then(|| leader.clone())
     }
 
     /// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the

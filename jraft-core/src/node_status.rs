@@ -103,7 +103,7 @@ pub struct NodeStatus {
     pub awaiting_readmission: Vec<PeerId>,
     /// Set after several election timeouts without a leader. The message lists each voter's
     /// response to this node's vote requests, and anything that prevents this node from
-    /// campaigning.
+    /// campaigning. Also set if this node rejects the leader because their histories differ.
     pub no_leader: Option<Status>,
 }
 

@@ -18,7 +18,7 @@ use crate::support::{PEERS, in_virtual_time, sleep_ms, wait_until};
 type Service = RaftGroupService<AppHandle<Sum>>;
 
 /// Long enough for several elections, and for the diagnosis of a missing leader.
-const SETTLE_MS: u64 = 8000;
+const SETTLE_MS: u64 = 2500;
 
 /// Adds numbers, and records the entry of the last command.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
@@ -66,7 +66,9 @@ impl Site {
         let mut builder = named_builder(self.group, &self.net, PEERS[member], &self.members, &dir)
             .configure(|options| {
                 options.raft.log_retention_bytes = 0;
-                options.raft.wal_segment_bytes = 1 << 16;
+                options.raft.wal_segment_bytes = 1 << 14;
+ options.raft.max_election_delay_ms = 150;
+ options.rpc.rpc_default_timeout = 1500;
             });
         if let Some(backup) = backup {
             builder = builder.recover_from(backup);
@@ -166,8 +168,8 @@ fn old_disk_with_entries_after_backup_is_rejected() {
             let site = Site::new();
             let old = site.start_group("old", None, 1).await;
             let backup = site.back_up("old", &old).await;
-            for _ in 0..41 {
-                add(&old, 1).await;
+            for amount in [1, 10, 10, 10, 10] {
+                add(&old, amount).await;
             }
             if is_compacted {
                 old[2].node().snapshot().await.unwrap();
@@ -324,7 +326,7 @@ fn learner_of_old_group_cannot_read_from_restored_leader() {
         let mut services = vec![site.start("old", 0, None).await, site.start("old", 2, None).await];
         add(&services, 1).await;
         let backup = site.back_up("old", &services).await;
-        for _ in 0..10 {
+        for _ in 0..4 {
             add(&services, 1).await;
         }
         services.remove(0).shutdown().await;
@@ -344,8 +346,8 @@ fn fencing_tokens_grow_across_restores_and_forced_configurations() {
         let backup = site.back_up("old", &services).await;
         let mut tokens = Vec::new();
         // Restore the same backup repeatedly. Each restore discards the preceding commands.
-        for disks in ["1", "2", "3", "4"] {
-            for _ in 0..10 {
+        for disks in ["1", "2", "3"] {
+            for _ in 0..4 {
                 tokens.push(add(&services, 1).await);
             }
             stop(services).await;
@@ -354,11 +356,11 @@ fn fencing_tokens_grow_across_restores_and_forced_configurations() {
         // Force a configuration on a member that lacks the last commands.
         services.pop().unwrap().shutdown().await;
         wait_until(|| services.iter().any(|service| service.node().is_leader())).await;
-        for _ in 0..10 {
+        for _ in 0..4 {
             tokens.push(add(&services, 1).await);
         }
         stop(services).await;
-        let survivor = site.start("4", 2, None).await;
+        let survivor = site.start("3", 2, None).await;
         survivor.node().reset_peers(PEERS[2].parse().unwrap()).await.unwrap();
         tokens.push(add(&[survivor], 1).await);
         assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");

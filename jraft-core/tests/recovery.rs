@@ -129,14 +129,20 @@ fn stale_backup_does_not_override_surviving_member() {
             service.shutdown().await;
         }
         PEERS[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
-        let services = start_all().await;
+        let mut services = start_all().await;
         let leader = services[0].node().wait_for_leader(Duration::from_secs(2)).await;
         assert!(
             leader.is_err(),
             "the group must not elect a leader without the surviving member's data: {leader:?}"
         );
-        // Force the configuration on the member that kept its data, so that the group recovers.
-        services[2].node().reset_peers(conf.parse().unwrap()).await.unwrap();
+        // Apply the remedy: start the two members without the backup, and force the configuration
+        // on the member that kept its data.
+        for name in &PEERS[..2] {
+            services.remove(0).shutdown().await;
+            std::fs::remove_dir_all(dir(name)).unwrap();
+            services.push(start(&net, name, &conf, &dir(name), None).await);
+        }
+        services[0].node().reset_peers(conf.parse().unwrap()).await.unwrap();
         assert_eq!(services[0].handle().read(|sum| sum.0).await.unwrap(), 43);
     });
 }

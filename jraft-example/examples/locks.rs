@@ -10,7 +10,7 @@
 //! Then, in a fourth terminal:
 //!
 //! ```sh
-//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # token 2; valid for 20 s, repeat to renew
+//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # token 3; valid for 20 s, repeat to renew
 //! curl -X PUT 127.0.0.1:9082/locks/printer/bob/20       # held by alice
 //! curl 127.0.0.1:9083/free/printer                      # returns when the lock is free
 //! ```
@@ -39,9 +39,9 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
     now: GroupTime,
-    /// Log index of the command being applied. Indexes only increase, so they serve as fencing
-    /// tokens.
-    index: u64,
+    /// The fencing token of the command being applied. It grows with every command, even across a
+    /// restore from a backup.
+    token: u64,
     held: BTreeMap<String, Lock>,
 }
 
@@ -74,7 +74,7 @@ impl App for Locks {
     fn apply(&mut self, command: Command) -> Option<Lock> {
         match command {
             Command::Acquire { name, owner, ttl } => {
-                let new = Lock { owner: owner.clone(), token: self.index, expires_at: self.now };
+                let new = Lock { owner: owner.clone(), token: self.token, expires_at: self.now };
                 let lock = self.held.entry(name).or_insert(new);
                 if lock.owner == owner {
                     lock.expires_at = self.now + ttl;
@@ -91,7 +91,7 @@ impl App for Locks {
     /// Expires locks. Called before each command and at the time returned by `wake_at`.
     fn on_time(&mut self, context: &ApplyContext) {
         self.now = context.time;
-        self.index = context.id.index.0;
+        self.token = context.id.fencing_token();
         self.held.retain(|_, lock| lock.expires_at > context.time);
     }
 
@@ -206,8 +206,8 @@ mod tests {
             .always("expired locks are released", |locks| {
                 locks.held.values().all(|lock| lock.expires_at > locks.now)
             })
-            .always("no token exceeds the current log index", |locks| {
-                locks.held.values().all(|lock| lock.token <= locks.index)
+            .always("no token exceeds the current one", |locks| {
+                locks.held.values().all(|lock| lock.token <= locks.token)
             })
     }
 

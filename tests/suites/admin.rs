@@ -7,10 +7,11 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use jraft_core::{App, RaftGroupService, block_on};
+use jraft_core::{App, AppHandle, RaftGroupService, block_on};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::{admin_program, free_addresses};
 use jraft_tests::until;
@@ -206,6 +207,66 @@ fn status_shows_versions_only_while_they_differ() {
     assert!(!status.contains("app version"), "{status}");
     block_on(first.shutdown());
     block_on(second.shutdown());
+}
+
+/// Starts a member of the group `peers` in `dir`, from `backup` if there is one.
+fn start_number(
+    world: &World,
+    (me, peers): (&str, &str),
+    dir: &Path,
+    backup: Option<&Path>,
+) -> RaftGroupService<AppHandle<Number<1>>> {
+    world.until("the port is closed", || TcpStream::connect(me).is_err());
+    let mut builder = RaftGroupService::builder("unit", me).initial_conf(peers).data_dir(dir);
+    if let Some(backup) = backup {
+        builder = builder.recover_from(backup);
+    }
+    let builder = builder.options(cluster::options(/* election_timeout_ms */ 300));
+    block_on(builder.runtime(&world.runtime().build().unwrap()).start_app(Number(0))).unwrap()
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let [voter, learner] = world.addresses();
+    let admin = Admin { peers: format!("{voter},{learner}/learner") };
+    let start = |me: &str| start_number(&world, (me, &admin.peers), &dir.path().join(me), None);
+    let (leader, member) = (start(&voter), start(&learner));
+    block_on(member.handle().propose(1)).unwrap();
+    admin.run_ok(&["snapshot", &learner]);
+    block_on(member.shutdown());
+    block_on(leader.handle().propose(1)).unwrap();
+    block_on(leader.shutdown());
+    let member = start(&learner);
+    let (exit, out, _) = admin.run(&["snapshot", &learner]);
+    assert!(exit == 1 && out.contains("may lack acknowledged writes"), "{exit} {out}");
+    block_on(member.shutdown());
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn status_fails_for_old_disk_after_restore() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let [voter, learner] = world.addresses();
+    let admin = Admin { peers: format!("{voter},{learner}/learner") };
+    let start = |me: &str, name: &str, backup: Option<&Path>| {
+        start_number(&world, (me, &admin.peers), &dir.path().join(name), backup)
+    };
+    let (leader, member) = (start(&voter, "lost", None), start(&learner, "old", None));
+    block_on(member.handle().propose(1)).unwrap();
+    let index = block_on(leader.node().snapshot()).unwrap().index;
+    block_on(member.handle().propose(1)).unwrap();
+    block_on(member.node().snapshot()).unwrap();
+    block_on(member.shutdown());
+    block_on(leader.shutdown());
+    let backup = dir.path().join(format!("lost/snapshot/snapshot_{index}"));
+    let (leader, member) = (start(&voter, "new", Some(&backup)), start(&learner, "old", None));
+    world.until("the leader is rejected", || member.node().status().no_leader.is_some());
+    let (exit, out, _) = admin.run(&["status"]);
+    assert!(exit == 1 && out.contains("move its data directory aside"), "{exit} {out}");
+    block_on(member.shutdown());
+    block_on(leader.shutdown());
 }
 
 #[test]

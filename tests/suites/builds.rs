@@ -27,7 +27,7 @@ const UPGRADE: [(&str, &str); 5] = [
         "match command {
             Command::Seize { name, owner } => {
                 let lock = self.held.get_mut(&name)?;
-                (lock.owner, lock.token) = (owner, self.index);
+                (lock.owner, lock.token) = (owner, self.token);
                 Some(lock.clone())
             }
             Command::Acquire",
@@ -56,7 +56,7 @@ const UPGRADE: [(&str, &str); 5] = [
 
 /// A source edit that makes `apply` nondeterministic by reading the system clock.
 const READ_CLOCK: [(&str, &str); 1] = [(
-    "let new = Lock { owner: owner.clone(), token: self.index,",
+    "let new = Lock { owner: owner.clone(), token: self.token,",
     "let new = Lock { owner: owner.clone(), token: std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_nanos() as u64,",
 )];
 

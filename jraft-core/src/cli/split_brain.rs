@@ -71,7 +71,7 @@ mod tests {
     /// Returns the status of a member of `a:1,b:1,c:1`.
     fn member(peer: &str, leader: Option<&str>, cluster_id: u64) -> MemberStatus {
         let mut report = NodeReport::for_test(peer);
-        report.status.cluster_id = ClusterId { current: cluster_id, parent: 0 };
+        report.status.cluster_id = ClusterId::new(cluster_id);
         report.status.leader = leader.map(|leader| leader.parse().unwrap());
         report.status.conf = "a:1,b:1,c:1".parse().unwrap();
         MemberStatus::from_report(peer.parse().unwrap(), report)

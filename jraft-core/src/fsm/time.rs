@@ -61,8 +61,7 @@ impl fmt::Display for GroupTime {
 #[non_exhaustive]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApplyContext {
-    /// The ID of the log entry. Its index increases with each command, so it can serve as a fencing
-    /// token.
+    /// The ID of the log entry. [`LogId::fencing_token`] derives a fencing token from it.
     pub id: LogId,
     /// The group time at this entry.
     pub time: GroupTime,

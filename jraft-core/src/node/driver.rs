@@ -141,8 +141,8 @@ impl NodeDriver {
     fn update_state(&mut self, change: impl FnOnce(&mut NodeState, &mut Step)) {
         let mut state = self.node.state.write();
         // Read the clock under the lock, so that time is monotonic across steps.
-        let mut step =
-            Step { now: self.node.env.clock.now(), effects: mem::take(&mut self.effects) };
+        let (now, wall_ms) = (self.node.env.clock.now(), self.node.env.wall_ms());
+        let mut step = Step { now, wall_ms, effects: mem::take(&mut self.effects) };
         self.last_step_at = step.now;
         state.record_wall_clock(step.now, || self.node.env.wall_ms());
         change(&mut state, &mut step);

@@ -179,6 +179,10 @@ impl RaftGroupBuilder {
     /// needs the same copy, the same [`Self::initial_conf`] and an empty data directory. The group
     /// starts once all members are up.
     ///
+    /// Members reject each other if their snapshots are from different groups, or from before and
+    /// after an earlier recovery. [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader)
+    /// then gives the reason and the remedy.
+    ///
     /// Remove this call once the new group has started. If left in, it normally has no effect, but
     /// a member that has lost its disk would start from the outdated snapshot.
     #[cfg(feature = "wal")]

@@ -280,8 +280,8 @@ impl<'a> RawRequest<'a> {
                 GROUP_TIME => raw_request.group_time_us = Some(reader.int64(key)?.cast_unsigned()),
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
-                    // A cluster ID consists of two numbers. Further values are ignored.
-                    cluster_id.extend((cluster_id.len() < 2).then_some(id));
+                    // A cluster ID has at most four numbers. Further values are ignored.
+                    cluster_id.extend((cluster_id.len() < 4).then_some(id));
                 }
                 _ => reader.skip(key)?,
             }
@@ -484,9 +484,10 @@ mod tests {
 
     #[test]
     fn checks_wire_type_of_surplus_cluster_ids() {
-        // Three cluster ID fields. In the second request, the third has wire type 5 instead of 0.
-        assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xc8\x06\x03").is_ok());
-        assert!(decode_with(b"\xc8\x06\x01\xc8\x06\x02\xcd\x06\0\0\0\0").is_err());
+        // Five cluster ID fields. In the second request, the fifth has wire type 5 instead of 0.
+        let four_fields = b"\xc8\x06\x01".repeat(4);
+        assert!(decode_with(&[&four_fields[..], b"\xc8\x06\x03"].concat()).is_ok());
+        assert!(decode_with(&[&four_fields[..], b"\xcd\x06\0\0\0\0"].concat()).is_err());
     }
 
     #[test]

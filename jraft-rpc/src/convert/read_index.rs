@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use jraft_spi::message::{ReadIndexRequest, ReadIndexResponse};
-use jraft_spi::{ReadOnlyOption, pb};
+use jraft_spi::{ClusterId, ReadOnlyOption, pb};
 
 use super::DecodeError;
 use super::encoded::EncodedRequest;
@@ -24,6 +24,7 @@ pub(super) fn encode(message: &ReadIndexRequest) -> EncodedRequest {
             entries: vec![Bytes::new()],
             peer_id: message.peer.as_ref().map(ToString::to_string),
             read_only_options: Some(option.into()),
+            cluster_id: message.cluster_id.to_wire().collect(),
         },
     )
 }
@@ -40,6 +41,7 @@ pub(super) fn decode(content: &Bytes) -> Result<ReadIndexRequest, DecodeError> {
         group: parse_group(message.group_id.as_deref())?,
         server: parse_peer("server_id", message.server_id.as_deref())?,
         option,
+        cluster_id: ClusterId::from_wire(&message.cluster_id),
     })
 }
 

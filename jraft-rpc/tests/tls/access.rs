@@ -18,6 +18,7 @@ fn requests_by_access() -> [Vec<RaftRequest>; 3] {
         server: peer(),
         peer: None,
         option: Default::default(),
+        cluster_id: Default::default(),
     };
     let get_leader = GetLeaderRequest { group: "g".parse().unwrap(), peer: Some(peer()) };
     let member_requests = vec![

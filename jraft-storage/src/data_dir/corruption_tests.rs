@@ -24,7 +24,7 @@ fn entries_from(first: u64) -> Vec<LogEntry> {
 
 fn meta() -> RaftMeta {
     let mut meta = RaftMeta::new(Term(3), Some("127.0.0.1:8081".parse().unwrap()));
-    meta.cluster_id = ClusterId { current: 77, parent: 0 };
+    meta.cluster_id = ClusterId::new(77);
     meta
 }
 

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use jraft_spi::conf::{Configuration, ConfigurationEntry};
-use jraft_spi::entity::{GroupId, LogIndex};
+use jraft_spi::conf::{ClusterId, Configuration, ConfigurationEntry};
+use jraft_spi::entity::{GroupId, LogId, LogIndex};
 use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
@@ -24,8 +24,9 @@ impl DataDir {
     /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to
     /// bootstrap a new group with the configuration `members`.
     ///
-    /// Every member must be initialized from the same snapshot. The call is idempotent: it does
-    /// nothing if the directory already has a snapshot, and it can be retried after a crash.
+    /// Every member should be initialized from the same snapshot; members reject each other if
+    /// their snapshots are from different histories. The call is idempotent: it does nothing if the
+    /// directory already has a snapshot, and it can be retried after a crash.
     ///
     /// # Errors
     ///
@@ -59,13 +60,17 @@ impl DataDir {
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
         let files = copy_files(&source, &mut *draft).context("copy", backup_dir)?;
-        let last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
+        let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
+        last.cluster_id = match source.table().last.cluster_id {
+            ClusterId::UNKNOWN => cluster_id_from_content(last_id, &files),
+            known_id => known_id,
+        };
         let term = last.id.term;
         // The backup lacks the writes made after the snapshot, but surviving members of the old
         // group may still have them. The two histories must not mix. The new group therefore gets a
         // different cluster ID (a child of the old ID), which makes its members reject the old
         // ones.
-        let cluster_id = source.table().last.cluster_id.child();
+        let cluster_id = last.cluster_id.child(last_id);
         // Sealing writes the metadata and makes the files durable.
         draft.seal(&SnapshotTable { last, files })?;
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
@@ -114,6 +119,14 @@ fn save_meta(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), St
     let slot = Arc::clone(&result);
     storage.save(&meta, SyncCallback::new(move |outcome| *slot.lock() = outcome));
     result.lock().clone()
+}
+
+/// Derives a cluster ID for a snapshot that has none, such as one that SOFAJRaft wrote. Members
+/// then reject each other unless they were given the same snapshot.
+fn cluster_id_from_content(last: LogId, files: &[SnapshotFile]) -> ClusterId {
+    let checksums = files.iter().filter_map(|file| file.size_and_crc);
+    let id = checksums.fold(last.checksum(), |id, (_, crc)| id.rotate_left(17) ^ u64::from(crc));
+    ClusterId::new(id.max(1))
 }
 
 /// Copies the files of `source`, and returns their list. It has a checksum for each file, even if

@@ -275,7 +275,7 @@ fn fields_unknown_to_sofajraft_round_trip() {
         members: "a:1::50,b:1/learner".parse().unwrap(),
         up_to_term: Term(7),
     };
-    let cluster_id = ClusterId { current: u64::MAX, parent: 1 };
+    let cluster_id = ClusterId { current: u64::MAX, parent: 1, ..ClusterId::UNKNOWN };
     let leader = "b:1".parse().unwrap();
     let divergence = Some(LogDivergence { leader, index: 9.into() });
     for (forced_conf, divergence) in [(None, divergence), (Some(forced_conf), None)] {
@@ -292,7 +292,7 @@ fn fields_unknown_to_sofajraft_round_trip() {
 fn bit_flip_never_changes_saved_metadata() {
     for current in [0, 300] {
         let mut expected = meta(300, "a:1");
-        expected.cluster_id = ClusterId { current, parent: 0 };
+        expected.cluster_id = ClusterId::new(current);
         let bytes = encode(&expected);
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();

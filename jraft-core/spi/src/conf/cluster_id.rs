@@ -1,7 +1,9 @@
 //! The cluster ID, which distinguishes groups that have the same name and member addresses.
 
-/// A random ID that identifies a group's log history. Also holds the ID that the group had before
-/// its last disaster recovery.
+use crate::entity::{LogId, LogIndex, Term};
+
+/// A random ID that identifies a group's log history, and the point at which that history forked
+/// from an earlier one.
 ///
 /// The first leader generates the ID at bootstrap and stores it in the log. A group that is
 /// recovered with a forced configuration or from a backup gets a new ID, because it may lack
@@ -12,35 +14,57 @@ pub struct ClusterId {
     pub current: u64,
     /// The ID before the last recovery, or 0 if there was none.
     pub parent: u64,
+    /// The last entry that this history inherited from `parent`, or [`LogId::NONE`] if there was no
+    /// recovery.
+    #[serde(default)]
+    pub fork: LogId,
 }
 
 impl ClusterId {
     /// The ID of a group that has not bootstrapped, or of a peer that does not send one.
-    pub const UNKNOWN: Self = Self { current: 0, parent: 0 };
+    pub const UNKNOWN: Self = Self::new(0);
+
+    /// Creates the ID of a history that began with a bootstrap.
+    pub const fn new(current: u64) -> Self {
+        Self { current, parent: 0, fork: LogId::NONE }
+    }
 
     /// Returns the values stored in messages and files: none for [`UNKNOWN`](Self::UNKNOWN),
-    /// otherwise `current` and `parent`.
+    /// otherwise `current` and `parent`, followed by the index and the term of `fork` if it is set.
     pub fn to_wire(self) -> impl Iterator<Item = u64> {
-        [self.current, self.parent].into_iter().filter(move |_| self != Self::UNKNOWN)
+        let count = match self {
+            Self::UNKNOWN => 0,
+            Self { fork: LogId::NONE, .. } => 2,
+            _ => 4,
+        };
+        [self.current, self.parent, self.fork.index.0, self.fork.term.0].into_iter().take(count)
     }
 
     /// Parses the output of [`to_wire`](Self::to_wire). Returns [`UNKNOWN`](Self::UNKNOWN) unless
-    /// there are exactly two values.
+    /// there are two or four values.
     pub fn from_wire(numbers: &[u64]) -> Self {
         match *numbers {
-            [current, parent] => Self { current, parent },
+            [current, parent] => Self { current, parent, fork: LogId::NONE },
+            [current, parent, index, term] if term <= Term::MAX.0 => {
+                Self { current, parent, fork: LogId::new(LogIndex(index), Term(term)) }
+            }
             _ => Self::UNKNOWN,
         }
     }
 
-    /// Returns the ID after a recovery that may have lost committed entries. Its `current` is 0
-    /// until the next leader generates one.
-    pub const fn child(self) -> Self {
-        match self.current {
-            // The group was already recovered, and no leader has generated an ID since then.
-            0 => self,
-            parent => Self { current: 0, parent },
+    /// Returns the ID of a node that is recovered with a log that ends at `last`. Its `current` is
+    /// 0 until the next leader generates one. The child of an unknown ID is unknown.
+    pub const fn child(self, last: LogId) -> Self {
+        match self.latest() {
+            0 => Self::UNKNOWN,
+            parent => Self { current: 0, parent, fork: last },
         }
+    }
+
+    /// Returns the latest ID that a leader has generated: `current`, or `parent` if no leader has
+    /// been elected since a recovery.
+    pub const fn latest(self) -> u64 {
+        if self.current == 0 { self.parent } else { self.current }
     }
 
     /// Returns whether both IDs are known and differ, which means that the nodes belong to separate
@@ -48,54 +72,39 @@ impl ClusterId {
     pub const fn conflicts_with(self, other: Self) -> bool {
         self.current != 0 && other.current != 0 && self.current != other.current
     }
-
-    /// Returns whether a node with this ID accepts RPCs from a node with `other`.
-    ///
-    /// RPCs are accepted if `other` is the same ID, is unknown, or is a direct child of this ID. A
-    /// direct child is the ID that this group gets when it is recovered once.
-    pub const fn accepts(self, other: Self) -> bool {
-        match (self.current, other.current) {
-            (_, 0) => true,
-            // This node was recovered and has no new ID yet, so it rejects only nodes that still
-            // have its old ID. (If its ID is unknown instead, `parent` is 0 and it accepts all.)
-            (0, other_id) => other_id != self.parent,
-            (own_id, other_id) => own_id == other_id || own_id == other.parent,
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const FORK: LogId = LogId::new(LogIndex(7), Term(3));
+
     #[test]
     fn unknown_id_never_conflicts() {
-        let id = |current, parent| ClusterId { current, parent };
-        assert!(id(1, 0).conflicts_with(id(2, 1)) && id(2, 1).conflicts_with(id(1, 0)));
-        for other in [id(1, 0), id(0, 1), ClusterId::UNKNOWN] {
-            assert!(!id(1, 0).conflicts_with(other) && !other.conflicts_with(id(1, 0)));
+        let (root, child) = (ClusterId::new(1), ClusterId { current: 2, parent: 1, fork: FORK });
+        assert!(root.conflicts_with(child) && child.conflicts_with(root));
+        for other in [root, root.child(FORK), ClusterId::UNKNOWN] {
+            assert!(!root.conflicts_with(other) && !other.conflicts_with(root));
         }
     }
 
     #[test]
-    fn accepts_only_same_id_or_child() {
-        let id = |current, parent| ClusterId { current, parent };
-        let (old, recovered, new) = (id(1, 0), id(1, 0).child(), id(2, 1));
-        assert_eq!((recovered, recovered.child()), (id(0, 1), id(0, 1)));
-        for (local, remote, expected) in [
-            (old, old, true),
-            (old, ClusterId::UNKNOWN, true),
-            (ClusterId::UNKNOWN, old, true),
-            (old, recovered, true),
-            (recovered, old, false),
-            (recovered, new, true),
-            (old, new, true),
-            (new, old, false),
-            (old, id(3, 0), false),
-            (new, id(3, 2), true),
-            (old, id(3, 2), false),
+    fn repeated_recovery_without_leader_keeps_parent() {
+        let recovered = ClusterId::new(1).child(LogId::NONE);
+        assert_eq!(recovered.child(FORK), ClusterId { current: 0, parent: 1, fork: FORK });
+        assert_eq!(ClusterId::UNKNOWN.child(FORK), ClusterId::UNKNOWN);
+    }
+
+    #[test]
+    fn wire_format_omits_unset_values() {
+        for (id, numbers) in [
+            (ClusterId::UNKNOWN, &[][..]),
+            (ClusterId::new(1), &[1, 0]),
+            (ClusterId { current: 2, parent: 1, fork: FORK }, &[2, 1, 7, 3]),
         ] {
-            assert_eq!(local.accepts(remote), expected, "{local:?} accepts {remote:?}");
+            assert_eq!(id.to_wire().collect::<Vec<_>>(), numbers);
+            assert_eq!(ClusterId::from_wire(numbers), id);
         }
     }
 }

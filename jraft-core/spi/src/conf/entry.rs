@@ -227,7 +227,7 @@ mod tests {
             [true, true, false]
         );
         assert!(joint.matches_incarnation(&new_voter, 8));
-        joint.cluster_id = ClusterId { current: 5, parent: 6 };
+        joint.cluster_id = ClusterId { current: 5, parent: 6, ..ClusterId::UNKNOWN };
         assert_eq!(
             joint.to_peers().incarnations,
             [0, 0, 7, 5, 6],

@@ -34,7 +34,7 @@ pub struct EntryPeers {
     pub old_learners: Vec<PeerId>,
     /// The [incarnation](crate::ConfigurationEntry::incarnation) of each voter, which is the ID of
     /// the voter's data directory, or 0 if unknown. If the [`ClusterId`](crate::ClusterId) is
-    /// known, two more elements follow: its `current` and `parent` fields. The list is empty in
+    /// known, the values of [`to_wire`](crate::ClusterId::to_wire) follow. The list is empty in
     /// entries written by SOFAJRaft.
     ///
     /// Voters are in the order of [`list_peers`](crate::ConfigurationEntry::list_peers).

@@ -311,6 +311,8 @@ pub struct ReadIndexRequest {
     pub peer: Option<PeerId>,
     /// How the leader confirms its leadership.
     pub option: ReadOnlyOption,
+    /// The cluster ID of the leader that the sender follows (extension).
+    pub cluster_id: ClusterId,
 }
 
 /// The response to a [`ReadIndexRequest`].

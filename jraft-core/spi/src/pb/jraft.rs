@@ -480,6 +480,8 @@ pub struct ReadIndexRequest {
     pub peer_id: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(enumeration = "ReadOnlyType", optional, tag = "5")]
     pub read_only_options: ::core::option::Option<i32>,
+    #[prost(uint64, repeated, packed = "false", tag = "105")]
+    pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadIndexResponse {

@@ -195,7 +195,7 @@ mod tests {
             term: Term(3),
             voted_for: Some("a:1".parse().unwrap()),
             longest_lease_ms: 9,
-            cluster_id: ClusterId { current: 5, parent: 4 },
+            cluster_id: ClusterId { current: 5, parent: 4, ..ClusterId::UNKNOWN },
             forced_conf: Some(ForcedConfiguration {
                 members: "b:1".parse().unwrap(),
                 up_to_term: Term(2),

@@ -27,6 +27,8 @@ pub(crate) type ReplyTo = Replier<RaftResponse>;
 #[derive(Debug)]
 pub(crate) struct Step {
     pub(crate) now: MonoTime,
+    /// The wall clock time, in milliseconds since the Unix epoch.
+    pub(crate) wall_ms: u64,
     pub(crate) effects: Vec<Effect>,
 }
 

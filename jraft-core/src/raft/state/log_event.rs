@@ -13,6 +13,7 @@ use jraft_spi::{Cause, Configuration, ConfigurationEntry, LogId, LogIndex, PeerI
 use super::election::no_leader::rejection_suffix;
 use super::health::log_hash_check::HashMismatch;
 use super::health::peer_health::PeerHealthSummary;
+use super::membership::history::HistoryMismatch;
 use super::reason::{Reason, error_suffix};
 use crate::node_status::{Halted, Role};
 
@@ -91,14 +92,13 @@ pub(crate) enum LogEvent {
         error.message()
     )]
     UnreadableEntries { peer: PeerId, error: Status },
-    /// This node rejected a request from a node with a different cluster ID. The sender belongs to
-    /// another group, or to this group as it was before `reset_peers` forced a new configuration.
+    /// This node rejected a request from a node with an incompatible log history.
     #[error(
-        "cluster ID mismatch: rejected a node that belongs to another group of this name, \
-         or to this group before reset-peers. Keep both data directories until you have \
-         chosen one, and see \"Split brain\" in docs/operations.md; peer={0}"
+        "cluster ID mismatch: rejected a request, because this node {1}. Keep both data \
+         directories until you have chosen one, and see \"Split brain\" in docs/operations.md; \
+         peer={0}"
     )]
-    ClusterIdMismatch(PeerId),
+    ClusterIdMismatch(PeerId, HistoryMismatch),
     #[error("voter caught up after data loss, readmitting it to the quorum; peer={0}")]
     VoterReadmitted(PeerId),
     /// A quorum follows this leader, but too few members grant it the lease that it needs to serve

@@ -13,6 +13,7 @@ use jraft_spi::{
     Cause, Configuration, ConfigurationEntry, LogIndex, NodeId, PeerId, RaftError, Status, Term,
 };
 
+use super::membership::history::HistoryMismatch;
 use crate::node_status::Role;
 
 /// The error code for a request whose cluster ID differs from the receiver's. No other rejection of
@@ -146,11 +147,8 @@ pub(crate) enum Reason {
     CommittedConflict(LogDivergence),
     #[error("{0} is inactive because its log has diverged; see its log output")]
     LogDiverged(NodeId),
-    #[error(
-        "cluster ID mismatch: {0} belongs to another group of this name, or its configuration \
-     was forced"
-    )]
-    ClusterIdMismatch(NodeId),
+    #[error("cluster ID mismatch: {0} {1}")]
+    ClusterIdMismatch(NodeId, HistoryMismatch),
     /// The incarnation is the ID of the data directory. The node generates a new one, so that the
     /// leader treats the node as a member that has lost data.
     #[error("the data directory is a stale copy; the node is renewing its incarnation")]
@@ -257,7 +255,7 @@ impl Reason {
             | Self::HasLeader(_)
             | Self::InvalidChange(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
-            Self::ClusterIdMismatch(_) => CLUSTER_ID_MISMATCH,
+            Self::ClusterIdMismatch(..) => CLUSTER_ID_MISMATCH,
             Self::InstallRetried => RaftError::EINTR,
             Self::TransferInProgress
             | Self::TimeoutNowRejected(..)

@@ -373,5 +373,7 @@ fn append_succeeds_if_previous_entry_was_compacted() {
     }
     let duplicate = append((1, 0), 1, at(1, 1), &log(&[1, 1, 1, 1])[1..], 4);
     assert_eq!(group.append(duplicate).append_result(), Some((1, true, None)));
-    assert!(!group.append(append((1, 0), 1, at(3, 2), &[], 4)).append_result().unwrap().1);
+    // The term of the last compacted entry is still known, so a conflict with it is detected.
+    let rejection = group.append(append((1, 0), 2, at(3, 2), &[], 4)).get().unwrap().unwrap_err();
+    assert!(rejection.message().starts_with("log divergence"), "{rejection}");
 }

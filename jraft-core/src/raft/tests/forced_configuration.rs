@@ -48,7 +48,7 @@ fn follower_accepts_leader_whose_log_lacks_cluster_id() {
         Group::bootstrapped(3, NodeOptions::default()).with_assigned_directory_ids_and_leader();
     // Only node 1 has the cluster ID, as if a SOFAJRaft leader had omitted it from the other logs.
     let mut image = group.disk(1).durable.clone();
-    image.meta.cluster_id = ClusterId { current: 7, parent: 0 };
+    image.meta.cluster_id = ClusterId::new(7);
     group.crash(1);
     group.members[1].disk = Disk::from_image(image);
     group.start(1);
@@ -63,7 +63,7 @@ fn request_with_other_cluster_id_is_rejected() {
     let mut group = Group::with_directory_ids_and_leader(3);
     group.run_heartbeat_round(0);
     let (term, last) = (group.state(1).term(), group.state(1).last_log());
-    let other_id = ClusterId { current: 99, parent: 0 };
+    let other_id = ClusterId::new(99);
     let next = last.index.0 + 1;
     let (from, to, committed) = (0, 1, last.index.0);
     let mut entries = append((from, to), term.0 + 9, last, &[data(next, term.0 + 9)], committed);
@@ -93,9 +93,8 @@ fn returning_members_do_not_disrupt_survivor() {
         new_id.current != old_id.current && new_id.parent == old_id.current,
         "{new_id:?} after {old_id:?}"
     );
-    // The survivor skips many terms, so that its entries never have the same term as entries that
-    // the old group writes at the same index.
-    assert!(term.0 > 1 << 16, "{term}");
+    // The survivor's term starts at its wall clock time, so that fencing tokens keep growing.
+    assert_eq!(term.0, group.members[2].wall_ms(group.now) * 1000);
     group.start(0);
     for _ in 0..20 {
         group.advance_ms(3000);

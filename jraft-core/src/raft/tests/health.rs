@@ -166,7 +166,7 @@ fn member_whose_responses_are_lost_is_not_ready() {
 #[test]
 fn member_with_other_cluster_id_lowers_tolerance_at_once() {
     let mut group = Group::healthy();
-    group.act(2, |state, _| state.membership.cluster_id = ClusterId { current: 99, parent: 0 });
+    group.act(2, |state, _| state.membership.cluster_id = ClusterId::new(99));
     group.run_rounds(1, |_| true);
     assert_eq!(group.health().1, 0);
     group.tick_for_a_second();

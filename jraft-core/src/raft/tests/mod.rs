@@ -19,6 +19,7 @@ mod full_disk;
 mod group_time;
 mod halted;
 mod health;
+mod histories;
 mod invariants;
 mod leader;
 mod leases;

@@ -179,7 +179,7 @@ fn node_can_shut_down_after_invariant_violation() {
     group.propose(0, 1);
     let task = group.task(7);
     let state = group.members[0].state.as_mut().unwrap();
-    let mut step = Step { now: group.now, effects: Vec::new() };
+    let mut step = Step { now: group.now, wall_ms: 0, effects: Vec::new() };
     // Simulate a handler that stops halfway: it appends an entry, then corrupts the term.
     state.on_proposals(&mut vec![task], &mut step);
     state.set_term_and_vote(Term(9), None);
@@ -207,7 +207,7 @@ fn invariant_violation_drops_tasks_outside_lock() {
     let context = Arc::new(());
     let task = group.task(7).context(Arc::clone(&context));
     let state = group.members[0].state.as_mut().unwrap();
-    let mut step = Step { now: group.now, effects: Vec::new() };
+    let mut step = Step { now: group.now, wall_ms: 0, effects: Vec::new() };
     state.on_proposals(&mut vec![task], &mut step);
     // In production, the driver holds the state lock during this call.
     state.on_invariant_violation("test", &mut step);

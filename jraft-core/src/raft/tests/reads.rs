@@ -297,6 +297,7 @@ fn read_index_request_must_be_from_member_to_leader() {
             server: server.parse().unwrap(),
             peer: Some(peer(to)),
             option: ReadOnlyOption::Safe,
+            cluster_id: Default::default(),
         })
     };
     let mut rejection = |server, to| {

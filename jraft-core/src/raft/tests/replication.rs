@@ -246,7 +246,7 @@ impl CompactedLeader {
         &mut self,
         handler: impl FnOnce(&mut NodeState, &mut Step),
     ) -> Vec<SentRequest> {
-        let mut step = Step { now: self.now, effects: Vec::new() };
+        let mut step = Step { now: self.now, wall_ms: 0, effects: Vec::new() };
         handler(&mut self.state, &mut step);
         self.state.on_iteration_end(/* applied */ LogIndex(11), &mut step);
         self.state.finish_step(&mut step);

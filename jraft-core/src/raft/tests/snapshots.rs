@@ -91,7 +91,7 @@ impl SingleNode {
     }
 
     fn step(&mut self, handler: impl FnOnce(&mut NodeState, &mut Step)) -> Vec<Effect> {
-        let mut step = Step { now: self.now, effects: Vec::new() };
+        let mut step = Step { now: self.now, wall_ms: 0, effects: Vec::new() };
         handler(&mut self.state, &mut step);
         self.state.finish_step(&mut step);
         step.effects.retain(|effect| !matches!(effect, Effect::LogEvent(..) | Effect::Timer(..)));

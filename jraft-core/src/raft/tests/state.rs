@@ -19,7 +19,7 @@ fn mutate_follower(mutate: impl FnOnce(&mut NodeState)) {
     let mut group = Group::from_images(NodeOptions::default(), vec![image; 3], "a:1,b:1,c:1");
     let state = group.members[0].state.as_mut().unwrap();
     mutate(state);
-    state.finish_step(&mut Step { now: MonoTime::ZERO, effects: Vec::new() });
+    state.finish_step(&mut Step { now: MonoTime::ZERO, wall_ms: 0, effects: Vec::new() });
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn role_event_is_logged_only_on_change() {
             .filter(|effect| matches!(effect, Effect::LogEvent(_, LogEvent::Role { .. })))
             .count()
     };
-    let mut step = Step { now: MonoTime::ZERO, effects: Vec::new() };
+    let mut step = Step { now: MonoTime::ZERO, wall_ms: 0, effects: Vec::new() };
     state.change_role(Role::Follower, state.term, Reason::Started, &mut step);
     assert_eq!(role_events(&step.effects), 0);
     state.change_role(Role::Candidate, state.term, Reason::Started, &mut step);

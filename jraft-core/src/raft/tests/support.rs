@@ -273,7 +273,7 @@ impl Group {
         let state = member.state.as_mut().expect("the node must be up");
         state.record_wall_clock(self.now, || wall_ms);
         let before = StateBeforeStep::capture(state);
-        let mut step = Step { now: self.now, effects: std::mem::take(&mut member.outbox) };
+        let mut step = Step { now: self.now, wall_ms, effects: std::mem::take(&mut member.outbox) };
         IS_IN_STEP.set(true);
         let result = handler(state, &mut step);
         state.finish_step(&mut step);

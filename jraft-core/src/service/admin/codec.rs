@@ -47,7 +47,7 @@ mod tests {
         status.role = Role::Error;
         status.leader = Some("b:1::7".parse().unwrap());
         status.conf = "a:1,b:1::7,c:1/learner".parse().unwrap();
-        status.cluster_id = ClusterId { current: u64::MAX, parent: 5 };
+        status.cluster_id = ClusterId { current: u64::MAX, parent: 5, ..ClusterId::UNKNOWN };
         status.last_log = LogId::new(LogIndex(7), Term(3));
         let is_install = true;
         status.snapshot_progress = Some(SnapshotProgress::new(is_install));

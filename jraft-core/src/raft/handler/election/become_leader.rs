@@ -39,6 +39,7 @@ impl NodeState {
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);
         leadership.outbound.cluster_id = self.cluster_id_for_leader(step.now);
+        self.membership.leader_cluster_id = leadership.outbound.cluster_id;
         self.leadership = Some(Box::new(leadership));
         self.update_cluster_version();
         self.take_over_group_time(step.now);
@@ -119,8 +120,14 @@ impl NodeState {
         if let Some(leadership) = &mut self.leadership {
             leadership.outbound.state_diverged_at = state_diverged_at;
             leadership.outbound.can_save_snapshot = can_save_snapshot;
+            // If a crash lost the entry with a new cluster ID, the next leader would generate
+            // another ID, which a learner that has the entry would reject.
+            let fork = leadership.outbound.cluster_id.fork;
+            let is_id_final = self.log.durable().max(self.log.committed()) > fork.index;
             for replicator in leadership.replicators.values_mut() {
-                leadership.outbound.fill_window(replicator, &mut self.log, step);
+                if is_id_final || !self.conf.is_learner(&replicator.peer) {
+                    leadership.outbound.fill_window(replicator, &mut self.log, step);
+                }
             }
             leadership.send_snapshots(self.snapshots.last.index, step);
             leadership.schedule_commit_broadcast(&self.log, step);

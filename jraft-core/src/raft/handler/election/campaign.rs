@@ -215,9 +215,7 @@ impl NodeState {
         }
         self.forget_leader(&Reason::Campaigning, step);
         self.election.pre_vote = None;
-        // Normally the current term plus 1. If the group's history has forked, the term jumps by a
-        // random amount, which is derived from the time.
-        let term = self.next_term(step.now);
+        let term = self.next_term(step);
         self.change_role(Role::Candidate, term, reason, step);
         self.set_term_and_vote(term, Some(self.me().clone()));
         self.election.pre_vote_grant.grant(self.setup.me(), step.now);

@@ -1,26 +1,43 @@
-//! The cluster ID, which distinguishes groups with the same name.
+//! The cluster ID, which keeps members with different log histories out of one group.
 //!
-//! Group names are not unique, so the first leader generates a random cluster ID at bootstrap, and
-//! every configuration entry records it. A node persists the ID in `raft_meta` once such an entry
-//! is committed, and sends the ID with its requests. A request with another cluster ID is rejected
-//! with `ESTALE` before terms are compared.
+//! Raft assumes that two entries with the same index and term are equal, and that every leader has
+//! all committed entries. Neither holds between two groups with the same name, or between a group
+//! and its continuation after a recovery. Each history therefore has a random ID. Its first leader
+//! generates the ID, and every configuration entry records it. A node sends its ID with each
+//! request, and rejects an incompatible request with `ESTALE` before terms are compared.
+//!
+//! # Recovery
+//!
+//! A restore from a backup and a forced configuration *fork* the history, because entries may be
+//! lost. The node persists an ID whose `parent` is the old ID and whose `current` is 0, and rejects
+//! the leaders of the old history from then on. The first leader needs the votes of all members,
+//! which must have the same parent. It generates the new ID, and records its last entry as the
+//! `fork`.
+//!
+//! A node follows a leader of a child history only if its own log does not go beyond the fork, in
+//! the order that elections use. Its entries then have lower terms than all entries of the child,
+//! so the index and term again identify an entry. If such a node has committed an entry that the
+//! leader lacks, the leader's probes reveal a log divergence (see `reject_mismatched_append`). Any
+//! other node keeps its data, and reports why it has no leader.
+//!
+//! A node uses the ID in its log even before that entry is committed. No voter can receive a second
+//! ID for the same bootstrap or recovery, because the leader that generates one would need the vote
+//! of the node that has the first. Learners do not vote, so a leader replicates to them only once
+//! the entry with its ID is durable.
+//!
+//! # SOFAJRaft
 //!
 //! SOFAJRaft members send no ID, and every node accepts their requests. As leaders, they strip the
 //! ID from the entries that they replicate. A leader of this library whose log has entries but no
 //! ID therefore does not generate an ID, because other members may still have the original one. A
-//! group bootstrapped by SOFAJRaft has no ID.
-//!
-//! Forcing a configuration after a loss of quorum forks the group's history, because the surviving
-//! members may lack entries that only the lost members had. The next leader generates a new ID and
-//! records the old one as its parent. The other survivors accept that leader, and members that
-//! return with the old ID are rejected. The terms of the fork start far above the old ones, so that
-//! different entries of the two histories never have the same index and term.
+//! group has no ID if a SOFAJRaft member was the first leader after its bootstrap or recovery.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ClusterId, LogId, PeerId, Term};
+use jraft_spi::{ClusterId, PeerId, Term};
 
 use crate::raft::state::effect::{ReplyTo, Step};
 use crate::raft::state::log_event::LogEvent;
+use crate::raft::state::membership::history::{HistoryMismatch, check_history, supersedes};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
@@ -32,7 +49,7 @@ impl NodeState {
     /// - Its log diverges from a leader's log at a committed entry.
     /// - It generated a new incarnation (the ID of its data) after a data loss, and has not
     ///   persisted that incarnation yet.
-    /// - The cluster IDs differ.
+    /// - The cluster IDs are incompatible.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
     pub(in crate::raft::handler) fn check_cluster_id(
@@ -47,53 +64,96 @@ impl NodeState {
             step.reject(reply, Reason::RenewingIncarnation);
             return None;
         }
-        if self.cluster_id().accepts(sender_id) {
-            return Some(reply);
-        }
+        let Err(mismatch) = self.check_sender_history(sender_id) else { return Some(reply) };
         self.membership.cluster_id_mismatches += 1;
         // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
         if self.membership.cluster_id_mismatches.is_power_of_two() {
-            step.record(LogEvent::ClusterIdMismatch(sender.clone()));
+            step.record(LogEvent::ClusterIdMismatch(sender.clone(), mismatch));
         }
-        step.reject(reply, Reason::ClusterIdMismatch(self.id().clone()));
+        step.reject(reply, Reason::ClusterIdMismatch(self.id().clone(), mismatch));
         None
+    }
+
+    /// Like [`Self::check_cluster_id`], for a request from a leader. If this node rejects that
+    /// leader's history and has no live leader of its own, it reports the rejection as the cause.
+    pub(in crate::raft::handler) fn check_leader_cluster_id(
+        &mut self,
+        (sender, sender_id): (&PeerId, ClusterId),
+        reply: ReplyTo,
+        step: &mut Step,
+    ) -> Option<ReplyTo> {
+        if let Err(mismatch) = self.check_sender_history(sender_id)
+            && self.role.is_active()
+            && self.leadership.is_none()
+            && self.membership.divergence.is_none()
+            && (self.leader.is_none() || !self.is_leader_alive(step.now))
+        {
+            // A learner has no election timer, so it would otherwise remember its leader forever.
+            if let Some(leader) = self.leader.clone() {
+                self.forget_leader(&Reason::LeaderLost(leader), step);
+            }
+            let reason = Reason::ClusterIdMismatch(self.id().clone(), mismatch);
+            self.election.no_leader.on_leader_rejected(sender, &reason.status());
+        }
+        self.check_cluster_id((sender, sender_id), reply, step)
+    }
+
+    fn check_sender_history(&self, sender_id: ClusterId) -> Result<(), HistoryMismatch> {
+        let leader_id = self.membership.leader_cluster_id;
+        // The log of a new member passes through the ancestors of its leader's history.
+        if leader_id.current != 0 && leader_id.current == sender_id.current {
+            return Ok(());
+        }
+        // The log does not show yet which history it will have after the install.
+        let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
+        if is_installing && leader_id.conflicts_with(sender_id) {
+            return Err(HistoryMismatch::Unrelated);
+        }
+        check_history(self.cluster_id(), self.log.last(), self.committed(), sender_id)
+    }
+
+    /// Records that this node follows a leader with the cluster ID `leader_id`.
+    pub(in crate::raft::handler) fn follow_history(&mut self, leader_id: ClusterId) {
+        self.membership.leader_cluster_id = leader_id;
+        // A node that catches up receives configurations from before the fork. They must not end
+        // its forced configuration, or it could campaign with the members of the old history.
+        if self.has_forced_conf()
+            && let Some(forced_conf) = &mut self.membership.forced_conf
+            && forced_conf.up_to_term < leader_id.fork.term
+        {
+            forced_conf.up_to_term = leader_id.fork.term;
+            self.mark_meta_changed();
+        }
     }
 
     /// Returns the cluster ID that this node sends in its requests, and against which it checks
     /// incoming requests.
-    ///
-    /// If the log has an uncommitted configuration entry from a fork, the node has left the old
-    /// history. The fork's ID is not final, since another leader may replace that entry. The result
-    /// is then the `child` of the old ID: its `parent` is the old ID, and its `current` is 0
-    /// (unknown).
     pub(in crate::raft) fn cluster_id(&self) -> ClusterId {
-        let log_cluster_id = self.conf.cluster_id;
-        if log_cluster_id.parent != 0 && log_cluster_id.parent == self.membership.cluster_id.current
-        {
-            return self.membership.cluster_id.child();
+        let (logged, stored) = (self.log.last_conf().cluster_id, self.membership.cluster_id);
+        if supersedes(logged, stored) {
+            return logged;
         }
-        self.membership.cluster_id
+        // The forced configuration has ended without a new ID, so the entry that ended it came from
+        // a SOFAJRaft leader.
+        if stored.current == 0 && !self.has_forced_conf() { ClusterId::UNKNOWN } else { stored }
     }
 
     /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
     /// generated one.
     pub(in crate::raft::handler) fn cluster_id_for_leader(&self, now: MonoTime) -> ClusterId {
-        let known_ids = [self.conf.cluster_id, self.membership.cluster_id];
+        let known_id = self.cluster_id();
+        if known_id.current != 0 {
+            return known_id;
+        }
         // Generate an ID only for a new group or a fork. In any other case, the group may already
         // have an ID, which a SOFAJRaft leader stripped from this node's entries.
-        let may_generate_id = self.log.last() == LogId::NONE || self.is_forking();
+        let may_generate_id = !self.has_log() || known_id.parent != 0;
         // Incarnation 0 means that there is no data directory. Such a group does not outlive its
         // processes, and needs no ID.
-        let generated_id = if may_generate_id && self.membership.incarnation != 0 {
-            self.generate_id(now)
-        } else {
-            0
-        };
-        let is_usable = |known_id: &ClusterId| {
-            known_id.current != 0 && self.membership.cluster_id.accepts(*known_id)
-        };
-        let new_id = ClusterId { current: generated_id, parent: self.membership.cluster_id.parent };
-        known_ids.into_iter().find(is_usable).unwrap_or(new_id)
+        if !may_generate_id || self.membership.incarnation == 0 {
+            return ClusterId::UNKNOWN;
+        }
+        ClusterId { current: self.generate_id(now), parent: known_id.parent, fork: self.log.last() }
     }
 
     /// Adopts the cluster ID of the committed configuration. Also drops a forced configuration once
@@ -110,16 +170,8 @@ impl NodeState {
         {
             self.persist.membership_changed = true;
         }
-        // A follower that catches up replays entries with IDs from before a fork. Adopting such an
-        // ID could make the follower reject its leader. (`a.accepts(b)` means that a node with ID
-        // `a` accepts requests from a node with ID `b`.)
-        let predates_fork =
-            self.leadership.is_none() && !committed_id.accepts(self.membership.leader_cluster_id);
-        // A node does not accept its parent ID, so it never reverts to the ID from before a fork.
-        let is_new = committed_id.current != 0
-            && committed_id != self.membership.cluster_id
-            && self.membership.cluster_id.accepts(committed_id);
-        if is_new && !predates_fork {
+        let stored = self.membership.cluster_id;
+        if committed_id != stored && supersedes(committed_id, stored) {
             self.persist.membership_changed = true;
             self.membership.cluster_id = committed_id;
         }
@@ -128,27 +180,21 @@ impl NodeState {
     /// Forks the history: this node continues without members that may have newer entries, and
     /// rejects them from now on.
     pub(super) fn fork_cluster_id(&mut self, step: &mut Step) {
-        // Prefer the ID in the log, which may be committed even if the local commit index has not
-        // reached it.
-        let log_cluster_id = self.log.last_conf().cluster_id;
-        let known_id =
-            if log_cluster_id.current == 0 { self.membership.cluster_id } else { log_cluster_id };
         self.mark_meta_changed();
-        self.membership.cluster_id = known_id.child();
-        self.step_down(self.next_term(step.now), Reason::ResetPeers, step);
+        self.membership.cluster_id = self.cluster_id().child(self.log.last());
+        self.membership.leader_cluster_id = ClusterId::UNKNOWN;
+        self.step_down(self.term.next(), Reason::ResetPeers, step);
     }
 
-    /// Returns the term of the next election. After a fork, the term jumps by a random 32-bit
-    /// amount, to a value that the old history will not reach. Entries of the two histories with
-    /// the same index then differ in their term.
-    pub(in crate::raft::handler) fn next_term(&self, now: MonoTime) -> Term {
-        let jump = if self.is_forking() { self.generate_id(now) >> 32 } else { 0 };
-        Term(self.term.0 + 1 + jump)
-    }
-
-    /// Returns whether the history has forked, and no leader has assigned the new ID yet.
-    const fn is_forking(&self) -> bool {
-        self.membership.cluster_id.current == 0 && self.membership.cluster_id.parent != 0
+    /// Returns the term of the next election.
+    ///
+    /// After a recovery, the term is at least the wall clock time in microseconds. The lost entries
+    /// left no trace from which a higher term than theirs could be derived, and
+    /// `LogId::fencing_token` relies on such a term.
+    pub(in crate::raft::handler) fn next_term(&self, step: &Step) -> Term {
+        let epoch = if self.has_forced_conf() { step.wall_ms.saturating_mul(1000) } else { 0 };
+        // Leave room for later terms even if the clock is absurdly wrong.
+        self.term.next().max(Term(epoch.min(Term::MAX.0 / 2)))
     }
 
     /// Generates a non-zero pseudorandom ID from the incarnation, the term and the time.

@@ -188,7 +188,7 @@ impl NodeState {
         }
         let mut entry = ConfigurationEntry::clone(&self.conf);
         self.record_incarnations(&mut entry);
-        if entry != *self.conf {
+        if entry.incarnations != self.conf.incarnations {
             self.append_conf(entry.conf, entry.old_conf, step);
         }
     }

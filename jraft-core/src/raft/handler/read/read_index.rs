@@ -10,6 +10,7 @@ use jraft_spi::{LogIndex, ReadOnlyOption};
 
 use crate::node_status::Role;
 use crate::raft::state::effect::{Effect, ReadResponder, ReplyTo, RequestKind, SentRequest, Step};
+use crate::raft::state::membership::history::HistoryMismatch;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 
@@ -71,6 +72,7 @@ impl NodeState {
             server: self.me().clone(),
             peer: Some(leader.clone()),
             option: if allows_lease { ReadOnlyOption::LeaseBased } else { ReadOnlyOption::Safe },
+            cluster_id: self.membership.leader_cluster_id,
         });
         let sent = SentRequest { peer: leader.clone(), term: self.term, at: step.now, kind };
         let timeout = self.timing().read_timeout;
@@ -107,6 +109,12 @@ impl NodeState {
         let sender = &request.server;
         if self.leadership.is_none() {
             return step.reject(reply, Reason::NotLeader);
+        }
+        // The sender may still follow a leader of another history that ran at this address. This
+        // node's read index says nothing about the entries of that history.
+        if self.membership.leader_cluster_id.conflicts_with(request.cluster_id) {
+            let reason = Reason::ClusterIdMismatch(self.id().clone(), HistoryMismatch::Unrelated);
+            return step.reject(reply, reason);
         }
         // `contains` checks only the voters.
         if !self.conf.contains(sender) && !self.conf.is_learner(sender) {

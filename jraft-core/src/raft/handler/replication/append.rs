@@ -61,12 +61,12 @@ impl NodeState {
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
-        // `check_cluster_id` returns `None` if it has rejected the request.
-        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
+        // `check_leader_cluster_id` returns `None` if it has rejected the request.
+        let Some(reply) = self.check_leader_cluster_id(sender, reply, step) else { return };
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.reject_append(request, reply, /* last_log_index */ None, step);
         }
-        self.membership.leader_cluster_id = request.cluster_id;
+        self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         if request.kind == AppendKind::Heartbeat {
@@ -82,8 +82,7 @@ impl NodeState {
             return step.reject(reply, Reason::RenewingIncarnation);
         }
         if !self.log.matches(request.prev) {
-            let last = self.log.last().index;
-            return self.reject_append(request, reply, Some(last), step);
+            return self.reject_mismatched_append(request, reply, step);
         }
         match request.kind {
             AppendKind::Heartbeat | AppendKind::Probe => {
@@ -91,6 +90,27 @@ impl NodeState {
             }
             AppendKind::Entries => self.accept_entries(request, reply, step),
         }
+    }
+
+    /// Rejects a request whose `prev` entry is not in the log.
+    ///
+    /// Compacted entries match any entry, which is true only within one history. A leader of
+    /// another history is therefore directed to probe at the commit index next. If the logs differ
+    /// there too, they have diverged, and the leader never gets to probe a compacted entry.
+    fn reject_mismatched_append(
+        &mut self,
+        request: &AppendEntriesRequest,
+        reply: ReplyTo,
+        step: &mut Step,
+    ) {
+        let (prev, last, committed) = (request.prev.index, self.log.last().index, self.committed());
+        if prev <= committed {
+            return self.on_log_divergence(&request.server, prev, reply, step);
+        }
+        let is_other_history = request.cluster_id.parent != 0
+            && request.cluster_id.current != self.cluster_id().current;
+        let hint = if is_other_history && prev <= last { committed } else { last };
+        self.reject_append(request, reply, Some(hint), step);
     }
 
     /// Responds with `success: false`. `last_log_index` is `Some` only after a log mismatch, as a

@@ -186,15 +186,14 @@ impl NodeState {
         step: &mut Step,
     ) {
         let sender = (&request.server, request.cluster_id);
-        // `check_cluster_id` rejects the request and returns `None` if the sender belongs to
-        // another cluster, or if this node cannot process requests.
-        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
+        // `check_leader_cluster_id` returns `None` if it has rejected the request.
+        let Some(reply) = self.check_leader_cluster_id(sender, reply, step) else { return };
         // `check_step_down` makes this node follow the sender. It returns `false` if the node
         // already knows another leader in that term.
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.respond_to_install(reply, /* success */ false, step);
         }
-        self.membership.leader_cluster_id = request.cluster_id;
+        self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         let last = request.last.id;

@@ -14,6 +14,8 @@ pub(crate) struct NoLeader {
     /// The result of the last vote request to each voter.
     results: BTreeMap<PeerId, VoteResult>,
     diagnosis: Option<Status>,
+    /// Whether `diagnosis` describes a leader that this node has rejected since the last timeout.
+    has_rejected_leader: bool,
 }
 
 /// The result of a vote or pre-vote request.
@@ -118,8 +120,22 @@ impl NoLeader {
         self.diagnosis = Some(reason);
     }
 
+    /// Records that this node rejected a request of `leader` for `reason`. That explains the
+    /// missing leader better than the results of vote requests do.
+    pub(crate) fn on_leader_rejected(&mut self, leader: &PeerId, reason: &Status) {
+        let reason = reason.message();
+        let message = format!("rejected the leader {leader} ({reason}){REJECTED_LEADER_ADVICE}");
+        self.diagnosis = Some(Status::new(RaftError::EAGAIN, message));
+        self.has_rejected_leader = true;
+    }
+
     /// Updates and returns the diagnosis.
     pub(crate) fn diagnose(&mut self, context: &ElectionContext) -> Status {
+        if std::mem::take(&mut self.has_rejected_leader)
+            && let Some(diagnosis) = &self.diagnosis
+        {
+            return diagnosis.clone();
+        }
         let message = match self.was_removed(context) {
             true => format!(
                 "{} was removed from the group; stop it, or add it again with `jraft-admin \
@@ -230,6 +246,9 @@ impl NoLeader {
         let advice = match () {
             () if !context.has_log && context.blocker != Some(CampaignBlocker::DataLoss) => {
                 self.bootstrap_advice(context)
+            }
+            () if context.has_forced_conf && self.results.values().any(is_other_cluster) => {
+                OTHER_BACKUP_ADVICE
             }
             () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
             () if context.has_forced_conf => FORCED_CONF_ADVICE,
@@ -343,6 +362,12 @@ const FORCED_CONF_ADVICE: &str = ". A forced configuration elects its first lead
  one is permanently lost, run `jraft-admin .. reset-peers` without it";
 const STALE_LOG_ADVICE: &str = ". A forced configuration elects the member with the most recent log. If that member does \
  not become leader soon, run `jraft-admin .. reset-peers` on it, listing all running members";
+const REJECTED_LEADER_ADVICE: &str = ". To join that leader's group, stop this node, move its data directory aside, and start it \
+ without a backup. The directory may hold writes that the group lacks; see \"Split brain\" in \
+ docs/operations.md";
+const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same history, so choose the data to keep; `jraft-admin .. \
+ status` shows each member's last entry. Stop each member that has other data, move its data \
+ directory aside, and start it without a backup, or with the chosen one";
 const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
  listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \

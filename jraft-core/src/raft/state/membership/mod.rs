@@ -6,6 +6,7 @@
 pub(crate) mod cluster_version;
 pub(crate) mod data_loss;
 pub(crate) mod group_clock;
+pub(crate) mod history;
 pub(crate) mod incarnations;
 pub(crate) mod peer_reports;
 
@@ -36,9 +37,10 @@ pub(in crate::raft) struct MembershipState {
     /// The write that persists a newly generated `incarnation`. The node rejects requests until
     /// that write is durable.
     pub(in crate::raft) incarnation_write_id: WriteId,
-    /// The committed cluster ID.
+    /// The cluster ID in the metadata: the committed one, or its child after a recovery.
     pub(in crate::raft) cluster_id: ClusterId,
-    /// The cluster ID of the last leader that this node followed.
+    /// The cluster ID of the last leader, which may be this node. Unknown after a restart and after
+    /// a configuration is forced.
     pub(in crate::raft) leader_cluster_id: ClusterId,
     /// The number of requests rejected because of their cluster ID.
     pub(in crate::raft) cluster_id_mismatches: u64,
