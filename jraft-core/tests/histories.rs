@@ -67,8 +67,8 @@ impl Site {
             .configure(|options| {
                 options.raft.log_retention_bytes = 0;
                 options.raft.wal_segment_bytes = 1 << 14;
- options.raft.max_election_delay_ms = 150;
- options.rpc.rpc_default_timeout = 1500;
+                options.raft.max_election_delay_ms = 150;
+                options.rpc.rpc_default_timeout = 1500;
             });
         if let Some(backup) = backup {
             builder = builder.recover_from(backup);

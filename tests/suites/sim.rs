@@ -29,7 +29,7 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 41] = [
+const FAULTS: [&str; 45] = [
     // A node receives requests from another group with the same name.
     "foreign group",
     "bit flip",
@@ -58,6 +58,10 @@ const FAULTS: [&str; 41] = [
     "quorum lost",
     // A member is killed as soon as the health signals permit it.
     "rolling restart",
+    "restore",
+    "old disk",
+    "forced configuration",
+    "rejected member",
     "stale backup",
     "per-node options",
     // One part of a data directory, such as `raft_meta`, is deleted.

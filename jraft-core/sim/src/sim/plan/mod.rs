@@ -240,6 +240,9 @@ pub struct Plan {
     /// The number of members that survive in the final phase, in which the quorum is lost
     /// permanently. 0 skips that phase.
     pub survivors: usize,
+    /// The number of operator actions in a phase after the shutdown, which combines backups, old
+    /// disks and forced configurations. 0 skips that phase.
+    pub restore_steps: usize,
     /// The scheduled actions.
     pub events: Vec<Event>,
     /// The expected violation: the invariant that was violated when the plan was saved.
@@ -280,6 +283,7 @@ impl Default for Plan {
             healthy_quorum: false,
             rolling_restart: false,
             survivors: 0,
+            restore_steps: 0,
             events: Vec::new(),
             expect: None,
         }

@@ -28,6 +28,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     emulate_sofajraft(plan);
     add_node_overrides(plan);
     enable_quorum_loss(plan);
+    enable_restores(plan);
     add_node_failures(plan);
     add_foreign_requests(plan);
     enable_forwarding(plan);
@@ -336,6 +337,14 @@ fn enable_quorum_loss(plan: &mut Plan) {
     let voters = plan.nodes - plan.learners;
     if voters > 2 && plan.sofajraft.is_empty() && rng.chance(100) {
         plan.survivors = rng.within(1, (voters as u64 - 1) / 2) as usize;
+    }
+}
+
+/// Enables the phase after the shutdown, in which an operator restores backups and old disks.
+fn enable_restores(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "restores");
+    if plan.nodes > 1 && rng.chance(100) {
+        plan.restore_steps = rng.within(5, 30) as usize;
     }
 }
 

@@ -91,6 +91,8 @@ const SIMPLIFICATIONS: [Simplification; 29] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
     ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
+    ("no restores", |plan| plan.restore_steps = 0),
+    ("one restore step less", |plan| plan.restore_steps = plan.restore_steps.saturating_sub(1)),
     ("no per-node options", |plan| plan.node_overrides.clear()),
     ("no learners", |plan| plan.learners = 0),
     ("no non-members", |plan| plan.non_members = 0),

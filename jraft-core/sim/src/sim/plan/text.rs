@@ -333,6 +333,9 @@ impl fmt::Display for Plan {
         if self.survivors > 0 {
             writeln!(f, "survivors {}", self.survivors)?;
         }
+        if self.restore_steps > 0 {
+            writeln!(f, "restores {}", self.restore_steps)?;
+        }
         for event in &self.events {
             writeln!(f, "at {} {}", event.at, event.action)?;
         }
@@ -401,6 +404,7 @@ impl Plan {
             "healthy-quorum" => self.healthy_quorum = true,
             "rolling-restart" => self.rolling_restart = true,
             "survivors" => self.survivors = words.value()?,
+            "restores" => self.restore_steps = words.value()?,
             "at" => {
                 let at = words.value()?;
                 self.events.push(Event { at, action: words.rest().parse()? });

@@ -8,6 +8,7 @@
 mod health;
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
+mod restores;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -289,6 +290,7 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     // If the plan asks for it, kill a majority and test recovery with a forced configuration.
     quorum_loss::run(world);
     shut_down_all(world);
+    restores::run(world);
 }
 
 /// Starts every node that is down, unless its disk is corrupt. Call this function repeatedly while

@@ -1,0 +1,307 @@
+//! An optional final phase, in which an operator combines backups, old disks and forced
+//! configurations at random, while members are stopped or isolated.
+//!
+//! A restore discards committed entries, which the other invariants forbid. This phase therefore
+//! runs after the plan's group has shut down, on new disks and with its own application and checks.
+//!
+//! Disks are moved but never copied, because rolling back the directories of a majority is outside
+//! the guarantee. Labels of the form `I-n` refer to `tests/sim/INVARIANTS.md`.
+
+mod ledger;
+mod site;
+
+use std::sync::Arc;
+
+use jraft_core::members::Configuration;
+use jraft_core::{Node, PeerId};
+use jraft_storage::sim_disk::SimDisk;
+
+use self::site::{Backup, ELECTION_TIMEOUT_MS, Site};
+use crate::sim::observer::columns::LineKind;
+use crate::sim::rng::SimRng;
+use crate::sim::workload::forwarding::START_WALL_NANOS;
+use crate::sim::world::World;
+
+/// The maximum number of members. More would make the phase slower, and add no new cases.
+const MAX_MEMBERS: usize = 4;
+const TIMEOUT_NANOS: u64 = ELECTION_TIMEOUT_MS * 1_000_000;
+/// The time allowed for an election, or for a member to join a group.
+const PROGRESS_LIMIT_NANOS: u64 = 60 * TIMEOUT_NANOS;
+
+/// Runs the phase, unless the plan's number of restore steps is 0. All nodes must be down.
+pub(crate) fn run(world: &Arc<World>) {
+    if world.plan().restore_steps == 0 || world.executor.violation().is_some() {
+        return;
+    }
+    let mut operator = Operator::new(world);
+    // The first group provides the disks and the backup of a foreign group with the same name. Both
+    // groups are backed up at about the same index and term.
+    for _ in 0..2 {
+        operator.bootstrap();
+    }
+    for _ in 0..world.plan().restore_steps {
+        operator.act();
+        let timeouts = operator.rng.choose(&[0, 1, 3, 6]);
+        let nanos = operator.rng.below(timeouts * TIMEOUT_NANOS);
+        operator.wait(nanos);
+    }
+    operator.apply_remedies();
+    operator.nodes().for_each(|node| operator.crash(node));
+}
+
+struct Operator {
+    world: Arc<World>,
+    site: Arc<Site>,
+    rng: SimRng,
+    /// The current disk of each node.
+    disks: Vec<SimDisk>,
+    /// The disks that each node had earlier.
+    old_disks: Vec<Vec<SimDisk>>,
+    backups: Vec<Backup>,
+}
+
+impl Operator {
+    fn new(world: &Arc<World>) -> Self {
+        let mut rng = SimRng::new(world.executor.seed, "restore operator");
+        let size = world.nodes.len().min(MAX_MEMBERS);
+        let peers = world.peers()[..size].iter().map(|peer| PeerId::from(peer.endpoint().clone()));
+        let mut voters: Vec<PeerId> = peers.collect();
+        let learners = voters.split_off(if size > 1 && rng.chance(300) { size - 1 } else { size });
+        // Fencing tokens grow only if the wall clocks are correct.
+        for node in 0..size {
+            world.executor.with_clock(Some(node), |clock, now| {
+                clock.set_drift(now, 0);
+                clock.set_wall_time(now, START_WALL_NANOS);
+            });
+        }
+        Self {
+            world: Arc::clone(world),
+            site: Site::new(world, Configuration::new(voters, learners)),
+            disks: (0..size).map(|_| SimDisk::new(rng.below(u64::MAX))).collect(),
+            old_disks: vec![Vec::new(); size],
+            backups: Vec::new(),
+            rng,
+        }
+    }
+
+    fn nodes(&self) -> std::ops::Range<usize> {
+        0..self.disks.len()
+    }
+
+    /// Starts a new group on empty disks, and backs it up.
+    fn bootstrap(&mut self) {
+        self.announce("bootstrap", None);
+        self.world.net.links.lock().heal();
+        self.nodes().for_each(|node| self.replace_disk(node, None));
+        self.nodes().for_each(|node| self.start(node));
+        self.wait_for("a new group acknowledges a command", |site| site.first_token(0).is_some());
+        self.back_up(0);
+    }
+
+    /// Takes one random action.
+    fn act(&mut self) {
+        let node = self.rng.index(self.disks.len());
+        match self.rng.below(16) {
+            0..3 => self.back_up(node),
+            3..5 => self.restore_all(),
+            5..7 => {
+                let backup = self.random_backup();
+                self.nodes().for_each(|other| self.replace_disk(other, backup.as_ref()));
+                self.give_other_data(node);
+                self.nodes().for_each(|other| self.start(other));
+            }
+            7..11 => {
+                self.give_other_data(node);
+                self.start(node);
+            }
+            11 | 12 => self.force_configuration(node),
+            13 => {
+                self.announce("power loss", Some(node));
+                self.crash(node);
+            }
+            14 => {
+                self.announce("partition", Some(node));
+                let mut links = self.world.net.links.lock();
+                // The node may still be able to send.
+                let can_send = self.rng.chance(500);
+                for other in 0..self.disks.len() {
+                    links.set_cut(other, node, other != node);
+                    links.set_cut(node, other, other != node && !can_send);
+                }
+            }
+            _ => self.heal(),
+        }
+    }
+
+    /// Saves a snapshot on `node`, which compacts its log, and keeps a copy.
+    fn back_up(&mut self, node: usize) {
+        self.call(node, async |handle| drop(handle.snapshot().await));
+        self.wait(TIMEOUT_NANOS / 10);
+        match site::back_up(&self.disks[node]) {
+            Ok(backup) => self.backups.extend(backup),
+            Err(error) => self.world.executor.fail(format!("I-21: unreadable snapshot: {error}")),
+        }
+    }
+
+    /// Restores every member from the same backup. The group must start, with higher fencing tokens
+    /// than ever before (I-46).
+    fn restore_all(&mut self) {
+        let Some(backup) = self.random_backup() else { return };
+        self.nodes().for_each(|node| self.replace_disk(node, Some(&backup)));
+        let max_token = self.site.max_token();
+        self.heal();
+        self.wait_for("the restored group acknowledges a command", |site| {
+            site.first_token(0).is_some()
+        });
+        if let Some(token) = self.site.first_token(0).filter(|token| *token <= max_token) {
+            let violation = format!("I-46: fencing token {token} follows token {max_token}");
+            self.world.executor.fail(violation);
+        }
+    }
+
+    /// Gives `node` one of its old disks, any backup, or an empty disk.
+    fn give_other_data(&mut self, node: usize) {
+        if self.rng.chance(400) {
+            let backup = self.random_backup().filter(|_| self.rng.chance(750));
+            return self.replace_disk(node, backup.as_ref());
+        }
+        self.announce("old disk", Some(node));
+        self.crash(node);
+        // Prefer the last disk, which is usually from the parent history.
+        let old_disks = &mut self.old_disks[node];
+        let skipped = if self.rng.chance(600) { 0 } else { self.rng.index(old_disks.len()) };
+        if let Some(old_disk) = old_disks.iter_mut().rev().nth(skipped) {
+            std::mem::swap(old_disk, &mut self.disks[node]);
+        }
+    }
+
+    /// Forces a random configuration on `node`, and on some of its other members.
+    fn force_configuration(&mut self, node: usize) {
+        self.announce("forced configuration", Some(node));
+        let (members, others): (Vec<usize>, Vec<usize>) =
+            self.nodes().partition(|&other| other == node || self.rng.chance(500));
+        // A member with a live leader rejects the request, so usually stop the other nodes first.
+        if self.rng.chance(750) {
+            others.into_iter().for_each(|other| self.crash(other));
+            self.wait(3 * TIMEOUT_NANOS);
+        }
+        let voters = members.iter().map(|&member| self.site.peer(member)).collect();
+        let conf = Configuration::new(voters, Vec::new());
+        for member in members {
+            if member == node || self.rng.chance(700) {
+                let conf = conf.clone();
+                self.call(member, async |handle| drop(handle.reset_peers(conf).await));
+            }
+        }
+    }
+
+    /// Ends all faults, and checks that each member that a leader cannot use names the remedy, and
+    /// that the remedy works (I-46).
+    fn apply_remedies(&mut self) {
+        self.heal();
+        self.wait(10 * TIMEOUT_NANOS);
+        for node in self.nodes() {
+            let nodes = self.nodes();
+            let needs_remedy = |site: &Site| {
+                let has_leader = site.node(node).is_some_and(|node| node.status().leader.is_some());
+                !has_leader && nodes.clone().any(|leader| replicates_to(site, leader, node))
+            };
+            self.wait_for(&format!("node {node} follows a leader or names a remedy"), |site| {
+                !needs_remedy(site) || site.node(node).is_some_and(|node| names_remedy(&node))
+            });
+            if needs_remedy(&self.site) {
+                self.announce("rejected member", Some(node));
+                self.replace_disk(node, None);
+                self.start(node);
+                self.wait_for(&format!("node {node} joins with an empty disk"), |site| {
+                    site.has_served_read(node)
+                        || !nodes.clone().any(|leader| replicates_to(site, leader, node))
+                });
+            }
+        }
+    }
+
+    /// Stops `node`, and gives it a new disk that is empty or restored from `backup`.
+    fn replace_disk(&mut self, node: usize, backup: Option<&Backup>) {
+        self.crash(node);
+        let disk = SimDisk::new(self.rng.below(u64::MAX));
+        if let Some(backup) = backup {
+            self.announce("restore", Some(node));
+            if let Err(error) = self.site.restore(&disk, backup) {
+                self.world.executor.fail(format!("I-46: cannot restore a backup: {error}"));
+            }
+        }
+        self.old_disks[node].push(std::mem::replace(&mut self.disks[node], disk));
+    }
+
+    fn random_backup(&mut self) -> Option<Backup> {
+        // Prefer the last backup, which is usually from the current history.
+        let skipped = if self.rng.chance(500) { 0 } else { self.rng.index(self.backups.len()) };
+        self.backups.iter().rev().nth(skipped).cloned()
+    }
+
+    fn heal(&self) {
+        self.world.net.links.lock().heal();
+        self.nodes().for_each(|node| self.start(node));
+    }
+
+    fn start(&self, node: usize) {
+        self.site.start(node, &self.disks[node]);
+    }
+
+    fn crash(&self, node: usize) {
+        self.site.crash(node, &self.disks[node]);
+    }
+
+    /// Runs `call` in the process of `node`, if the node has started.
+    fn call<F>(&self, node: usize, call: impl FnOnce(Node) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        if let Some((pid, handle)) = self.world.executor.pid(node).zip(self.site.node(node)) {
+            self.world.executor.spawn(Some(pid), "caller", Box::pin(call(handle)));
+        }
+    }
+
+    /// Adds an action to the timeline and to the counts of injected faults.
+    fn announce(&self, action: &'static str, node: Option<usize>) {
+        self.world.record_event(node, LineKind::Other, || format!("operator: {action}"));
+        if node.is_some() {
+            self.world.fault_counts.lock().increment(action);
+        }
+    }
+
+    fn wait(&self, nanos: u64) {
+        if self.world.executor.violation().is_none() {
+            self.world.run_until(self.world.executor.now() + nanos, /* is_done */ |_| false);
+        }
+    }
+
+    /// Runs until `condition` holds, and reports a violation if that takes too long.
+    fn wait_for(&self, description: &str, condition: impl Fn(&Site) -> bool) {
+        let executor = &self.world.executor;
+        let deadline = executor.now() + PROGRESS_LIMIT_NANOS;
+        if executor.violation().is_none()
+            && !self.world.run_until(deadline, |_| condition(&self.site))
+            && executor.violation().is_none()
+        {
+            let warnings = |node| Some(self.site.node(node)?.report().warnings);
+            let warnings: Vec<_> = self.nodes().map(warnings).collect();
+            executor.fail(format!("I-46: timed out waiting until {description}: {warnings:?}"));
+        }
+    }
+}
+
+/// Returns whether `leader` is a leader whose configuration lists `node`.
+fn replicates_to(site: &Site, leader: usize, node: usize) -> bool {
+    site.node(leader).filter(Node::is_leader).is_some_and(|leader| {
+        let (conf, peer) = (leader.status().conf, site.peer(node));
+        conf.contains(&peer) || conf.is_learner(&peer)
+    })
+}
+
+/// Returns whether the node reports that its data cannot be used, and what to do about it.
+fn names_remedy(node: &Node) -> bool {
+    let warnings = node.report().warnings.concat();
+    warnings.contains("move its data directory aside") || warnings.contains("\"Log divergence\"")
+}

@@ -1,0 +1,237 @@
+//! The processes, disks and clients of the restore phase.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_core::members::{Configuration, GroupId};
+use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
+use jraft_core::status::NodeStatus;
+use jraft_core::storage::SharedLogEngine;
+use jraft_core::{AppHandle, Node, PeerId, RaftGroupService, Runtime};
+use jraft_storage::sim_disk::{Crash, SimDisk};
+use jraft_storage::{DataDir, DataDirEngine, FileSnapshotStorage, WalOptions};
+use parking_lot::Mutex;
+
+use super::ledger::{Ledger, Version, Versions};
+use crate::sim::executor::ProcessId;
+use crate::sim::executor::env::process_env;
+use crate::sim::storage::log::DATA_DIR;
+use crate::sim::world::{GROUP, World};
+
+/// The minimum election timeout. The maximum is twice as long.
+pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
+/// The pause between two operations of a client.
+const THINK_TIME: Duration = Duration::from_millis(100);
+/// The data directory into which a backup is copied before it is restored.
+const BACKUP_DIR: &str = "/backup";
+
+/// A copy of a snapshot.
+pub(super) type Backup = Arc<dyn SnapshotFiles>;
+type Error = Box<dyn std::error::Error>;
+
+/// The hosts of the group, each with at most one process.
+pub(super) struct Site {
+    world: Arc<World>,
+    /// The initial configuration of every process. Its voters and learners are in node order.
+    members: Configuration,
+    state: Mutex<SiteState>,
+}
+
+#[derive(Default)]
+struct SiteState {
+    processes: Vec<Option<Process>>,
+    versions: Versions,
+    command_count: u64,
+}
+
+struct Process {
+    service: RaftGroupService<AppHandle<Ledger>>,
+    /// The result of the last linearizable read.
+    last_read: Option<Version>,
+    /// The result of the first acknowledged command.
+    first_write: Option<Version>,
+}
+
+impl Site {
+    pub(super) fn new(world: &Arc<World>, members: Configuration) -> Arc<Self> {
+        let processes = world.nodes.iter().map(|_| None).collect();
+        let state = Mutex::new(SiteState { processes, ..SiteState::default() });
+        Arc::new(Self { world: Arc::clone(world), members, state })
+    }
+
+    pub(super) fn peer(&self, node: usize) -> PeerId {
+        PeerId::from(self.world.peers()[node].endpoint().clone())
+    }
+
+    fn with_process<T>(&self, node: usize, read: impl FnOnce(&mut Process) -> T) -> Option<T> {
+        self.state.lock().processes[node].as_mut().map(read)
+    }
+
+    /// Returns the handle of a node that has started.
+    pub(super) fn node(&self, node: usize) -> Option<Node> {
+        self.with_process(node, |process| process.service.node().clone())
+    }
+
+    /// Returns whether the running process of `node` has served a linearizable read.
+    pub(super) fn has_served_read(&self, node: usize) -> bool {
+        self.with_process(node, |process| process.last_read).flatten().is_some()
+    }
+
+    /// Returns the fencing token of the first command that the running process has acknowledged.
+    pub(super) fn first_token(&self, node: usize) -> Option<u64> {
+        Some(self.with_process(node, |process| process.first_write)??.entry.fencing_token())
+    }
+
+    /// Returns the highest fencing token that any client has seen.
+    pub(super) fn max_token(&self) -> u64 {
+        self.state.lock().versions.max_token
+    }
+
+    /// Starts `node` on `disk`, unless the node is running.
+    pub(super) fn start(self: &Arc<Self>, node: usize, disk: &SimDisk) {
+        let executor = &self.world.executor;
+        if executor.pid(node).is_some() {
+            return;
+        }
+        let (site, pid, disk) = (Arc::clone(self), executor.start(node), disk.current_handle());
+        let task = async move {
+            let started = site.start_service(pid, disk).await.map_err(|error| error.to_string());
+            match started {
+                Ok(service) => {
+                    let handle = service.handle().clone();
+                    let process = Process { service, last_read: None, first_write: None };
+                    site.state.lock().processes[node] = Some(process);
+                    tokio::join!(biased; site.write(node, &handle), site.read(node, &handle));
+                }
+                Err(error) => {
+                    site.world.executor.fail(format!("I-15: node {node} cannot start: {error}"));
+                }
+            }
+        };
+        executor.spawn(Some(pid), "boot", Box::pin(task));
+    }
+
+    async fn start_service(
+        &self,
+        pid: ProcessId,
+        disk: SimDisk,
+    ) -> Result<RaftGroupService<AppHandle<Ledger>>, Error> {
+        let World { executor, observer, net, .. } = &*self.world;
+        let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
+        let (group, dir) = (GROUP.parse::<GroupId>()?, Path::new(DATA_DIR));
+        let wal = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
+        let engine = DataDirEngine::new(Arc::new(disk.clone()), dir, wal, discard_logger());
+        let builder = RaftGroupService::builder(GROUP, self.peer(pid.node))
+            .initial_conf(self.members.clone())
+            .configure(|options| {
+                options.election_timeout_ms = ELECTION_TIMEOUT_MS;
+                options.raft.max_election_delay_ms = ELECTION_TIMEOUT_MS;
+                options.rpc.rpc_default_timeout = 1000;
+                options.raft.log_retention_bytes = 0;
+            })
+            .rpc(net.factory(pid, &env))
+            .runtime(&Runtime::builder().env(env).build()?)
+            .log_engine(&SharedLogEngine::new(engine))
+            .meta_storage(DataDir::meta(Arc::new(disk.clone()), dir, &group))
+            .snapshot_storage(snapshots(&disk, DATA_DIR, &group));
+        Ok(builder.start_app(Ledger::default()).await?)
+    }
+
+    /// Cuts the power of `node`, which runs on `disk`.
+    pub(super) fn crash(&self, node: usize, disk: &SimDisk) {
+        self.world.executor.stop(node);
+        disk.crash(Crash::LoseUnsynced);
+        let process = self.state.lock().processes[node].take();
+        drop((process, self.world.executor.take_tasks_of_dead_processes()));
+    }
+
+    /// Initializes the empty `disk` from `backup`, as `recover_from` does.
+    pub(super) fn restore(&self, disk: &SimDisk, backup: &Backup) -> Result<(), Error> {
+        let group = GROUP.parse::<GroupId>()?;
+        let mut storage = snapshots(disk, BACKUP_DIR, &group);
+        storage.open()?;
+        let mut draft = storage.create()?;
+        for file in &backup.table().files {
+            let mut writer = draft.create(&file.name)?;
+            backup.read_chunks(&file.name, &mut |chunk| writer.write_all(chunk))?;
+            writer.flush()?;
+        }
+        draft.seal(backup.table())?;
+        storage.publish(draft, /* is_from_leader */ false)?;
+        let copy = format!("{BACKUP_DIR}/snapshot/snapshot_{}", backup.table().last.id.index);
+        let (disk, group) = (Arc::new(disk.clone()) as _, (&group, &self.members));
+        Ok(DataDir::recover(&disk, Path::new(DATA_DIR), group, copy.as_ref(), &discard_logger())?)
+    }
+
+    /// Proposes commands on `node` until its process ends.
+    async fn write(&self, node: usize, handle: &AppHandle<Ledger>) {
+        loop {
+            let command = {
+                let mut state = self.state.lock();
+                state.command_count += 1;
+                state.command_count
+            };
+            if let Ok(version) = handle.propose(command).await {
+                self.record(node, version);
+                self.with_process(node, |process| _ = process.first_write.get_or_insert(version));
+            }
+            self.world.executor.sleep(Some(node), THINK_TIME).await;
+        }
+    }
+
+    /// Reads on `node` until its process ends. Each read must include what the node's leader had
+    /// served before (I-45).
+    async fn read(&self, node: usize, handle: &AppHandle<Ledger>) {
+        let leadership = || self.node(node).map(|node| node.status()).map(term_and_leader);
+        loop {
+            let leadership_before = leadership();
+            let leader = leadership_before.as_ref().and_then(|(_, leader)| leader.as_ref());
+            let earlier = leader.and_then(|leader| self.last_read_of_leader(leader));
+            let earlier = earlier.unwrap_or_default();
+            let read = move |ledger: &Ledger| (ledger.version(), ledger.descends_from(earlier));
+            if let Ok((version, is_descendant)) = handle.read(read).await {
+                self.record(node, version);
+                self.with_process(node, |process| process.last_read = Some(version));
+                if !is_descendant && leadership() == leadership_before {
+                    self.world.executor.fail(format!(
+                        "I-45: node {node} served {version:?}, but its leader served {earlier:?}"
+                    ));
+                }
+            }
+            self.world.executor.sleep(Some(node), THINK_TIME).await;
+        }
+    }
+
+    fn last_read_of_leader(&self, leader: &PeerId) -> Option<Version> {
+        let node = (0..self.world.nodes.len()).find(|&node| self.peer(node) == *leader)?;
+        self.with_process(node, |process| {
+            process.last_read.filter(|_| process.service.node().is_leader())
+        })?
+    }
+
+    fn record(&self, node: usize, version: Version) {
+        let result = self.state.lock().versions.record(node, version);
+        if let Err(violation) = result {
+            self.world.executor.fail(violation);
+        }
+    }
+}
+
+/// Returns a copy of the latest snapshot on `disk`, if there is one.
+pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
+    Ok(snapshots(&disk.fork(), DATA_DIR, &GROUP.parse()?).open()?.newest)
+}
+
+fn term_and_leader(status: NodeStatus) -> (u64, Option<PeerId>) {
+    (status.term.0, status.leader)
+}
+
+fn snapshots(disk: &SimDisk, dir: &str, group: &GroupId) -> FileSnapshotStorage {
+    let max_snapshots = 1;
+    DataDir::snapshots(Arc::new(disk.clone()), dir.as_ref(), group, max_snapshots, discard_logger())
+}
+
+fn discard_logger() -> slog::Logger {
+    slog::Logger::root(slog::Discard, slog::o!())
+}
