@@ -144,7 +144,7 @@ impl NodeDriver {
         let (now, wall_ms) = (self.node.env.clock.now(), self.node.env.wall_ms());
         let mut step = Step { now, wall_ms, effects: mem::take(&mut self.effects) };
         self.last_step_at = step.now;
-        state.record_wall_clock(step.now, || self.node.env.wall_ms());
+        state.record_wall_clock(step.now, || wall_ms);
         change(&mut state, &mut step);
         self.effects = step.effects;
         #[cfg(feature = "sim")]

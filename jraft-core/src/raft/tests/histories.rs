@@ -142,6 +142,18 @@ fn forced_configuration_outlasts_configurations_from_before_fork() {
     assert_eq!(group.state(1).cluster_id(), child);
 }
 
+#[test]
+fn forced_member_still_rejects_other_group_after_data_loss() {
+    let (mut group, _) = lone_follower();
+    group.force_all_members_on_node_1();
+    let last = group.state(1).last_log();
+    group.step(1, |state, _| {
+        (state.membership.forced_conf, state.membership.lost_data) = (None, true);
+    });
+    let response = group.append_with_id(ClusterId::new(9), last, &[]).get();
+    assert_eq!(response.unwrap().unwrap_err().error(), RaftError::ESTALE);
+}
+
 /// The node receives the entries of the new history from a SOFAJRaft leader, without the new ID.
 #[test]
 fn forced_member_follows_new_history_after_sofajraft_leader() {

@@ -133,9 +133,10 @@ impl NodeState {
         if supersedes(logged, stored) {
             return logged;
         }
-        // The forced configuration has ended without a new ID, so the entry that ended it came from
-        // a SOFAJRaft leader.
-        if stored.current == 0 && !self.has_forced_conf() { ClusterId::UNKNOWN } else { stored }
+        // If the forced configuration has ended without a new ID, the entry that ended it came from
+        // a SOFAJRaft leader. A data loss also ends it, but leaves the history unchanged.
+        let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
+        if stored.current == 0 && is_stripped { ClusterId::UNKNOWN } else { stored }
     }
 
     /// Returns the cluster ID that a new leader records in its log: the known one, or a newly
