@@ -224,7 +224,7 @@ pub mod task {
 #[doc(hidden)]
 pub mod sim {
     #[cfg(feature = "app")]
-    pub use crate::app::{StandaloneApp, encode_command, required_version};
+    pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
     pub use crate::forwarding::{
         ClientInterceptor, ProposalCallback, apply_standalone, state_hash,
     };

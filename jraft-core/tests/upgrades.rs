@@ -44,11 +44,15 @@ impl App for OldApp {
 #[derive(Default, Serialize, Deserialize)]
 struct NewApp {
     total: i64,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_zero")]
     doubled: u32,
     /// The group's current application version, as stored in its log.
-    #[serde(default)]
+    #[serde(skip)]
     version: u32,
+}
+
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use jraft_core::sim::decode_replicated;
 use jraft_core::storage::{LogId, LogIndex, Term};
 use jraft_core::{App, ApplyContext, GroupTime};
 use serde::de::DeserializeOwned;
@@ -47,6 +48,7 @@ struct Step {
 /// `generate`. The check fails if:
 ///
 /// - a recorded command, reply or snapshot cannot be decoded;
+/// - a field of a recorded command or snapshot has been removed or renamed;
 /// - a reply differs, ignoring newly added fields;
 /// - resuming from a recorded snapshot gives a different state than replaying all commands.
 ///
@@ -155,9 +157,10 @@ fn check_recording<A: App>(recording: &Recording, init: impl Fn() -> A) -> Resul
     let final_state = Value::decode(&encode(&replay(recording, /* first_step */ 0, init())?))?;
     for (step_index, step) in recording.steps.iter().enumerate() {
         let Some(state) = &step.state else { continue };
-        let mut app: A = decode(state).map_err(|error| {
+        let mut app: A = decode_replicated(state).map_err(|error| {
             format!(
-                "cannot decode a recorded snapshot: {error}; new fields need `#[serde(default)]`"
+                "cannot decode a recorded snapshot: {error}; old fields must remain, and new \
+                 fields need `#[serde(default)]`"
             )
         })?;
         // As in a real restore, `on_restored` receives the state that the snapshot replaces.
@@ -179,7 +182,7 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         app.on_time(&apply_context(step_index, step.time, recording.version));
         let Some((command, reply)) = &step.command else { continue };
         let command_text = Value::decode(command)?;
-        let cmd = decode(command).map_err(|error| {
+        let cmd = decode_replicated(command).map_err(|error| {
             format!("cannot decode the recorded command {command_text}: {error}")
         })?;
         let decoded_reply: A::Out = decode(reply).map_err(|error| {
@@ -279,7 +282,7 @@ mod tests {
     #[derive(Default, Serialize, Deserialize)]
     struct CappedStock<const IGNORES_VERSION: bool> {
         stock: BTreeMap<u64, u64>,
-        #[serde(default)]
+        #[serde(skip)]
         version: u32,
     }
 
@@ -324,6 +327,29 @@ mod tests {
         let init = || CappedStock::<false> { stock: [(100, 1)].into(), version: 0 };
         let error = check_recording(&old_recording(), init).unwrap_err();
         assert!(error.contains("give different states"), "{error}");
+    }
+
+    #[test]
+    fn detects_removed_field() {
+        #[derive(Default, Serialize, Deserialize)]
+        struct NoStock {}
+
+        #[derive(Serialize, Deserialize)]
+        struct RestockOne {
+            item: u64,
+        }
+
+        impl App for NoStock {
+            type Cmd = RestockOne;
+            type Out = StockLevel;
+
+            fn apply(&mut self, _: RestockOne) -> StockLevel {
+                StockLevel { count: 0 }
+            }
+        }
+
+        let error = check_recording(&old_recording(), NoStock::default).unwrap_err();
+        assert!(error.contains("unknown field `count`"), "{error}");
     }
 
     #[test]

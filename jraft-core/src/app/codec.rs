@@ -37,7 +37,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError>
     decode_strictly(bytes)
 }
 
-fn decode_strictly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub(super) fn decode_strictly<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     Ok(strict::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes))?)
 }
 

@@ -23,7 +23,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
-pub use self::standalone::{StandaloneApp, encode_command, required_version};
+pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
 use crate::fsm::{ApplyContext, GroupTime};
 
 /// A replicated state machine whose state, commands and replies are serde types.

@@ -1,8 +1,9 @@
 //! Runs an `App` without a node, for the simulator.
 
 use jraft_spi::{RaftError, Status};
+use serde::de::DeserializeOwned;
 
-use super::codec::encode_command_into;
+use super::codec::{decode_strictly, encode_command_into};
 use super::machine::AppMachine;
 use super::state::State;
 use super::{App, AppHandle};
@@ -58,6 +59,14 @@ pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
     encode_command_into(&mut bytes, cmd)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
     Ok(bytes)
+}
+
+/// Decodes MessagePack as a member decodes a command or a state: an unknown field is an error.
+///
+/// # Errors
+/// Returns a message if `bytes` cannot be decoded.
+pub fn decode_replicated<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    decode_strictly(bytes).map_err(|error| error.to_string())
 }
 
 /// Returns the application version that an encoded command requires.
