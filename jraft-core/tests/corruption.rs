@@ -335,3 +335,95 @@ fn single_voter_without_metadata_waits_for_operator() {
         assert_eq!(service.handle().propose(1).await.unwrap(), 4);
     });
 }
+
+#[test]
+fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
+    in_virtual_time(async {
+        let mut cluster = cluster_with_lagging_c().await;
+        for i in [A, B] {
+            assert_eq!(cluster.handle(i).read(|sum| sum.0).await.unwrap(), 60);
+            cluster.node(i).snapshot().await.unwrap();
+        }
+        cluster.add(A, 1).await;
+        cluster.stop(&[B, A]).await;
+        for i in [A, B] {
+            edit(cluster.segments(i).remove(0), |bytes| bytes[BLOCK_BYTES + 2000] ^= 1);
+        }
+        cluster.start(&[A, B]).await;
+        for i in [A, B] {
+            let report = cluster.node(i).report();
+            assert!(!report.lost_data && report.log.first > 1, "{:?}", report.log);
+        }
+        cluster.node(A).wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        cluster.start(&[C]).await;
+        cluster.assert_repaired(61).await;
+    });
+}
+
+/// Saves a snapshot on member `i`, and returns its directory.
+async fn save_snapshot(cluster: &Cluster, i: usize) -> PathBuf {
+    cluster.handle(i).read(|_| ()).await.unwrap();
+    let last = cluster.node(i).snapshot().await.unwrap();
+    cluster.path(i, &format!("snapshot/snapshot_{}", last.index))
+}
+
+/// The group is idle, and C needs the snapshot because it has an empty disk.
+#[test]
+fn leader_replaces_snapshot_that_became_corrupt() {
+    let damages: [fn(PathBuf); 3] = [
+        |file| edit(file, |bytes| bytes[0] ^= 1),
+        |file| fs::write(file, "").unwrap(),
+        |file| fs::remove_file(file).unwrap(),
+    ];
+    for damage in damages {
+        in_virtual_time(async {
+            let mut cluster = Cluster::start_and_add_10().await;
+            cluster.stop(&[C]).await;
+            fs::remove_dir_all(cluster.path(C, "")).unwrap();
+            damage(save_snapshot(&cluster, A).await.join("state"));
+            let term = cluster.node(A).status().term;
+            cluster.start(&[C]).await;
+            cluster.assert_repaired(10).await;
+            assert!(cluster.node(C).report().log.snapshot > 10);
+            assert_eq!(cluster.node(A).status().term, term);
+        });
+    }
+}
+
+#[test]
+fn flipped_address_in_snapshot_table_does_not_change_members() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start_and_add_10().await;
+        let table = save_snapshot(&cluster, B).await.join("__raft_snapshot_meta");
+        cluster.stop(&[C, B, A]).await;
+        edit(table, |bytes| {
+            let address = PEERS[C].as_bytes();
+            let offset = bytes.windows(address.len()).position(|text| text == address).unwrap();
+            bytes[offset] ^= 4;
+        });
+        cluster.start(&[B]).await;
+        assert_eq!(cluster.node(B).status().conf.to_string(), PEERS.join(","));
+        cluster.start(&[A, C]).await;
+        cluster.make_leader(B).await;
+        cluster.assert_repaired(10).await;
+    });
+}
+
+/// C has installed its snapshot, so its log lacks the earlier entries.
+#[test]
+fn member_with_corrupt_snapshot_and_compacted_log_is_repaired() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start_and_add_10().await;
+        cluster.stop(&[C]).await;
+        fs::remove_dir_all(cluster.path(C, "")).unwrap();
+        cluster.start(&[C]).await;
+        cluster.assert_repaired(10).await;
+        let snapshot = save_snapshot(&cluster, C).await;
+        cluster.stop(&[C, B, A]).await;
+        edit(snapshot.join("state"), |bytes| bytes[0] ^= 1);
+        cluster.start(&[C]).await;
+        assert!(cluster.node(C).report().lost_data);
+        cluster.start(&[A, B]).await;
+        cluster.assert_repaired(10).await;
+    });
+}

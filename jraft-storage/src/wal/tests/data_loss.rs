@@ -196,6 +196,21 @@ fn keeps_only_files_of_last_repair() {
 }
 
 #[test]
+fn operator_can_undo_repair_after_finding_misplaced_segment() {
+    for sequence in 1..=3 {
+        let disk = closed_log();
+        let misplaced = disk.bytes(&segment(sequence));
+        disk.remove_file(&segment(sequence));
+        open(&disk).unwrap().storage.clear_data_loss().unwrap();
+        for path in set_aside_files(&disk) {
+            disk.rename(&path, &path.with_extension("")).unwrap();
+        }
+        disk.put_file(&segment(sequence), &misplaced);
+        assert_intact_from(&open(&disk).unwrap(), 1);
+    }
+}
+
+#[test]
 pub(super) fn crash_during_repair_keeps_loss_and_prefix() {
     type Damage = fn(&SimDisk);
     let cases: [(Damage, usize); 5] = [
