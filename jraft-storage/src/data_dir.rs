@@ -7,9 +7,11 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::GroupId;
+use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::env::Env;
-use jraft_spi::storage::{DATA_LOSS_REMEDY, LogEngine, OpenedLog, StorageError, SyncCallback};
+use jraft_spi::storage::{
+    DATA_LOSS_REMEDY, LogEngine, OpenedLog, RaftMetaStorage, StorageError, SyncCallback,
+};
 use slog::Logger;
 
 use crate::disk::{
@@ -99,6 +101,21 @@ impl DataDir {
         )))
     }
 
+    /// Detects that `raft_meta` was lost after a repair that kept no entries. The directory then
+    /// looks like a new one, but its ID would pass for that of a member with all its data.
+    fn lost_record_of_repair(&self) -> Result<Option<String>, StorageError> {
+        if !WalEngine::was_repaired(&*self.disk, &self.path.join(LOG))? {
+            return Ok(None);
+        }
+        let mut meta = FileMetaStorage::new(Arc::clone(&self.disk), self.path.join(META));
+        match meta.load() {
+            Ok(None) | Err(StorageError::Corrupt { .. }) => {
+                Ok(Some(format!("{} is missing or corrupt", meta.path().display())))
+            }
+            result => result.map(|_| None),
+        }
+    }
+
     /// Returns the Raft metadata store of the data directory at `path`.
     ///
     /// Performs no I/O. Before using the store, open the log with [`DataDirEngine`], which locks
@@ -165,7 +182,11 @@ impl LogEngine for DataDirEngine {
             }
         };
         let mut opened_log = wal.open(group)?;
-        opened_log.recovered.incarnation = dir.id();
+        let recovered = &mut opened_log.recovered;
+        recovered.incarnation = dir.id();
+        if recovered.last == LogIndex::ZERO && recovered.data_loss.is_none() {
+            recovered.data_loss = dir.lost_record_of_repair()?;
+        }
         Ok(opened_log)
     }
 

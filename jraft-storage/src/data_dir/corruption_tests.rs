@@ -4,14 +4,13 @@
 use std::io::Write;
 
 use jraft_spi::conf::{ClusterId, Configuration, ConfigurationEntry};
-use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
+use jraft_spi::entity::{LogEntry, LogId, Term};
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotStorage, SnapshotTable};
-use jraft_spi::storage::{RaftMeta, RaftMetaStorage};
+use jraft_spi::storage::RaftMeta;
 
 use super::*;
 use crate::testing::{
-    Crash, NodeStorage, SimDisk, new_disk, null_logger, read, sample_size, shared, sized_entry,
-    sync,
+    Crash, NodeStorage, SimDisk, new_disk, null_logger, read, shared, sized_entry, sync,
 };
 
 const SNAPSHOT_INDEX: u64 = 14;
@@ -119,8 +118,8 @@ fn outcomes(original: &SimDisk, path: &Path, id: u64) -> Vec<Outcome> {
     };
     check(&|disk| disk.remove_file(path));
     let length = original.bytes(path).len();
-    // Every byte of a small file in an exhaustive run.
-    for offset in (0..length).step_by(length.div_ceil(sample_size(180)).max(1) | 1) {
+    // Every byte of a small file. The step is odd, so that the flipped bit varies.
+    for offset in (0..length).step_by(length.div_ceil(180).max(1) | 1) {
         check(&|disk| disk.flip_bit(path, offset as u64, (offset % 8) as u8));
         check(&|disk| disk.truncate(path, offset as u64));
     }
@@ -192,8 +191,27 @@ fn opens_after_crash_during_repair_that_removes_all_segments() {
     }
 }
 
+/// Only `raft_meta` records the first loss. Without it, the directory would look like a new one,
+/// but have the incarnation under which it acknowledged the lost entries.
 #[test]
-#[ignore = "takes half a minute"]
-fn exhaustive_damage() {
-    crate::testing::run_exhaustively(&[no_damage_to_any_file_goes_unnoticed]);
+fn losing_metadata_after_whole_log_is_data_loss() {
+    let disk = populated_disk(/* is_installing */ false);
+    let open = |disk: &SimDisk| {
+        let options = WalOptions { segment_bytes: 16 * 1024, ..WalOptions::default() };
+        let path = Path::new("/data");
+        let mut engine = DataDirEngine::new(shared(disk.clone()), path, options, null_logger());
+        let mut log = engine.open(&"g".parse().unwrap()).unwrap();
+        log.storage.clear_data_loss().unwrap();
+        log.recovered.data_loss
+    };
+    for path in disk.paths().iter().filter(|path| path.starts_with("/data/log")) {
+        disk.truncate(path, 10);
+    }
+    assert!(open(&disk).is_some());
+    assert_eq!(open(&disk), None);
+    let meta = Path::new("/data/raft_meta/raft_meta");
+    disk.truncate(meta, 10);
+    assert!(open(&disk).unwrap().contains("raft_meta"));
+    disk.remove_file(meta);
+    assert!(open(&disk).unwrap().contains("raft_meta"));
 }

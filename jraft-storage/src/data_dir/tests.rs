@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{RaftMeta, RaftMetaStorage, SyncCallback};
+use jraft_spi::storage::{RaftMeta, SyncCallback};
 
 use super::*;
 use crate::RealDisk;

@@ -188,6 +188,12 @@ impl WalEngine {
         Ok(names.any(|name| name.ends_with(CORRUPT_SUFFIX) || Segment::parse_name(name).is_some()))
     }
 
+    /// Returns whether `dir` contains files that a repair has set aside.
+    pub(crate) fn was_repaired(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        let names = disk.list(dir).context("list", dir)?;
+        Ok(names.iter().any(|name| name.to_string_lossy().ends_with(CORRUPT_SUFFIX)))
+    }
+
     /// Returns whether the log is empty and starts at index 1.
     #[cfg(test)]
     pub(crate) fn is_new(&self) -> bool {
