@@ -1,5 +1,7 @@
 //! Plans that corrupt a file of one member while another member lags.
 
+use std::ops::Range;
+
 use super::{Action, CrashMode, Damage, Event, Plan};
 use crate::sim::rng::SimRng;
 
@@ -19,21 +21,43 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
         Action::Wipe(_) | Action::Backup(_) => false,
         _ => true,
     });
+    let mut at = 0;
     for _ in 0..rng.choose(&[1, 2, 3]) {
-        let at = rng.within(plan.fault_ms * 100, plan.fault_ms * 700);
-        let actions = corruption_steps(plan.nodes, &mut rng);
-        let events = actions.into_iter().map(|(offset, action)| Event { at: at + offset, action });
-        plan.events.extend(events.filter(|event| event.at < plan.fault_ms * 1000));
+        at += rng.within(1_000_000, 3_000_000);
+        let node = rng.index(plan.nodes);
+        let steps = corruption_steps(node, plan.nodes, &mut rng);
+        let end = at + steps.iter().map(|(offset, _)| *offset).max().unwrap_or_default();
+        if end >= plan.fault_ms * 1000 {
+            break;
+        }
+        plan.events.retain(|event| !prevents_corruption(event, node, at..end));
+        plan.events
+            .extend(steps.into_iter().map(|(offset, action)| Event { at: at + offset, action }));
+        at = end;
     }
     plan.events.sort_by_key(|event| event.at);
 }
 
+/// Returns whether `event` would make the simulator skip a corruption of `node` within `period`,
+/// because the node would be running or might not have recorded the end of its log.
+fn prevents_corruption(event: &Event, node: usize, period: Range<u64>) -> bool {
+    let affects_node =
+        event.action.nodes().contains(&node) || matches!(event.action, Action::Blackout(_));
+    match event.action {
+        Action::Members(..) => false,
+        Action::StallDisk(..)
+        | Action::SlowDisk(..)
+        | Action::Pause(..)
+        | Action::LimitFreeSpace(..) => affects_node,
+        _ => affects_node && period.contains(&event.at),
+    }
+}
+
 /// Returns the actions of one corruption, each with its time offset in microseconds. One node stops
 /// early and misses writes. It returns together with the corrupt node, often before all others.
-fn corruption_steps(nodes: usize, rng: &mut SimRng) -> Vec<(u64, Action)> {
-    let corrupt = rng.index(nodes);
+fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Vec<(u64, Action)> {
     let lagging = (corrupt + 1 + rng.index(nodes - 1)) % nodes;
-    let mut steps = vec![(0, Action::Crash(lagging, CrashMode::Kill))];
+    let mut steps = vec![(0, Action::Boot(corrupt)), (0, Action::Crash(lagging, CrashMode::Kill))];
     let mut at = rng.choose(&[50_000, 300_000, 1_000_000]);
     let others: Vec<usize> = (0..nodes).filter(|node| ![corrupt, lagging].contains(node)).collect();
     let crashes = rng.chance(300);
