@@ -17,9 +17,9 @@ use jraft_core::{Node, PeerId};
 use jraft_storage::sim_disk::SimDisk;
 
 use self::site::{Backup, ELECTION_TIMEOUT_MS, Site};
+use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::SimRng;
-use crate::sim::workload::forwarding::START_WALL_NANOS;
 use crate::sim::world::World;
 
 /// The maximum number of members. More would make the phase slower, and add no new cases.
