@@ -26,7 +26,8 @@ pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it w
 /// The reason why a storage operation failed.
 ///
 /// After any error except [`Full`](Self::Full), the library makes no further calls to the log
-/// engine other than to close it.
+/// engine other than to close it. An error from a [`LogReader`] is not final either: a leader may
+/// continue, and send a snapshot in place of the entries.
 #[non_exhaustive]
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
@@ -469,8 +470,9 @@ pub trait RaftMetaStorage: Send + 'static {
     ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Io`] if it cannot be read, and [`StorageError::Corrupt`] or
-    /// [`StorageError::Other`] if it cannot be decoded.
+    /// Returns [`StorageError::Corrupt`] if it is corrupt. The node then counts as having lost
+    /// data, and calls [`save`](Self::save). Any other error, such as [`StorageError::Io`], makes
+    /// the start fail.
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError>;
 
     /// Atomically replaces the metadata. Completes `done` once the new value is durable, or the

@@ -71,7 +71,8 @@ fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Vec<(u64,
     } else {
         steps.push((at, Action::Stop(corrupt)));
     }
-    at += 400_000;
+    // The shutdown of a leader waits for a transfer, for up to an election timeout.
+    at += if crashes { 10_000 } else { 1_100_000 };
     steps.push((at, Action::Corrupt(corrupt, rng.choose(&Damage::ALL), rng.below(1 << 30))));
     if rng.chance(300) {
         // Crash while the node records the loss.
