@@ -134,13 +134,14 @@ def run_round(group, rng, number):
     print(f"round {number + 1}: wall clocks are wrong by {skews} s", flush=True)
     for member in MEMBERS:
         group.set_skew(member, skews[member])
-    for member in MEMBERS:
-        wait_until(lambda: group.has_skew(member, skews[member]), f"member {member} has its skew")
+    time.sleep(2)  # libfaketime caches the skew for 1 s
     for member in rng.sample(MEMBERS, len(MEMBERS)):
         group.stop(member, rng.choice([signal.SIGTERM, signal.SIGKILL]))
         time.sleep(rng.choice([0, 1, 6]))
         group.start(member)
         group.wait_until_ready(member)
+        # Only a new process can be checked, because the cached Date header never moves back.
+        wait_until(lambda: group.has_skew(member, skews[member]), f"member {member} has its skew")
 
 
 def run(group, args):
