@@ -87,7 +87,7 @@ struct Shrinker<'a> {
 /// A description, and a function that simplifies one of a plan's settings.
 type Simplification = (&'static str, fn(&mut Plan));
 
-const SIMPLIFICATIONS: [Simplification; 29] = [
+const SIMPLIFICATIONS: [Simplification; 31] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
     ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
