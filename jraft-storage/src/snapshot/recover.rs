@@ -21,7 +21,10 @@ pub(super) fn find_newest_intact(
 ) -> Result<Option<FileSnapshot>, StorageError> {
     let mut corrupt_snapshots = Vec::new();
     for index in root.indexes_newest_first(PUBLISHED_PREFIX)? {
-        match FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index) {
+        let load = || FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index);
+        // A read error counts as corruption. Try twice, so that a transient error does not cost
+        // the node its snapshot and its vote.
+        match load().or_else(|_| load()) {
             Ok(snapshot) => {
                 quarantine(root, &corrupt_snapshots, log)?;
                 return Ok(Some(snapshot));

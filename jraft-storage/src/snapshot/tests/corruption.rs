@@ -6,6 +6,7 @@
 //! file list, stored in `__raft_snapshot_meta`.
 
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::contract::{FROM_LEADER, NO_INSTALL_PENDING, TAKEN_LOCALLY};
 use super::*;
@@ -141,6 +142,17 @@ fn install_marker_applies_only_to_its_index() {
         assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
         assert!(!disk.exists(&marker).unwrap());
     }
+}
+
+#[test]
+fn keeps_snapshot_after_transient_read_error() {
+    let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
+    let has_failed = AtomicBool::new(false);
+    disk.set_read_fault(Some(Arc::new(move |path, _, _| {
+        let fails = path.ends_with("snapshot_20/data") && !has_failed.swap(true, Ordering::Relaxed);
+        fails.then_some(ErrorKind::Other)
+    })));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (20, NO_INSTALL_PENDING));
 }
 
 /// A read error, as from a bad sector, counts as corruption. In contrast, a file that cannot be
