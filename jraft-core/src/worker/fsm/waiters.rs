@@ -52,6 +52,7 @@ pub(crate) struct WaiterId(LogIndex, u64);
 
 /// The result of [`Waiters::insert`].
 pub(crate) struct Inserted {
+    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` removes waiters"))]
     pub(crate) id: WaiterId,
     /// Whether the caller must wake the FSM worker.
     pub(crate) needs_wakeup: bool,
