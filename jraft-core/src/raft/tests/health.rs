@@ -166,7 +166,12 @@ fn member_whose_responses_are_lost_is_not_ready() {
 #[test]
 fn member_with_other_cluster_id_lowers_tolerance_at_once() {
     let mut group = Group::healthy();
-    group.act(2, |state, _| state.membership.cluster_id = ClusterId::new(99));
+    group.act(2, |state, _| {
+        // The member has been restored from a backup of another group.
+        let fork = state.last_log();
+        state.membership.cluster_id = ClusterId { current: 99, parent: 98, fork };
+        state.membership.leader_cluster_id = ClusterId::UNKNOWN;
+    });
     group.run_rounds(1, |_| true);
     assert_eq!(group.health().1, 0);
     group.tick_for_a_second();
