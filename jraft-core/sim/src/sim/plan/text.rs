@@ -330,11 +330,10 @@ impl fmt::Display for Plan {
         if self.rolling_restart {
             writeln!(f, "rolling-restart")?;
         }
-        if self.survivors > 0 {
-            writeln!(f, "survivors {}", self.survivors)?;
-        }
-        if self.restore_steps > 0 {
-            writeln!(f, "restores {}", self.restore_steps)?;
+        for (name, count) in [("survivors", self.survivors), ("restores", self.restore_steps)] {
+            if count > 0 {
+                writeln!(f, "{name} {count}")?;
+            }
         }
         for event in &self.events {
             writeln!(f, "at {} {}", event.at, event.action)?;
