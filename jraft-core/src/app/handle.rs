@@ -134,7 +134,9 @@ impl<A: App> AppHandle<A> {
         })
     }
 
-    /// Generates a request ID from this member's wall clock.
+    /// Generates a request ID from this member's estimate of the group time.
+    ///
+    /// A member that is not ready may have no estimate yet, and then uses its wall clock.
     pub fn new_request_id(&self) -> RequestId {
         self.raw.new_request_id()
     }

@@ -85,9 +85,9 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// Applies a committed command and returns its reply.
     fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
 
-    /// Receives the current group time and log position. The group time is a wall-clock time that
-    /// is stored in the log, so it is the same on every member. Called before each command, and
-    /// when the time returned by [`Self::wake_at`] is reached.
+    /// Receives the current [group time](GroupTime) and log position. The group time is stored in
+    /// the log, so it is the same on every member. Called before each command, and when the time
+    /// returned by [`Self::wake_at`] is reached.
     ///
     /// Use this method to store the parts of the context that `apply` needs. Every member makes the
     /// same sequence of calls with the same arguments, so this method may modify the state.

@@ -103,6 +103,8 @@ impl RawHandle {
     }
 
     /// Generates a request ID from this member's estimate of the group time.
+    ///
+    /// A member that is not ready may have no estimate yet, and then uses its wall clock.
     pub fn new_request_id(&self) -> RequestId {
         self.member.new_request_id()
     }

@@ -2,9 +2,9 @@
 //! application's handles (`AppHandle` and `RawHandle`) and with the processors of incoming
 //! requests.
 //!
-//! *Group time* is the time that the leader writes into log entries, so every member
-//! sees the same time when it applies an entry. In a *hash check*, all members hash their state at
-//! the same log index, and the leader compares the hashes.
+//! *Group time* is the time that the leader writes into log entries, so every member sees the same
+//! time when it applies an entry. In a *hash check*, all members hash their state at the same log
+//! index, and the leader compares the hashes.
 
 use std::sync::Arc;
 use std::time::Duration;

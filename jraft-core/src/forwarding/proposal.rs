@@ -51,9 +51,8 @@ impl Future for RawProposal {
     }
 }
 
-/// The future of a command that is already wrapped in its [`envelope`], the header
-/// that this library adds. The command is either submitted to the local node or forwarded to the
-/// leader.
+/// The future of a command that is already wrapped in its [`envelope`], the header that this
+/// library adds. The command is either submitted to the local node or forwarded to the leader.
 pub(crate) struct ReplyFuture {
     state: State,
     /// The versions that the group must support before the command may be appended.

@@ -3,10 +3,10 @@
 //!
 //! During a rolling upgrade, the leader may only write what every member can read. Each member
 //! therefore reports its protocol version and its application version in vote and heartbeat
-//! responses. The cluster version is the minimum of each version over all members,
-//! including learners. The leader computes it and announces it in its heartbeats. Until a member
-//! responds, a new leader assumes that the member supports the last announced version. A member
-//! that reports nothing, such as a SOFAJRaft node, counts as version 1.
+//! responses. The cluster version is the minimum of each version over all members, including
+//! learners. The leader computes it and announces it in its heartbeats. Until a member responds, a
+//! new leader assumes that the member supports the last announced version. A member that reports
+//! nothing, such as a SOFAJRaft node, counts as version 1.
 //!
 //! An unresponsive member prevents the cluster version from rising, however long it is down,
 //! because it may return and an increase cannot be undone. The operator must remove a dead member.
