@@ -156,7 +156,7 @@ const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
 }
 
 /// Returns whether the peer accepted a heartbeat, and reported no failed readiness check.
-const fn reports_ready(response: &AppendEntriesResponse) -> bool {
+fn reports_ready(response: &AppendEntriesResponse) -> bool {
     response.success && !response.report.is_unready
 }
 
