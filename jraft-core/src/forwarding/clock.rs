@@ -19,8 +19,8 @@ use crate::fsm::GroupTime;
 use crate::node::Node;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The minimum interval between ticks. Also the maximum delay before the leader notices that the alarm
-/// has moved earlier.
+/// The minimum interval between ticks. Also the maximum delay before the leader notices that the
+/// alarm has moved earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
 /// was applied. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
