@@ -172,7 +172,7 @@ pub(crate) enum Command {
     /// Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
     #[command(long_about = RESET_PEERS)]
     ResetPeers {
-        /// The new voters; usually only the surviving node
+        /// The new voters: all surviving members
         #[arg(value_parser = parse_peers)]
         voters: Configuration,
         /// Do not ask for confirmation

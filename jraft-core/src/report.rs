@@ -114,6 +114,23 @@ impl NodeReport {
         self.checks.iter().all(|check| check.problem.is_none())
     }
 
+    /// Returns a warning if the node's wall clock differs from the group time by more than 10 s.
+    ///
+    /// Such a node is still ready, because the group time does not depend on its wall clock.
+    pub fn clock_warning(&self) -> Option<String> {
+        const MAX_DIFFERENCE_MS: u64 = 10_000;
+        let group_time_ms = self.group_time_ms?;
+        let difference_ms = self.wall_ms.abs_diff(group_time_ms);
+        let direction = if self.wall_ms < group_time_ms { "behind" } else { "ahead of" };
+        (difference_ms > MAX_DIFFERENCE_MS).then(|| {
+            format!(
+                "wall clock is {} s {direction} the group time; see \"Wrong clocks\" in \
+                 docs/operations.md",
+                difference_ms.saturating_add(500) / 1000
+            )
+        })
+    }
+
     /// Returns whether the node considers itself the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.status.leader.as_ref() == Some(&self.status.id)

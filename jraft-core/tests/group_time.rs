@@ -378,9 +378,9 @@ fn member_warns_of_wrong_clock() {
     in_virtual_time(async {
         let group = Group::start_three().await;
         group.set_skews(&[9_000, 60_000, -30_000]);
-        let warnings = |i| group.handle(i).node().report().warnings;
-        assert_eq!(warnings(0), [""; 0]);
-        assert_eq!(warnings(1), ["wall clock is 60 s ahead of the group time"]);
-        assert_eq!(warnings(2), ["wall clock is 30 s behind the group time"]);
+        let warning = |i| group.handle(i).node().report().clock_warning();
+        assert_eq!(warning(0), None);
+        assert!(warning(1).unwrap().starts_with("wall clock is 60 s ahead of the group time"));
+        assert!(warning(2).unwrap().starts_with("wall clock is 30 s behind the group time"));
     });
 }

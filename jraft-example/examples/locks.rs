@@ -10,9 +10,11 @@
 //! Then, in a fourth terminal:
 //!
 //! ```sh
-//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # token 3; valid for 20 s, repeat to renew
+//! curl -X PUT 127.0.0.1:9081/locks/printer/alice/20     # a token; valid for 20 s, repeat to renew
 //! curl -X PUT 127.0.0.1:9082/locks/printer/bob/20       # held by alice
 //! curl 127.0.0.1:9083/free/printer                      # returns when the lock is free
+//! curl -X DELETE 127.0.0.1:9081/locks/printer/alice     # released
+//! curl 127.0.0.1:9081/readyz                            # ready
 //! ```
 //!
 //! **Fencing tokens.** A client that pauses while it holds a lock may not notice that the lock has
@@ -131,8 +133,10 @@ async fn acquire(
 
 async fn release(locks: LocksHandle, Path((name, owner)): Path<(String, String)>) -> Response {
     // Releasing is idempotent, so it needs no request ID.
-    locks.propose(Command::Release { name, owner }).await.map_err(http_error)?;
-    Ok("released\n".to_owned())
+    match locks.propose(Command::Release { name, owner }).await.map_err(http_error)? {
+        Some(lock) => Err((StatusCode::CONFLICT, format!("held by {}\n", lock.owner))),
+        None => Ok("released\n".to_owned()),
+    }
 }
 
 async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Response {

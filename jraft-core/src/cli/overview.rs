@@ -206,13 +206,16 @@ impl MemberRow {
         {
             warnings.push(problem.clone());
         }
+        // A non-member is never unhealthy, because its failure does not affect the group.
+        let unhealthy =
+            kind != Membership::NonMember && !(knows_current_leader && warnings.is_empty());
+        // A wrong clock does not make the member unhealthy.
+        warnings.extend(report.and_then(NodeReport::clock_warning));
         Self {
             kind,
             role,
             reachable: role != MemberRole::Unreachable,
-            // A non-member is never unhealthy, because its failure does not affect the group.
-            unhealthy: kind != Membership::NonMember
-                && !(knows_current_leader && warnings.is_empty()),
+            unhealthy,
             leader: member.leader.as_ref().ok().map(ToString::to_string),
             term: status.map(|status| status.term.0),
             last_log_index: status.map(|status| status.last_log.index.0),
@@ -489,6 +492,15 @@ mod tests {
             assert_eq!(assess(&statuses).members[1].warnings, ["reason"]);
             assert!(assess(&statuses).summary.contains("one more failure loses the quorum"));
         }
+    }
+
+    #[test]
+    fn wrong_clock_is_only_a_warning() {
+        let mut statuses = healthy_statuses();
+        let report = statuses[1].report.as_mut().unwrap();
+        (report.group_time_ms, report.wall_ms) = (Some(1_000_000), 1_060_000);
+        assert!(unhealthy(&statuses).is_empty());
+        assert!(assess(&statuses).members[1].warnings[0].contains("60 s ahead"));
     }
 
     #[test]

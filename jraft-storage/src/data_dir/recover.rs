@@ -20,6 +20,8 @@ use crate::disk::{Context, Disk};
 use crate::snapshot::FileSnapshot;
 use crate::wal::WalOptions;
 
+const KEEP_DATA_ADVICE: &str = "To keep this data, start the node without `recover_from`";
+
 impl DataDir {
     /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to
     /// bootstrap a new group with the configuration `members`.
@@ -97,7 +99,7 @@ impl DataDir {
         if let Some(reason) = data_loss {
             return Err(StorageError::Other(format!(
                 "cannot restore a snapshot into {}: the directory must be empty, but it has a \
-                 corrupt log ({reason})",
+                 corrupt log ({reason}). {KEEP_DATA_ADVICE}",
                 self.path.display()
             )));
         }
@@ -106,7 +108,7 @@ impl DataDir {
         }
         Err(StorageError::Other(format!(
             "cannot restore a snapshot into {}: the directory must be empty, but its log \
-             ends at index {last}",
+             ends at index {last}. {KEEP_DATA_ADVICE}",
             self.path.display()
         )))
     }

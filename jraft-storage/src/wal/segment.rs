@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use jraft_spi::entity::LogIndex;
-use jraft_spi::storage::StorageError;
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
 use super::file_cache::FileCache;
 use super::format::{
@@ -77,7 +77,7 @@ impl Segment {
             return Err(StorageError::Other(format!(
                 "{} belongs to another data directory: it has the number {:016x}, but FORMAT has \
                  {directory_id:016x}. If files were mixed up, move them back. If FORMAT is \
-                 corrupt, correct the number in it",
+                 corrupt, write the first of these numbers into it. Otherwise, {DATA_LOSS_REMEDY}",
                 path.display(),
                 header.directory_id
             )));

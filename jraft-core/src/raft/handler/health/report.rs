@@ -23,7 +23,7 @@ impl NodeState {
             [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
         report.warnings =
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
-        self.add_group_time_to_report(now, report);
+        report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.log.applied = applied.0;
         self.add_to_log_report(now, &mut report.log);

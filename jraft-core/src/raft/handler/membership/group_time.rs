@@ -28,10 +28,6 @@ use crate::raft::state::membership::group_clock::{
     GroupClock, WallClocks, time_at, wall_clock_offset,
 };
 use crate::raft::state::node_state::NodeState;
-use crate::report::NodeReport;
-
-/// A larger difference between the wall clock and the group time causes a warning, in milliseconds.
-const MAX_WALL_CLOCK_DIFFERENCE_MS: u64 = 10_000;
 
 impl NodeState {
     /// Records the local wall clock. `read_wall_ms` is called only in a group that has a group
@@ -162,17 +158,5 @@ impl NodeState {
         let state = &self.membership.time;
         (self.setup.has_group_time && state.clock.is_none() && !state.leader_omits_time)
             .then(|| "node has not received the group time yet".to_owned())
-    }
-
-    /// Adds the group time to `report`, and a warning if it is far from `report.wall_ms`.
-    pub(in crate::raft) fn add_group_time_to_report(&self, now: MonoTime, report: &mut NodeReport) {
-        report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
-        let Some(time_ms) = report.group_time_ms else { return };
-        let difference_ms = report.wall_ms.abs_diff(time_ms);
-        if difference_ms > MAX_WALL_CLOCK_DIFFERENCE_MS {
-            let direction = if report.wall_ms < time_ms { "behind" } else { "ahead of" };
-            let seconds = (difference_ms + 500) / 1000;
-            report.warnings.push(format!("wall clock is {seconds} s {direction} the group time"));
-        }
     }
 }

@@ -371,5 +371,4 @@ const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same histor
 const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
  listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
- `jraft-admin .. reset-peers` on the member with the most complete log, listing all running \
- members";
+ `jraft-admin .. reset-peers` on each running member, listing all of them";
