@@ -39,7 +39,7 @@ impl App for Lock {
     fn apply(&mut self, command: Command) -> Self::Out {
         let is_free = self.expires_at.is_none();
         if let Command::Acquire { ttl_ms } = command {
-            self.expires_at.get_or_insert(self.now + Duration::from_millis(ttl_ms));
+            self.expires_at.get_or_insert_with(|| self.now + Duration::from_millis(ttl_ms));
         }
         (is_free, self.now)
     }
@@ -183,6 +183,7 @@ impl Group {
         // The member must have applied the acquisition before it is watched.
         self.handle(i).read(|_| ()).await.unwrap();
         let timeout = Duration::from_millis(2 * ttl_ms);
+        #[allow(clippy::disallowed_methods, reason = "the test uses tokio's clock")]
         let expiry = tokio::time::timeout(timeout, self.handle(i).wait_for(is_free));
         expiry.await.expect("the lock must expire").unwrap();
         let held_ms = acquired_at.elapsed().as_millis() as u64;

@@ -83,8 +83,8 @@ async fn start_node(
     let builder = builder.user_processor(processor);
     let builder = builder.options(options);
     // Override the documented timeout, so that no election timer fires during the test and only the
-    // leadership transfer changes the leader. Keep the heartbeats frequent, because `add_peer` waits
-    // for one.
+    // leadership transfer changes the leader. Keep the heartbeats frequent, because `add_peer`
+    // waits for one.
     let builder = builder.configure(|options| {
         options.election_timeout_ms = 600_000;
         options.raft.election_heartbeat_factor = 12_000;

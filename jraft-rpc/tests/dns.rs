@@ -36,6 +36,7 @@ impl DnsNet {
     fn lookup(&self) -> BoxFuture<'static, io::Result<SocketAddr>> {
         self.lookups.fetch_add(1, Ordering::Relaxed);
         let (delay_ms, address) = *self.record.lock();
+        #[allow(clippy::disallowed_methods, reason = "stands in for the resolver's thread")]
         let delay = tokio::spawn(wait_ms(delay_ms));
         Box::pin(async move {
             delay.await?;

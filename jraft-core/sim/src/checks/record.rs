@@ -347,7 +347,7 @@ impl DurabilityTracker {
     pub fn on_log_opened_with_loss(&mut self, recovered: &DiskLog, loss: &str, op: u64) {
         self.advance_durable();
         if !self.may_lose_data {
-            self.violation.get_or_insert(format!("I-42: no file is corrupt, but: {loss}"));
+            self.violation.get_or_insert_with(|| format!("I-42: no file is corrupt, but: {loss}"));
         }
         self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
         self.notify_listener();

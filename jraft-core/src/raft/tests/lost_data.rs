@@ -177,6 +177,50 @@ fn forced_configuration_elects_most_complete_log_of_members_with_losses() {
 }
 
 #[test]
+fn does_not_vote_for_bootstrap() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    group.commit_one(0);
+    group.restart_after_loss(0, /* kept */ 0, /* forgets_term */ false);
+    group.wipe(1);
+    group.wipe(2);
+    group.fail_to_elect(1);
+    group.fail_to_elect(2);
+}
+
+/// Node 0 has the longest log when the configuration is forced, and then loses part of it. If it
+/// did not adopt the new ID, it would later lead without one, and accept members of any history.
+#[test]
+fn adopts_cluster_id_of_recovery_after_losing_entries() {
+    let mut group = Group::with_directory_ids_and_leader(3);
+    group.commit_one(0);
+    let kept = group.disk(0).durable.log.len();
+    group.isolate(0);
+    group.propose(0, 5);
+    group.settle();
+    group.restart(0);
+    let reset_peers = |group: &mut Group, i| {
+        let members = "a:1,b:1,c:1".parse().unwrap();
+        group.act(i, |state, step| state.on_reset_peers(members, step)).unwrap();
+    };
+    reset_peers(&mut group, 0);
+    group.restart_after_loss(0, kept, /* forgets_term */ false);
+    (1..3).for_each(|i| group.restart(i));
+    reset_peers(&mut group, 1);
+    group.heal();
+    for _ in 0..3 {
+        if group.state(1).role() != Role::Leader {
+            group.advance_ms(3000);
+            group.fire(1, TimerKind::Election);
+            group.settle();
+        }
+    }
+    group.run_leader(1);
+    group.assert_repaired(0, /* leader */ 1);
+    assert_ne!(group.state(1).cluster_id().parent, 0, "the history must have forked");
+    assert_eq!(group.state(0).cluster_id(), group.state(1).cluster_id());
+}
+
+#[test]
 fn learner_is_repaired_and_votes_after_promotion() {
     let mut group =
         Group::with_initial_members(4, &[0, 1, 2]).with_assigned_directory_ids_and_leader();

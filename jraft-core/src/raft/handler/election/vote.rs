@@ -126,7 +126,8 @@ impl NodeState {
     ///
     /// A node that has lost data cannot make this comparison, because the candidate may lack the
     /// lost entries. It votes only in an election that needs all votes, in which the other voters
-    /// compare their logs too.
+    /// compare their logs too. It never votes for a bootstrap, because it knows that the group
+    /// exists.
     ///
     /// Electing a candidate with an empty log bootstraps a new group. Such a candidate is rejected
     /// unless it sets `needs_all_votes`, a promise to become leader only by a unanimous vote. A
@@ -137,13 +138,13 @@ impl NodeState {
         request: &RequestVoteRequest,
         now: MonoTime,
     ) -> Option<VoteRejection> {
-        if self.is_barred_from_voting() && !request.needs_all_votes {
+        let is_bootstrap = request.last_log == LogId::NONE;
+        if self.is_barred_from_voting() && (is_bootstrap || !request.needs_all_votes) {
             return Some(VoteRejection::DataLoss);
         }
         if request.last_log < self.log.last() {
             return Some(VoteRejection::NewerLog);
         }
-        let is_bootstrap = request.last_log == LogId::NONE;
         (is_bootstrap && (!request.needs_all_votes || self.has_seen_candidate_with_log(now)))
             .then_some(VoteRejection::BootstrapDenied)
     }

@@ -52,7 +52,12 @@ pub(in crate::raft) fn check_history(
 /// Returns whether `logged`, an ID from a node's log, replaces the ID in the node's metadata. It
 /// does not if it is unknown, or if it belongs to an ancestor of the stored history.
 pub(in crate::raft) fn supersedes(logged: ClusterId, stored: ClusterId) -> bool {
-    logged.current != 0 && logged.current != stored.parent && logged.fork >= stored.fork
+    // Until a leader generates the ID, the stored fork is only this node's last entry. The real
+    // fork is lower if this node has since lost entries.
+    let is_result_of_recovery = stored.current == 0 && logged.parent == stored.parent;
+    logged.current != 0
+        && logged.current != stored.parent
+        && (is_result_of_recovery || logged.fork >= stored.fork)
 }
 
 #[cfg(test)]
