@@ -385,3 +385,29 @@ fn member_warns_of_wrong_clock() {
         assert!(warning(2).unwrap().starts_with("wall clock is 30 s behind the group time"));
     });
 }
+
+#[test]
+fn group_time_far_ahead_does_not_expire_ids_of_clients() {
+    in_virtual_time(async {
+        let mut group = Group::start("a:1").await;
+        group.stop_all().await;
+        group.set_skews(&[DAY_MS]);
+        group.start_all().await;
+        group.set_skews(&[0]);
+        assert!(group.error_ms(0).await > DAY_MS - 1000, "the group time must have jumped");
+        // Proposes a command with a version 7 UUID whose timestamp is `lead_ms` after the start.
+        let start_ms = GroupTime::from(group.hosts[0].clock.wall()).0;
+        let propose = async |lead_ms: u64| {
+            let uuid = u128::from(start_ms + lead_ms) << 80 | 7 << 76 | 0b10 << 62;
+            let id = uuid.try_into().unwrap();
+            group.handle(0).propose_once(id, Command::Ignore(String::new())).await.unwrap()
+        };
+        let reply = propose(0).await;
+        // By the group time, both IDs have expired. Evicting this one would reject all earlier
+        // ones.
+        propose(HOUR_MS.unsigned_abs()).await;
+        sleep_ms(2000).await;
+        assert_eq!(propose(0).await, reply);
+        propose(2000).await;
+    });
+}

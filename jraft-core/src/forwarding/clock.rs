@@ -7,6 +7,7 @@
 //!
 //! The *alarm* is the time returned by `wake_at`. If the alarm is due and no command has delivered
 //! a timestamp to trigger it, the leader appends a *tick*: an entry that contains only a timestamp.
+//! The task that waits for the alarm also appends the entries that evict expired request IDs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,8 @@ const NO_ALARM: u64 = u64::MAX;
 pub(super) struct LeaderClock {
     /// The group time at which the state machine wants to be woken.
     alarm: AtomicU64,
+    /// The time at which the oldest request ID expires, or [`NO_ALARM`].
+    id_expiry: AtomicU64,
     /// Whether a task is waiting for the alarm.
     has_alarm_task: AtomicBool,
     /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
@@ -45,6 +48,7 @@ impl LeaderClock {
     pub(super) fn new() -> Self {
         Self {
             alarm: AtomicU64::new(NO_ALARM),
+            id_expiry: AtomicU64::new(NO_ALARM),
             has_alarm_task: AtomicBool::new(false),
             is_protocol_version_recorded: AtomicBool::new(false),
             has_warned_of_stuck_alarm: AtomicBool::new(false),
@@ -91,11 +95,16 @@ impl LeaderClock {
             && self.all_members_support_current_protocol(node)
     }
 
-    /// Sets or clears the alarm. Returns `true` if the caller should call
-    /// [`Self::spawn_alarm_task`], because the alarm is set and no task is waiting for it.
-    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) -> bool {
+    /// Sets or clears the alarm and the next expiry of a request ID. Returns `true` if the caller
+    /// should call [`Self::spawn_alarm_task`], because one is set and no task is waiting for it.
+    pub(super) fn set_alarm(
+        &self,
+        wake_at: Option<GroupTime>,
+        id_expiry: Option<GroupTime>,
+    ) -> bool {
+        self.id_expiry.store(id_expiry.map_or(NO_ALARM, |expiry| expiry.0), Ordering::Release);
         self.alarm.store(wake_at.map_or(NO_ALARM, |wake_at| wake_at.0), Ordering::Release);
-        wake_at.is_some() && !self.has_alarm_task.load(Ordering::Acquire)
+        wake_at.or(id_expiry).is_some() && !self.has_alarm_task.load(Ordering::Acquire)
     }
 
     /// Spawns a task that appends a tick when the alarm is due. Does nothing unless this node is
@@ -109,6 +118,7 @@ impl LeaderClock {
         let env = node.inner().env.clone();
         env.spawn_on_loop("alarm", async move {
             while clock.should_keep_waiting(&node) {
+                clock.evict_expired_ids(&node).await;
                 clock.wait_or_tick(&node).await;
             }
         });
@@ -117,7 +127,8 @@ impl LeaderClock {
     /// Returns whether the alarm task should continue. If not, this clears `has_alarm_task`, so
     /// that a new task is spawned for the next alarm.
     fn should_keep_waiting(&self, node: &Node) -> bool {
-        let is_needed = || self.alarm.load(Ordering::Acquire) != NO_ALARM && node.is_leader();
+        let is_set = |time: &AtomicU64| time.load(Ordering::Acquire) != NO_ALARM;
+        let is_needed = || (is_set(&self.alarm) || is_set(&self.id_expiry)) && node.is_leader();
         if is_needed() {
             return true;
         }
@@ -125,6 +136,20 @@ impl LeaderClock {
         // If an alarm was set just before the flag was cleared, no task was spawned for it, so
         // check again.
         is_needed() && !self.has_alarm_task.swap(true, Ordering::AcqRel)
+    }
+
+    /// Appends an entry that evicts request IDs, if any have expired by both the group time and the
+    /// wall clock.
+    ///
+    /// Wrong clocks can leave the group time far ahead for months. Evicting by the group time alone
+    /// would then reject every ID that a client derives from a correct clock.
+    async fn evict_expired_ids(&self, node: &Node) {
+        let Some(now) = self.group_time(node) else { return };
+        let expired_by = now.min(GroupTime(node.inner().env.wall_ms()));
+        if self.id_expiry.load(Ordering::Acquire) <= expired_by.0 {
+            // If the entry is rejected or lost, the next call retries.
+            drop(node.submit(envelope::evict_ids(expired_by, now).into()).await);
+        }
     }
 
     /// Appends a tick if the alarm is due. Otherwise sleeps until it is due, but for at most

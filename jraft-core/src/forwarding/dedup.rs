@@ -9,7 +9,8 @@
 //! records protocol version [`TIME_LIMITS_VERSION`]. Older binaries do not have them, so they must
 //! not apply to earlier entries, even during a replay.
 //!
-//! - An ID is evicted once it is [`RETENTION`] older than the group time.
+//! - The leader appends an entry that evicts an ID once it is [`RETENTION`] older than both the
+//!   group time and the leader's wall clock.
 //! - *Future IDs*, which are more than [`MAX_HORIZON_LEAD`] ahead of the group time, may fill only
 //!   a quarter of the table. The smallest ID of a full table is therefore not a future ID, and the
 //!   horizon cannot move far enough ahead to reject other clients' requests for long.
@@ -164,7 +165,7 @@ impl DedupTable {
         self.has_time_limits = true;
     }
 
-    /// Advances the group time, and evicts the IDs that have expired.
+    /// Advances the group time.
     pub(super) fn advance_time(&mut self, time: GroupTime) {
         let old_first_future_id = self.first_future_id();
         self.time = self.time.max(time);
@@ -174,20 +175,19 @@ impl DedupTable {
                 self.future_reply_bytes -= entry.reply_len();
             }
         }
+    }
+
+    /// Evicts the IDs that have expired by `time`.
+    pub(super) fn evict_expired(&mut self, time: GroupTime) {
         while self.next_expiry().is_some_and(|expiry| expiry <= time) {
             self.evict_oldest();
         }
     }
 
-    fn next_expiry(&self) -> Option<GroupTime> {
+    /// Returns the time at which the oldest ID expires.
+    pub(super) fn next_expiry(&self) -> Option<GroupTime> {
         let (oldest, _) = self.requests.first_key_value().filter(|_| self.has_time_limits)?;
         Some(expiry(*oldest))
-    }
-
-    /// Returns the group time at which [`Self::advance_time`] will next evict an ID.
-    pub(super) fn wake_at(&self) -> Option<GroupTime> {
-        // An ID that had already expired when it was inserted is evicted when the time advances.
-        Some(self.next_expiry()?.max(self.time + Duration::from_millis(1)))
     }
 
     fn first_future_id(&self) -> RequestId {
@@ -425,9 +425,10 @@ mod tests {
         assert_eq!(dedup.lookup(id(9_000), HASH), None);
         dedup.advance_time(GroupTime(659_999));
         assert_eq!((dedup.future_ids, dedup.future_reply_bytes), (0, 0));
-        assert_eq!((dedup.horizon, dedup.wake_at()), (None, Some(GroupTime(660_000))));
-        dedup.advance_time(GroupTime(660_000));
-        assert_eq!((dedup.requests.len(), dedup.reply_bytes, dedup.wake_at()), (0, 0, None));
+        dedup.evict_expired(GroupTime(659_999));
+        assert_eq!((dedup.horizon, dedup.next_expiry()), (None, Some(GroupTime(660_000))));
+        dedup.evict_expired(GroupTime(660_000));
+        assert_eq!((dedup.requests.len(), dedup.reply_bytes, dedup.next_expiry()), (0, 0, None));
         assert!(is_evicted(&dedup, 5_000 + quarter));
     }
 }

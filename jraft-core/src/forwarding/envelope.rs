@@ -47,6 +47,8 @@ const HASH_CHECK: u8 = 3;
 const RAISE_VERSION: u8 = 4;
 /// Followed by the application version and the protocol version. Since protocol version 3.
 const RAISE_VERSIONS: u8 = 5;
+/// Followed by a time. Since protocol version 3.
+const EVICT_IDS: u8 = 6;
 
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -91,6 +93,8 @@ pub(super) enum Content {
     HashCheck,
     /// Records that all members run these versions.
     RaiseVersion(SupportedVersions),
+    /// Evicts the request IDs that have expired by this time.
+    EvictIds(GroupTime),
 }
 
 impl Envelope {
@@ -129,6 +133,10 @@ impl Envelope {
                 app_version: u32::from_be_bytes([*a, *b, *c, *d]),
                 protocol_version: u32::from_be_bytes([*e, *f, *g, *h]),
             }),
+            [EVICT_IDS, time @ ..] => {
+                let time = time.try_into().map_err(|_| length_error)?;
+                Content::EvictIds(GroupTime(u64::from_be_bytes(time)))
+            }
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
@@ -144,9 +152,11 @@ impl Envelope {
 pub(super) fn extract_command(payload: Bytes) -> Result<Option<Bytes>, String> {
     match Envelope::decode(&payload).map_err(|error| error.to_string())?.content {
         Content::Command(start) => Ok(Some(payload.slice(start..))),
-        Content::Fence(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
-            Ok(None)
-        }
+        Content::Fence(_)
+        | Content::Tick
+        | Content::HashCheck
+        | Content::RaiseVersion(_)
+        | Content::EvictIds(_) => Ok(None),
     }
 }
 
@@ -222,6 +232,12 @@ pub(super) fn raise_version(versions: SupportedVersions, time: GroupTime) -> Vec
 /// member that replays it much later can skip the check.
 pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
     with_time(&[ENCODING_VERSION, CONTROL, HASH_CHECK], time)
+}
+
+/// Returns a control entry that evicts the request IDs that have expired by `expired_by`.
+pub(super) fn evict_ids(expired_by: GroupTime, time: GroupTime) -> Vec<u8> {
+    let entry = [&[ENCODING_VERSION, CONTROL, EVICT_IDS][..], &expired_by.0.to_be_bytes()].concat();
+    with_time(&entry, time)
 }
 
 /// Returns a fence entry.
@@ -339,7 +355,9 @@ mod tests {
             Ok(Some("body".into()))
         );
         let raise = raise_version(SupportedVersions::from_numbers(2, 2), time);
-        for payload in [fence(FORWARD_ID), tick(time), hash_check(time), raise] {
+        for payload in
+            [fence(FORWARD_ID), tick(time), hash_check(time), raise, evict_ids(time, time)]
+        {
             assert_eq!(extract(payload), Ok(None));
         }
         assert_eq!(extract(vec![2, 0]), Err(EnvelopeError::Version(2).to_string()));

@@ -94,7 +94,11 @@ impl ForwardProcessor {
                 Requirements::new(required_version, envelope.request_id).check(&self.member)?;
                 (envelope.forward_id, false)
             }
-            Content::Command(_) | Content::Tick | Content::HashCheck | Content::RaiseVersion(_) => {
+            Content::Command(_)
+            | Content::Tick
+            | Content::HashCheck
+            | Content::RaiseVersion(_)
+            | Content::EvictIds(_) => {
                 return Err(decode_error(
                     &"only the leader may write timestamps and control entries",
                 ));

@@ -78,6 +78,9 @@ impl EnvelopeMachine {
         if let Content::Fence(fence) = envelope.content {
             self.forwarding.tracker.on_fence_applied(fence);
         }
+        if let Content::EvictIds(expired_by) = envelope.content {
+            self.dedup.evict_expired(expired_by);
+        }
         if envelope.content == Content::HashCheck {
             // Forget the result of the previous hash check, since this one replaces it.
             self.forwarding.clear_state_divergence();
@@ -265,11 +268,10 @@ impl EnvelopeMachine {
         Ok(())
     }
 
-    /// Schedules a wake-up for the group time that the application requests through `wake_at`, or
-    /// for the next expiry of request IDs if that is earlier.
+    /// Schedules a wake-up for the group time that the application requests through `wake_at`, and
+    /// the next eviction of request IDs.
     fn set_alarm(&self) {
-        let times = [self.inner.wake_at(), self.dedup.wake_at()];
-        self.forwarding.set_alarm(times.into_iter().flatten().min());
+        self.forwarding.set_alarm(self.inner.wake_at(), self.dedup.next_expiry());
     }
 }
 

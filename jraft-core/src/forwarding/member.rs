@@ -163,9 +163,10 @@ impl ForwardingState {
         });
     }
 
-    /// Sets the group time at which the state machine is woken, even if no command arrives.
-    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>) {
-        let needs_alarm_task = self.clock.set_alarm(wake_at);
+    /// Sets the group time at which the state machine is woken, even if no command arrives, and
+    /// the time at which the next request ID expires.
+    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>, id_expiry: Option<GroupTime>) {
+        let needs_alarm_task = self.clock.set_alarm(wake_at, id_expiry);
         if needs_alarm_task {
             let node = self.node.lock().clone();
             node.inspect(|node| self.clock.spawn_alarm_task(node));

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use arbitrary::Arbitrary;
-use jraft_spi::storage::{SyncCallback, LogEngine, OpenedLog, ReadLimit, StorageError};
+use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit, StorageError, SyncCallback};
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, Term};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{WalEngine, WalOptions};
