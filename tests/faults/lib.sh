@@ -209,7 +209,8 @@ check_counter() {
   check "no write is applied twice" "$value <= $acked + $unknown"
 }
 
-# The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to `check_cause`.
+# The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to
+# `check_cause`.
 run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remove_fault LEADER` 5 s later
   local victim others start elapsed=never catch_up_time=never target load_pid
   start_counter

@@ -210,7 +210,7 @@ fn status_shows_versions_only_while_they_differ() {
 }
 
 /// Starts a member of the group `peers` in `dir`, from `backup` if there is one.
-fn start_number(
+fn start_number_member(
     world: &World,
     (me, peers): (&str, &str),
     dir: &Path,
@@ -231,7 +231,8 @@ fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
     let [voter, learner] = world.addresses();
     let admin = Admin { peers: format!("{voter},{learner}/learner") };
-    let start = |me: &str| start_number(&world, (me, &admin.peers), &dir.path().join(me), None);
+    let start =
+        |me: &str| start_number_member(&world, (me, &admin.peers), &dir.path().join(me), None);
     let (leader, member) = (start(&voter), start(&learner));
     block_on(member.handle().propose(1)).unwrap();
     admin.run_ok(&["snapshot", &learner]);
@@ -251,7 +252,7 @@ fn status_fails_for_old_disk_after_restore() {
     let [voter, learner] = world.addresses();
     let admin = Admin { peers: format!("{voter},{learner}/learner") };
     let start = |me: &str, name: &str, backup: Option<&Path>| {
-        start_number(&world, (me, &admin.peers), &dir.path().join(name), backup)
+        start_number_member(&world, (me, &admin.peers), &dir.path().join(name), backup)
     };
     let (leader, member) = (start(&voter, "lost", None), start(&learner, "old", None));
     block_on(member.handle().propose(1)).unwrap();

@@ -1,8 +1,8 @@
 //! Writes a valid log on a simulated disk, corrupts it, and runs recovery.
 //!
 //! - An intact log must be recovered exactly.
-//! - A corrupt log must be rejected, or yield only entries that were written. If it was closed, it
-//!   must also be recovered exactly or report a data loss.
+//! - A corrupt log must be rejected, or yield only entries that were written. If the log was closed
+//!   cleanly, recovery must also return all entries or report a data loss.
 //! - If the checksums are recomputed after the corruption, recovery parses arbitrary records. It
 //!   may return any entries, but must not panic.
 //!

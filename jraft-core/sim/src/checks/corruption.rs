@@ -1,5 +1,5 @@
 //! Invariants I-42 and I-44 of `tests/sim/INVARIANTS.md`: a node that has lost entries to a corrupt
-//! file knows it, and does not vote until a leader has repaired it.
+//! file detects the loss, and does not vote until a leader has repaired the node.
 
 use jraft_core::rpc::message::{
     RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
@@ -19,7 +19,8 @@ struct NodeHistory {
     /// The last durable entry and the persisted incarnation when the disk was corrupted. Set until
     /// the node has started again.
     before_corruption: Option<(LogId, u64)>,
-    /// The incarnation that the node generated after a loss, until its configuration records it.
+    /// The incarnation that the node generated after a loss, while the node's configuration does
+    /// not contain that incarnation yet.
     unrecorded_incarnation: Option<u64>,
     /// Whether the node has been inspected since it last started.
     was_inspected: bool,

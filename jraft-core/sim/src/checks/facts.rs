@@ -49,7 +49,7 @@ pub struct NodeFacts {
     pub exited_at: u64,
     /// The simulated time of its last clock jump.
     pub clock_jumped_at: Option<u64>,
-    /// The furthest that its wall clock has been ahead, in milliseconds.
+    /// The furthest that its wall clock has been ahead of real time, in milliseconds.
     pub max_wall_skew_ms: i64,
 }
 

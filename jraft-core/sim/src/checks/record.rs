@@ -323,7 +323,8 @@ impl DurabilityTracker {
     pub fn on_log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
         if self.may_lose_data {
-            // The storage may drop corrupt entries that a snapshot covers without reporting a loss.
+            // If a snapshot covers the corrupt entries, the storage may drop them and report no
+            // loss.
             self.log_pending.push_front((Change::CompactBefore(recovered.as_slice().first), None));
         }
         self.lost_writes_on_restart = self.written_log() != *recovered;

@@ -1,9 +1,9 @@
 //! Checks invariants I-47 to I-49 of `tests/sim/INVARIANTS.md`: the group time advances at the rate
-//! of real time, and follows the wall clocks only when no monotonic clock has measured it.
+//! of real time, and is set from the wall clocks only if no voter has an estimate of it.
 //!
-//! The checks see a command as its client does: it gets its time at some moment between being sent
-//! and being applied. They assume accurate monotonic clocks, and end when one drifts or jumps.
-//! Times are in nanoseconds.
+//! Like a client, the checks know only that a command gets its timestamp at some moment between
+//! being sent and being applied. They assume accurate monotonic clocks, and are disabled once such
+//! a clock drifts or jumps. Times are in nanoseconds.
 
 use std::collections::BTreeMap;
 
@@ -33,13 +33,16 @@ pub struct TimeRate {
     /// The granted votes, by term and candidate.
     votes: BTreeMap<(Term, usize), Vec<Vote>>,
     elections: BTreeMap<Term, Election>,
-    /// The entry of the last command, and when the first command of its term was applied.
-    last: (LogId, u64),
+    /// The entry of the last command.
+    last_entry: LogId,
+    /// When the first command in the term of `last_entry` was applied.
+    term_first_applied_at: u64,
     /// The group time must not exceed this value plus 101% of the simulated time.
     upper_bound: Option<i128>,
     /// The group time must reach this value plus 99% of the simulated time.
     lower_bound: Option<i128>,
-    /// The highest skew that a quorum of wall clocks had when the group time could follow them.
+    /// The furthest that a quorum of wall clocks had been ahead of real time, as of the elections
+    /// that may have initialized the group time from the wall clocks.
     max_skew_ms: i64,
 }
 
@@ -59,10 +62,11 @@ struct Vote {
 
 /// What a new leader could know about the group time.
 struct Election {
-    /// The leader had an estimate from this term or a later one. Zero if it may have had none.
-    known_term: Term,
-    /// How far that estimate can be behind.
-    max_loss: u64,
+    /// The leader had an estimate from this term or a later one. Zero if the leader may have had no
+    /// estimate.
+    estimate_term: Term,
+    /// How far that estimate can lag behind the group time.
+    max_estimate_lag: u64,
     voters: Vec<usize>,
 }
 
@@ -89,7 +93,7 @@ impl Check for TimeRate {
                 self.on_election(*node, *view, facts);
             }
             Observation::TimeDelivered { at, time, sent_at: Some(sent_at), .. }
-                if at.index > self.last.0.index && *time != GroupTime(0) =>
+                if at.index > self.last_entry.index && *time != GroupTime(0) =>
             {
                 return self.on_command(*at, *time, *sent_at, facts);
             }
@@ -134,30 +138,32 @@ impl TimeRate {
         let voters: Vec<_> = peers.iter().filter_map(|peer| facts.node_index(peer)).collect();
         let mut votes = self.votes.remove(&(view.term(), leader)).unwrap_or_default();
         let own = Vote { voter: leader, sample: self.samples.get(&leader).copied(), at: facts.now };
-        let loss = |vote: &Vote| {
+        let lag = |vote: &Vote| {
             let sample = vote.sample?;
             Some(sample.delay + (facts.now - vote.at) + (facts.now - sample.sent_at) / 50)
         };
-        let max_loss = votes.iter().chain([&own]).filter_map(loss).max().unwrap_or(0);
-        // The leader may have received only the least informed votes that form a quorum. A
-        // duplicated request gets two responses, of which the less informed one counts.
+        let max_estimate_lag = votes.iter().chain([&own]).filter_map(lag).max().unwrap_or(0);
+        // The leader may have received only a quorum of the votes, so assume that it received those
+        // with the oldest estimates. If a voter responded twice to a duplicated request, use the
+        // response with the older estimate.
         let term = |vote: &Vote| vote.sample.map_or(Term::ZERO, |sample| sample.term);
         votes.sort_by_key(|vote| (vote.voter, term(vote)));
         votes.dedup_by_key(|vote| vote.voter);
         votes.sort_by_key(term);
-        let known_term = votes.iter().take(voters.len() / 2).map(term).fold(term(&own), Term::max);
-        self.elections.insert(view.term(), Election { known_term, max_loss, voters });
+        let estimate_term =
+            votes.iter().take(voters.len() / 2).map(term).fold(term(&own), Term::max);
+        self.elections.insert(view.term(), Election { estimate_term, max_estimate_lag, voters });
     }
 
     /// Checks a command when the first member applies it.
     fn on_command(&mut self, at: LogId, time: GroupTime, sent_at: u64, facts: &Facts) -> Verdict {
         let nanos = i128::from(time.0) * MILLISECOND;
         let (sent, applied) = (i128::from(sent_at), i128::from(facts.now));
-        if at.term != self.last.0.term {
+        if at.term != self.last_entry.term {
             self.relax_bounds(at.term, facts);
-            self.last.1 = facts.now;
+            self.term_first_applied_at = facts.now;
         }
-        self.last.0 = at;
+        self.last_entry = at;
         let wall_bound = i128::from(START_WALL_NANOS) + i128::from(self.max_skew_ms) * MILLISECOND;
         let checks = [
             (
@@ -184,9 +190,9 @@ impl TimeRate {
         }
         let upper = nanos - sent * 101 / 100;
         self.upper_bound = Some(self.upper_bound.map_or(upper, |bound| bound.min(upper)));
-        // A new leader's first commands can get the time of the log before the leader's clock is
-        // raised to that time, so they do not show where that clock is.
-        if sent_at > self.last.1 {
+        // A new leader's clock can be behind the highest time in the log. Its first commands then
+        // get that time instead, so they give no lower bound for its clock.
+        if sent_at > self.term_first_applied_at {
             self.lower_bound = self.lower_bound.max(Some(nanos - applied * 99 / 100));
         }
         Ok(())
@@ -194,17 +200,19 @@ impl TimeRate {
 
     /// Adjusts the bounds for the leader changes between the last command and `term`.
     fn relax_bounds(&mut self, term: Term, facts: &Facts) {
-        let last_term = self.last.0.term;
+        let last_term = self.last_entry.term;
         for (_, election) in self.elections.range(last_term.next()..).filter(|(t, _)| **t <= term) {
-            self.lower_bound = self.lower_bound.map(|bound| bound - i128::from(election.max_loss));
-            if election.known_term == Term::ZERO {
+            self.lower_bound =
+                self.lower_bound.map(|bound| bound - i128::from(election.max_estimate_lag));
+            if election.estimate_term == Term::ZERO {
                 let skew = |voter: &usize| facts.nodes[*voter].max_wall_skew_ms;
                 let mut skews: Vec<_> = election.voters.iter().map(skew).collect();
                 skews.sort_unstable();
                 self.max_skew_ms = self.max_skew_ms.max(skews[(skews.len() - 1) / 2]);
             }
-            // No voter may have known the clock from which the last command got its time.
-            if election.known_term < last_term || election.known_term == Term::ZERO {
+            // The bounds no longer apply if it is possible that no voter had an estimate from the
+            // term of the last command.
+            if election.estimate_term < last_term || election.estimate_term == Term::ZERO {
                 (self.upper_bound, self.lower_bound) = (None, None);
             }
         }

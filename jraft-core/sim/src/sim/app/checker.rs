@@ -4,9 +4,9 @@
 //! loads a snapshot, and applies each command once, in log order. All other instances must return
 //! the same replies and reach the same states.
 //!
-//! In a rolling upgrade, the reference instance runs the new version. An instance of the old
-//! version is compared with it after conversion (I-50): its state as the new version would load it,
-//! and the reference reply as the old version would decode it.
+//! In a rolling upgrade, the reference instance runs the new version. Two conversions make an
+//! instance of the old version comparable with the reference instance (I-50): the new version loads
+//! the old instance's state, and the old version decodes the reference instance's reply.
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 

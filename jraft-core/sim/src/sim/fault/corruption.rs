@@ -20,9 +20,9 @@ use crate::sim::world::World;
 /// The parts of a data directory. These are both their paths and their names in simulation plans.
 pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
 
-/// For how long a log must have been unchanged before a crash, so that its end is recorded. The
-/// storage takes up to a second, on a clock that may be slow.
-const QUIET_NANOS: u64 = 2_000_000_000;
+/// How long a log must be unchanged before a crash to be sure that the storage has recorded where
+/// the log ends. The storage does so within a second, but the node's clock may be slow.
+const MIN_IDLE_NANOS: u64 = 2_000_000_000;
 const BLOCK_BYTES: usize = 4096;
 
 impl World {
@@ -68,8 +68,8 @@ impl World {
     /// Returns whether corrupting `node` now is within the guarantees of the library.
     fn may_corrupt(&self, node: usize) -> bool {
         let previous = *self.last_corrupted.lock();
-        // A node with a refused directory gets an empty one in a plan with membership changes. That
-        // is safe only if the other voters can detect it.
+        // In a plan with membership changes, a node that fails to start gets an empty data
+        // directory. That is safe only if the other voters can detect the data loss.
         let may_be_wiped =
             || self.committed_incarnation(node).is_some() && self.do_others_know_incarnation(node);
         self.executor.pid(node).is_none()
@@ -82,8 +82,8 @@ impl World {
             && (!self.plan().changes_members() || may_be_wiped())
     }
 
-    /// Returns whether the storage must have recorded the end of the log before the node stopped.
-    /// Otherwise corruption of the last writes is indistinguishable from a torn write.
+    /// Returns whether the storage is certain to have recorded the end of the log before the node
+    /// stopped. Otherwise corruption of the last writes is indistinguishable from a torn write.
     fn has_recorded_end_of_log(&self, node: usize) -> bool {
         let has_crashed =
             self.executor.last_pid(node).is_some_and(|pid| self.crashed.lock().contains(&pid));
@@ -95,10 +95,8 @@ impl World {
         let has_disk_fault = self.nodes[node].armed_faults.lock().may_fail_to_start();
         let checker = self.observer.checker.lock();
         let facts = &checker.facts.nodes[node];
-        let was_quiet = facts.exited_at >= facts.log_changed_at + QUIET_NANOS;
-        !may_be_delayed
-            && !has_disk_fault
-            && (!has_crashed || was_quiet && self.options().raft.sync)
+        let was_idle = facts.exited_at >= facts.log_changed_at + MIN_IDLE_NANOS;
+        !may_be_delayed && !has_disk_fault && (!has_crashed || was_idle && self.options().raft.sync)
     }
 
     /// Returns the non-empty files of `part` with their lengths.
@@ -116,7 +114,8 @@ impl World {
         self.fault_counts.lock().increment(kind);
     }
 
-    /// Records whether the disk has corruption that no start of the node has dealt with yet.
+    /// Records whether the disk has corruption that the node has not yet recovered from by starting
+    /// successfully.
     pub(crate) fn set_corrupt(&self, node: usize, is_corrupt: bool) {
         *self.nodes[node].is_corrupt.lock() = is_corrupt;
         self.nodes[node].durability.lock().set_may_lose_data(is_corrupt);
@@ -133,7 +132,7 @@ impl World {
         }
         self.fault_counts.lock().increment("start failed");
         if self.plan().changes_members() {
-            // All nodes must become members again later, so apply the remedy.
+            // All nodes must become members again later, so apply the remedy: an empty disk.
             self.nodes[node].disk.clear();
             self.observer.observe(&Observation::Wiped { node });
             self.set_corrupt(node, false);

@@ -14,7 +14,8 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
     if !is_eligible || plan.corrupts_disk() || !rng.chance(200) {
         return;
     }
-    // Every configuration needs three voters, because a repair needs a quorum without the member.
+    // Every configuration needs three voters, because a repair needs a quorum that excludes the
+    // corrupt member.
     plan.non_members = 0;
     plan.events.retain(|event| match &event.action {
         Action::Members(voters, _) => voters.len() > 2,
@@ -54,14 +55,15 @@ fn prevents_corruption(event: &Event, node: usize, period: Range<u64>) -> bool {
 }
 
 /// Returns the actions of one corruption, each with its time offset in microseconds. One node stops
-/// early and misses writes. It returns together with the corrupt node, often before all others.
+/// early and misses writes. That node restarts together with the corrupt node, often while all
+/// other nodes are down.
 fn corruption_steps(corrupt: usize, nodes: usize, rng: &mut SimRng) -> Vec<(u64, Action)> {
     let lagging = (corrupt + 1 + rng.index(nodes - 1)) % nodes;
     let mut steps = vec![(0, Action::Boot(corrupt)), (0, Action::Crash(lagging, CrashMode::Kill))];
     let mut at = rng.choose(&[50_000, 300_000, 1_000_000]);
     let others: Vec<usize> = (0..nodes).filter(|node| ![corrupt, lagging].contains(node)).collect();
     let crashes = rng.chance(300);
-    // Without the other nodes, the log of the corrupt node stops changing before it crashes.
+    // If the other nodes are down, the log of the corrupt node stops changing before it crashes.
     if crashes || rng.chance(600) {
         steps.extend(others.iter().map(|&node| (at, Action::Crash(node, CrashMode::Kill))));
     }

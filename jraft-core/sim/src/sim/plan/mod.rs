@@ -88,8 +88,8 @@ pub enum Action {
     DeletePart(usize, String),
     /// Damages any file of the data directory. The number selects the file and the position.
     ///
-    /// Like the two actions above, this one is skipped unless the node is down, has shut down or
-    /// was idle before its crash, and all other nodes are intact.
+    /// Like the two actions above, this one runs only if the node is down and all other nodes are
+    /// intact. The node must have shut down cleanly, or have been idle before it crashed.
     Corrupt(usize, Damage, u64),
     /// Sends the node requests from another group with the same name.
     ForeignGroup(usize),
@@ -114,7 +114,8 @@ pub enum Action {
     /// Kills the node if it is running, and starts it with the new version of the application.
     Upgrade(usize),
     /// Kills the node if it is running, and starts it with the old version of the application.
-    /// Skipped once every node has been upgraded, because the group may then require the new one.
+    /// Skipped once every node has been upgraded, because the group may then require the new
+    /// version.
     RollBack(usize),
     /// Crashes all nodes at once.
     Blackout(CrashMode),
@@ -235,7 +236,8 @@ pub struct Plan {
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.
     pub healthy_quorum: bool,
-    /// Whether that phase ends by killing a member as soon as the health signals permit it.
+    /// Whether the healthy-quorum phase ends by killing a member as soon as readiness or the
+    /// failure tolerance indicates that this is safe.
     pub rolling_restart: bool,
     /// The number of members that survive in the final phase, in which the quorum is lost
     /// permanently. 0 skips that phase.

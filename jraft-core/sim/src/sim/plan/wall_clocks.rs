@@ -10,7 +10,7 @@ use crate::sim::rng::SimRng;
 pub(super) const HOUR_MS: i64 = 3_600_000;
 pub(super) const YEAR_MS: i64 = 365 * 24 * HOUR_MS;
 
-/// Makes any number of wall clocks jump, in about half of the plans that have a group time.
+/// Makes a random number of wall clocks jump, in about half of the plans that have a group time.
 pub(super) fn add_wall_clock_faults(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "wall clocks");
     if !plan.forwarding || plan.changes_members() || !rng.chance(600) {

@@ -1,5 +1,6 @@
-//! Checks the health signals, readiness and the failure tolerance, against the real state of the
-//! disks and links (I-55), and acts on them as an operator would during a rolling restart (I-56).
+//! Checks the two *health signals*: each node's readiness, and the group's failure tolerance. They
+//! must match the real state of the disks and links (I-55), and an operator must be able to rely on
+//! them during a rolling restart (I-56).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -45,7 +46,8 @@ impl Signals {
             || self.ready_nodes().filter(|&other| other != node).count() >= self.quorum()
     }
 
-    /// Fails the run if a signal counts a voter for which `defect` returns a description (I-55).
+    /// Fails the run if an unusable voter is ready or counts toward the failure tolerance (I-55).
+    /// `defect` returns why a voter is unusable, or `None` if the voter is usable.
     pub(super) fn check(&self, world: &World, defect: impl Fn(usize) -> Option<String>) {
         if let Some((node, defect)) =
             self.ready_nodes().find_map(|node| Some((node, defect(node)?)))
@@ -69,7 +71,7 @@ pub(super) fn last_commit(world: &World) -> LogId {
     world.observer.checker.lock().facts.committed.last().map_or(LogId::NONE, |entry| entry.id)
 }
 
-/// Describes the defect of a node that has not persisted the committed entry `id`.
+/// Returns a description of the problem if `node` has not persisted the committed entry `id`.
 pub(super) fn lacks_entry(world: &World, node: usize, id: LogId) -> Option<String> {
     let has_entry = world.observer.checker.lock().facts.counts_as_durable(node, id);
     (!has_entry).then(|| format!("it lacks entry {}, which committed long ago", id.index))
@@ -78,7 +80,7 @@ pub(super) fn lacks_entry(world: &World, node: usize, id: LogId) -> Option<Strin
 /// Runs until the signals permit stopping `node`, and checks them meanwhile. `old_commit` must have
 /// committed at least `MAX_LAG_TIMEOUTS` election timeouts ago. Calls `on_poll` regularly.
 ///
-/// Returns `false` on timeout, which is no violation: a member may be unable to catch up while
+/// Returns `false` on timeout, which is not a violation: a member may be unable to catch up while
 /// clients write.
 pub(super) fn await_permission(
     world: &Arc<World>,

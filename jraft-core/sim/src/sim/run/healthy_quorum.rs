@@ -7,9 +7,10 @@
 //! that the quorum rejects pre-votes while it has a live leader, even if the candidate's log is not
 //! stale.
 //!
-//! The health signals must not count an outsider that is of no use to the quorum (I-55). In plans
-//! with a rolling restart, outsiders then return, and one member of the quorum is killed as soon as
-//! the signals permit it. The group must still commit (I-56).
+//! The health signals (readiness and the failure tolerance) must not count an outsider that is
+//! disconnected or lagging (I-55). In plans with a rolling restart, most outsiders are then healed,
+//! and one member of the quorum is killed as soon as the signals indicate that this is safe. The
+//! group must still commit (I-56).
 //!
 //! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
 //! its term forever, and its requests would depose every leader. In such groups, the partitions
@@ -379,12 +380,14 @@ impl HealthyQuorum {
         let (started_at, old_commit) = (world.executor.now(), last_commit(world));
         let leader = Self::leader(world);
         world.run_until(started_at + nanos, |_| false);
-        // The signals need time to follow a new leader, or a message that was delayed by a fault.
+        // The signals can be briefly out of date after a leader change, or after the arrival of a
+        // message that a fault has delayed.
         let is_settled = leader == Self::leader(world)
             && world.observer.checker.lock().facts.last_delayed_arrival <= started_at;
         let Some((leader, _)) = leader.filter(|_| is_settled) else { return };
         Signals::read(world).check(world, |node| {
-            // Only the leader can detect lost responses, and SOFAJRaft does not pass that on.
+            // Only the leader can detect that a follower's responses are lost. It notifies the
+            // follower, unless one of the two runs SOFAJRaft.
             let is_notified =
                 [leader, node].iter().all(|node| !world.plan().sofajraft.contains(node));
             let is_connected =

@@ -131,7 +131,8 @@ impl Client {
             return id;
         }
         let age = if self.rng.chance(200) { self.rng.below(5_000) } else { 0 };
-        // The group time can be far from the correct time, so the client takes it from a member.
+        // The group time can be far from the correct time, so the client takes the time for its ID
+        // from a member.
         let correct_time =
             (START_WALL_NANOS.cast_unsigned() + self.observer.executor.now()) / 1_000_000;
         let wall_time = member_id.map_or(correct_time, |id| id.created_at().0) - age;

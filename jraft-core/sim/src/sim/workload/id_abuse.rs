@@ -21,7 +21,7 @@ use crate::sim::rng::SimRng;
 /// The number of this client's first command. It is above the numbers of all other operations.
 const FIRST_NUMBER: u64 = 1 << 40;
 /// How far the greatest evicted ID may be ahead of the group time, in milliseconds.
-const MAX_HORIZON_LEAD_MS: u64 = 5_000;
+const MAX_EVICTED_LEAD_MS: u64 = 5_000;
 /// How far the IDs of a flood are ahead of the group time, in milliseconds.
 const LEADS_MS: [u64; 4] = [2_000, 8_000, 540_000, 540_000];
 /// The number of requests that are sent together. A flood is long enough to fill the dedup table.
@@ -64,8 +64,9 @@ impl Abuser {
             for _ in 0..BATCHES_PER_FLOOD {
                 self.send_batch(lead_ms).await;
             }
-            // An ID just beyond the limit reveals a horizon that has moved too far.
-            self.send_batch(MAX_HORIZON_LEAD_MS + 2_000).await;
+            // If the greatest evicted ID is too far ahead of the group time, these IDs fail as
+            // evicted.
+            self.send_batch(MAX_EVICTED_LEAD_MS + 2_000).await;
             for _ in 0..10 {
                 self.sleep(300).await;
                 self.reuse_id().await;
@@ -92,7 +93,8 @@ impl Abuser {
         self.applied.extend(first_applied.map(|(request, _)| request));
     }
 
-    /// Sends an applied ID again, either with its command or with that command's bytes reordered.
+    /// Sends the ID of an applied command again, either with the same command or with a different
+    /// command that has the same bytes in another order.
     async fn reuse_id(&mut self) {
         if self.applied.is_empty() {
             return;
@@ -120,8 +122,9 @@ fn request_id(time_ms: u64, number: u64) -> RequestId {
     uuid.try_into().expect("the bits must form a valid UUIDv7")
 }
 
-/// Proposes the command `number` on `node`, and checks the horizon if `id` is evicted. Returns
-/// `None` if the node is down, does not respond, or does not have the rules of I-54 in effect yet.
+/// Proposes the command `number` on `node`, and fails the run if `id` is reported as evicted
+/// although it is too far ahead of the group time. Returns `None` if the node is down, does not
+/// respond, or has not yet recorded protocol version 3, which I-54 requires.
 async fn propose(
     observer: &Observer,
     node: usize,
@@ -144,7 +147,7 @@ async fn propose(
     let lead_ms = id.created_at().0.saturating_sub(requests.max_group_time().0);
     if let Err(ProposeError::Unknown { status }) = &result
         && status.is(RaftError::ESTALE)
-        && lead_ms > MAX_HORIZON_LEAD_MS
+        && lead_ms > MAX_EVICTED_LEAD_MS
     {
         executor.fail(format!("I-54: an ID that is {lead_ms} ms ahead was evicted: {status}"));
     }

@@ -16,7 +16,7 @@ use crate::sim::executor::ProcessId;
 
 /// The capacity of the library's deduplication table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
-/// The age at which the deduplication table may evict an ID although it is not full.
+/// The age at which the deduplication table may evict an ID even if the table is not full.
 const DEDUP_RETENTION: Duration = Duration::from_secs(600);
 
 /// The attempts and results of all requests of a run. A request is identified by its operation

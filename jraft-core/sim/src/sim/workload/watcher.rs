@@ -1,6 +1,6 @@
-//! A client in each process that runs watches on its member. A watch must not see a state that is
-//! older than its start (I-52). It must end even if its member cannot follow the log, and must free
-//! its memory when it is dropped (I-53).
+//! A client in each process that runs watches on its member. A watch must see all entries that were
+//! committed before it started (I-52). It must end even if its member cannot keep up with the
+//! committed log, and must free its memory when it is dropped (I-53).
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
@@ -97,8 +97,9 @@ impl Watcher {
     /// The time is counted in short sleeps, so that a pause or a clock jump does not count.
     async fn overdue(&self, target: u64) -> String {
         let options = self.member.node().options();
-        // At worst, a read barrier with an older index completes, and so does the first check of
-        // the state. The next barrier starts an election timeout later, and fails in its last try.
+        // The longest wait has four parts: a read barrier that started before `target` committed
+        // succeeds in its last attempt, the first check of the state runs at its deadline, an
+        // election timeout passes, and the next barrier fails after all retries.
         let limit_ms = 3 * MAX_READ_ATTEMPT_MS
             + 2 * options.rpc.rpc_default_timeout
             + 2 * options.election_timeout_ms;

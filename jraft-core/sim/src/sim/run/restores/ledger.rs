@@ -1,4 +1,7 @@
 //! The application of the restore phase, and the check that histories do not mix (I-45).
+//!
+//! A *history* is a sequence of committed entries. A bootstrap, a restore or a forced configuration
+//! starts a new one.
 
 use std::collections::BTreeMap;
 
@@ -67,8 +70,8 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// Records a version that `node` has served. Fails if its last entry led to a different state
-    /// elsewhere, which means that the entry was applied on top of two histories.
+    /// Records a version that `node` has served. Fails if the version's entry led to a different
+    /// state elsewhere, which means that the entry was applied on top of two histories.
     pub(super) fn record(&mut self, node: usize, version: Version) -> Result<(), String> {
         let Version { command, entry, hash, .. } = version;
         self.max_token = self.max_token.max(entry.fencing_token());

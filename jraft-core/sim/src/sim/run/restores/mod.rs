@@ -4,11 +4,12 @@
 //! A restore discards committed entries, which the other invariants forbid. This phase therefore
 //! runs after the plan's group has shut down, on new disks and with its own application and checks.
 //!
-//! Disks are moved but never copied, because rolling back the directories of a majority is outside
-//! the guarantee. Labels of the form `I-n` refer to `tests/sim/INVARIANTS.md`.
+//! Disks are moved but never copied, because the library guarantees nothing if a majority returns
+//! to older copies of their data directories. Labels of the form `I-n` refer to
+//! `tests/sim/INVARIANTS.md`.
 
+mod cluster;
 mod ledger;
-mod site;
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use jraft_core::members::Configuration;
 use jraft_core::{Node, PeerId};
 use jraft_storage::sim_disk::SimDisk;
 
-use self::site::{Backup, ELECTION_TIMEOUT_MS, Site};
+use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS};
 use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::SimRng;
@@ -34,8 +35,8 @@ pub(crate) fn run(world: &Arc<World>) {
         return;
     }
     let mut operator = Operator::new(world);
-    // The first group provides the disks and the backup of a foreign group with the same name. Both
-    // groups are backed up at about the same index and term.
+    // Bootstrap twice. The first group is then a foreign group with the same name, whose disks and
+    // backup later steps can use. Both groups are backed up at about the same index and term.
     for _ in 0..2 {
         operator.bootstrap();
     }
@@ -51,7 +52,7 @@ pub(crate) fn run(world: &Arc<World>) {
 
 struct Operator {
     world: Arc<World>,
-    site: Arc<Site>,
+    cluster: Arc<Cluster>,
     rng: SimRng,
     /// The current disk of each node.
     disks: Vec<SimDisk>,
@@ -76,7 +77,7 @@ impl Operator {
         }
         Self {
             world: Arc::clone(world),
-            site: Site::new(world, Configuration::new(voters, learners)),
+            cluster: Cluster::new(world, Configuration::new(voters, learners)),
             disks: (0..size).map(|_| SimDisk::new(rng.below(u64::MAX))).collect(),
             old_disks: vec![Vec::new(); size],
             backups: Vec::new(),
@@ -90,11 +91,13 @@ impl Operator {
 
     /// Starts a new group on empty disks, and backs it up.
     fn bootstrap(&mut self) {
-        self.announce("bootstrap", None);
+        self.record_action("bootstrap", None);
         self.world.net.links.lock().heal();
         self.nodes().for_each(|node| self.replace_disk(node, None));
         self.nodes().for_each(|node| self.start(node));
-        self.wait_for("a new group acknowledges a command", |site| site.first_token(0).is_some());
+        self.wait_for("a new group acknowledges a command", |cluster| {
+            cluster.first_token(0).is_some()
+        });
         self.back_up(0);
     }
 
@@ -107,20 +110,20 @@ impl Operator {
             5..7 => {
                 let backup = self.random_backup();
                 self.nodes().for_each(|other| self.replace_disk(other, backup.as_ref()));
-                self.give_other_data(node);
+                self.swap_in_random_disk(node);
                 self.nodes().for_each(|other| self.start(other));
             }
             7..11 => {
-                self.give_other_data(node);
+                self.swap_in_random_disk(node);
                 self.start(node);
             }
             11 | 12 => self.force_configuration(node),
             13 => {
-                self.announce("power loss", Some(node));
+                self.record_action("power loss", Some(node));
                 self.crash(node);
             }
             14 => {
-                self.announce("partition", Some(node));
+                self.record_action("partition", Some(node));
                 let mut links = self.world.net.links.lock();
                 // The node may still be able to send.
                 let can_send = self.rng.chance(500);
@@ -137,7 +140,7 @@ impl Operator {
     fn back_up(&mut self, node: usize) {
         self.call(node, async |handle| drop(handle.snapshot().await));
         self.wait(TIMEOUT_NANOS / 10);
-        match site::back_up(&self.disks[node]) {
+        match cluster::back_up(&self.disks[node]) {
             Ok(backup) => self.backups.extend(backup),
             Err(error) => self.world.executor.fail(format!("I-21: unreadable snapshot: {error}")),
         }
@@ -148,26 +151,26 @@ impl Operator {
     fn restore_all(&mut self) {
         let Some(backup) = self.random_backup() else { return };
         self.nodes().for_each(|node| self.replace_disk(node, Some(&backup)));
-        let max_token = self.site.max_token();
+        let max_token = self.cluster.max_token();
         self.heal();
-        self.wait_for("the restored group acknowledges a command", |site| {
-            site.first_token(0).is_some()
+        self.wait_for("the restored group acknowledges a command", |cluster| {
+            cluster.first_token(0).is_some()
         });
-        if let Some(token) = self.site.first_token(0).filter(|token| *token <= max_token) {
+        if let Some(token) = self.cluster.first_token(0).filter(|token| *token <= max_token) {
             let violation = format!("I-46: fencing token {token} follows token {max_token}");
             self.world.executor.fail(violation);
         }
     }
 
     /// Gives `node` one of its old disks, any backup, or an empty disk.
-    fn give_other_data(&mut self, node: usize) {
+    fn swap_in_random_disk(&mut self, node: usize) {
         if self.rng.chance(400) {
             let backup = self.random_backup().filter(|_| self.rng.chance(750));
             return self.replace_disk(node, backup.as_ref());
         }
-        self.announce("old disk", Some(node));
+        self.record_action("old disk", Some(node));
         self.crash(node);
-        // Prefer the last disk, which is usually from the parent history.
+        // Prefer the last disk, which usually predates the latest restore.
         let old_disks = &mut self.old_disks[node];
         let skipped = if self.rng.chance(600) { 0 } else { self.rng.index(old_disks.len()) };
         if let Some(old_disk) = old_disks.iter_mut().rev().nth(skipped) {
@@ -175,9 +178,10 @@ impl Operator {
         }
     }
 
-    /// Forces a random configuration on `node`, and on some of its other members.
+    /// Picks a random configuration that contains `node`, and forces it on `node` and on some of
+    /// the other nodes in that configuration.
     fn force_configuration(&mut self, node: usize) {
-        self.announce("forced configuration", Some(node));
+        self.record_action("forced configuration", Some(node));
         let (members, others): (Vec<usize>, Vec<usize>) =
             self.nodes().partition(|&other| other == node || self.rng.chance(500));
         // A member with a live leader rejects the request, so usually stop the other nodes first.
@@ -185,7 +189,7 @@ impl Operator {
             others.into_iter().for_each(|other| self.crash(other));
             self.wait(3 * TIMEOUT_NANOS);
         }
-        let voters = members.iter().map(|&member| self.site.peer(member)).collect();
+        let voters = members.iter().map(|&member| self.cluster.peer(member)).collect();
         let conf = Configuration::new(voters, Vec::new());
         for member in members {
             if member == node || self.rng.chance(700) {
@@ -195,27 +199,30 @@ impl Operator {
         }
     }
 
-    /// Ends all faults, and checks that each member that a leader cannot use names the remedy, and
-    /// that the remedy works (I-46).
+    /// Ends all faults. A member whose data is incompatible with the leader's must then report a
+    /// warning with the remedy, which is to replace its data directory. With an empty disk, the
+    /// member must join the group (I-46).
     fn apply_remedies(&mut self) {
         self.heal();
         self.wait(10 * TIMEOUT_NANOS);
         for node in self.nodes() {
             let nodes = self.nodes();
-            let needs_remedy = |site: &Site| {
-                let has_leader = site.node(node).is_some_and(|node| node.status().leader.is_some());
-                !has_leader && nodes.clone().any(|leader| replicates_to(site, leader, node))
+            let needs_remedy = |cluster: &Cluster| {
+                let has_leader =
+                    cluster.node(node).is_some_and(|node| node.status().leader.is_some());
+                !has_leader && nodes.clone().any(|leader| replicates_to(cluster, leader, node))
             };
-            self.wait_for(&format!("node {node} follows a leader or names a remedy"), |site| {
-                !needs_remedy(site) || site.node(node).is_some_and(|node| names_remedy(&node))
+            self.wait_for(&format!("node {node} follows a leader or names a remedy"), |cluster| {
+                !needs_remedy(cluster)
+                    || cluster.node(node).is_some_and(|node| reports_remedy(&node))
             });
-            if needs_remedy(&self.site) {
-                self.announce("rejected member", Some(node));
+            if needs_remedy(&self.cluster) {
+                self.record_action("rejected member", Some(node));
                 self.replace_disk(node, None);
                 self.start(node);
-                self.wait_for(&format!("node {node} joins with an empty disk"), |site| {
-                    site.has_served_read(node)
-                        || !nodes.clone().any(|leader| replicates_to(site, leader, node))
+                self.wait_for(&format!("node {node} joins with an empty disk"), |cluster| {
+                    cluster.has_served_read(node)
+                        || !nodes.clone().any(|leader| replicates_to(cluster, leader, node))
                 });
             }
         }
@@ -226,8 +233,8 @@ impl Operator {
         self.crash(node);
         let disk = SimDisk::new(self.rng.below(u64::MAX));
         if let Some(backup) = backup {
-            self.announce("restore", Some(node));
-            if let Err(error) = self.site.restore(&disk, backup) {
+            self.record_action("restore", Some(node));
+            if let Err(error) = self.cluster.restore(&disk, backup) {
                 self.world.executor.fail(format!("I-46: cannot restore a backup: {error}"));
             }
         }
@@ -235,7 +242,7 @@ impl Operator {
     }
 
     fn random_backup(&mut self) -> Option<Backup> {
-        // Prefer the last backup, which is usually from the current history.
+        // Prefer the last backup, which is usually from the running group.
         let skipped = if self.rng.chance(500) { 0 } else { self.rng.index(self.backups.len()) };
         self.backups.iter().rev().nth(skipped).cloned()
     }
@@ -246,11 +253,11 @@ impl Operator {
     }
 
     fn start(&self, node: usize) {
-        self.site.start(node, &self.disks[node]);
+        self.cluster.start(node, &self.disks[node]);
     }
 
     fn crash(&self, node: usize) {
-        self.site.crash(node, &self.disks[node]);
+        self.cluster.crash(node, &self.disks[node]);
     }
 
     /// Runs `call` in the process of `node`, if the node has started.
@@ -258,13 +265,13 @@ impl Operator {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        if let Some((pid, handle)) = self.world.executor.pid(node).zip(self.site.node(node)) {
+        if let Some((pid, handle)) = self.world.executor.pid(node).zip(self.cluster.node(node)) {
             self.world.executor.spawn(Some(pid), "caller", Box::pin(call(handle)));
         }
     }
 
     /// Adds an action to the timeline and to the counts of injected faults.
-    fn announce(&self, action: &'static str, node: Option<usize>) {
+    fn record_action(&self, action: &'static str, node: Option<usize>) {
         self.world.record_event(node, LineKind::Other, || format!("operator: {action}"));
         if node.is_some() {
             self.world.fault_counts.lock().increment(action);
@@ -278,14 +285,14 @@ impl Operator {
     }
 
     /// Runs until `condition` holds, and reports a violation if that takes too long.
-    fn wait_for(&self, description: &str, condition: impl Fn(&Site) -> bool) {
+    fn wait_for(&self, description: &str, condition: impl Fn(&Cluster) -> bool) {
         let executor = &self.world.executor;
         let deadline = executor.now() + PROGRESS_LIMIT_NANOS;
         if executor.violation().is_none()
-            && !self.world.run_until(deadline, |_| condition(&self.site))
+            && !self.world.run_until(deadline, |_| condition(&self.cluster))
             && executor.violation().is_none()
         {
-            let warnings = |node| Some(self.site.node(node)?.report().warnings);
+            let warnings = |node| Some(self.cluster.node(node)?.report().warnings);
             let warnings: Vec<_> = self.nodes().map(warnings).collect();
             executor.fail(format!("I-46: timed out waiting until {description}: {warnings:?}"));
         }
@@ -293,15 +300,15 @@ impl Operator {
 }
 
 /// Returns whether `leader` is a leader whose configuration lists `node`.
-fn replicates_to(site: &Site, leader: usize, node: usize) -> bool {
-    site.node(leader).filter(Node::is_leader).is_some_and(|leader| {
-        let (conf, peer) = (leader.status().conf, site.peer(node));
+fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
+    cluster.node(leader).filter(Node::is_leader).is_some_and(|leader| {
+        let (conf, peer) = (leader.status().conf, cluster.peer(node));
         conf.contains(&peer) || conf.is_learner(&peer)
     })
 }
 
 /// Returns whether the node reports that its data cannot be used, and what to do about it.
-fn names_remedy(node: &Node) -> bool {
+fn reports_remedy(node: &Node) -> bool {
     let warnings = node.report().warnings.concat();
     warnings.contains("move its data directory aside") || warnings.contains("\"Log divergence\"")
 }

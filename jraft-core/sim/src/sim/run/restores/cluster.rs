@@ -31,15 +31,15 @@ pub(super) type Backup = Arc<dyn SnapshotFiles>;
 type Error = Box<dyn std::error::Error>;
 
 /// The hosts of the group, each with at most one process.
-pub(super) struct Site {
+pub(super) struct Cluster {
     world: Arc<World>,
     /// The initial configuration of every process. Its voters and learners are in node order.
     members: Configuration,
-    state: Mutex<SiteState>,
+    state: Mutex<ClusterState>,
 }
 
 #[derive(Default)]
-struct SiteState {
+struct ClusterState {
     processes: Vec<Option<Process>>,
     versions: Versions,
     command_count: u64,
@@ -53,10 +53,10 @@ struct Process {
     first_write: Option<Version>,
 }
 
-impl Site {
+impl Cluster {
     pub(super) fn new(world: &Arc<World>, members: Configuration) -> Arc<Self> {
         let processes = world.nodes.iter().map(|_| None).collect();
-        let state = Mutex::new(SiteState { processes, ..SiteState::default() });
+        let state = Mutex::new(ClusterState { processes, ..ClusterState::default() });
         Arc::new(Self { world: Arc::clone(world), members, state })
     }
 
@@ -94,18 +94,18 @@ impl Site {
         if executor.pid(node).is_some() {
             return;
         }
-        let (site, pid, disk) = (Arc::clone(self), executor.start(node), disk.current_handle());
+        let (cluster, pid, disk) = (Arc::clone(self), executor.start(node), disk.current_handle());
         let task = async move {
-            let started = site.start_service(pid, disk).await.map_err(|error| error.to_string());
+            let started = cluster.start_service(pid, disk).await.map_err(|error| error.to_string());
             match started {
                 Ok(service) => {
                     let handle = service.handle().clone();
                     let process = Process { service, last_read: None, first_write: None };
-                    site.state.lock().processes[node] = Some(process);
-                    tokio::join!(biased; site.write(node, &handle), site.read(node, &handle));
+                    cluster.state.lock().processes[node] = Some(process);
+                    tokio::join!(biased; cluster.write(node, &handle), cluster.read(node, &handle));
                 }
                 Err(error) => {
-                    site.world.executor.fail(format!("I-15: node {node} cannot start: {error}"));
+                    cluster.world.executor.fail(format!("I-15: node {node} cannot start: {error}"));
                 }
             }
         };
@@ -180,8 +180,8 @@ impl Site {
         }
     }
 
-    /// Reads on `node` until its process ends. Each read must include what the node's leader had
-    /// served before (I-45).
+    /// Reads on `node` until its process ends. Each read must reflect all commands that the last
+    /// read on the node's leader reflected (I-45).
     async fn read(&self, node: usize, handle: &AppHandle<Ledger>) {
         let leadership = || self.node(node).map(|node| node.status()).map(term_and_leader);
         loop {
