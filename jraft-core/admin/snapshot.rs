@@ -17,8 +17,8 @@ const MAX_POLLS: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
-    /// Saves a snapshot on `peer`. Does so even if the snapshot may lack acknowledged writes,
-    /// because it may be the best one left, but fails in that case.
+    /// Saves a snapshot on `peer`. Returns an error if the snapshot may lack acknowledged writes.
+    /// The snapshot is saved even then, because it may be the most recent state available.
     pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
         let leader = self.leader_with_quorum_of(peer).await;
         // The commit index of a new leader may not cover all acknowledged writes yet, but its log

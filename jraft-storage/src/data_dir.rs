@@ -102,8 +102,9 @@ impl DataDir {
     }
 
     /// Detects that `raft_meta` was lost after a repair that kept no entries. The directory then
-    /// looks like a new one, but its ID would pass for that of a member with all its data.
-    fn lost_record_of_repair(&self) -> Result<Option<String>, StorageError> {
+    /// looks like a new one, but it still has its old ID, so a leader would assume that the member
+    /// has all its data.
+    fn meta_loss_after_repair(&self) -> Result<Option<String>, StorageError> {
         if !WalEngine::was_repaired(&*self.disk, &self.path.join(LOG))? {
             return Ok(None);
         }
@@ -185,7 +186,7 @@ impl LogEngine for DataDirEngine {
         let recovered = &mut opened_log.recovered;
         recovered.incarnation = dir.id();
         if recovered.last == LogIndex::ZERO && recovered.data_loss.is_none() {
-            recovered.data_loss = dir.lost_record_of_repair()?;
+            recovered.data_loss = dir.meta_loss_after_repair()?;
         }
         Ok(opened_log)
     }

@@ -82,8 +82,9 @@ impl<A: App> ForwardingStateMachine for AppMachine<A> {
     }
 }
 
-/// Checks that loading the encoded state would restore it. Whether that works can depend on the
-/// values in the state. A failure must be found now, while the log still has the commands.
+/// Checks that loading the encoded state would restore it. Every snapshot is checked, because the
+/// result can depend on the values in the state. A failure must be found now, while the log still
+/// has the commands.
 fn verify_round_trip<A: App>(bytes: &[u8]) -> Result<(), ApplyError> {
     // Only the lengths are comparable, because a decoded `HashMap` has a different order.
     let (saved_len, restored_len) = (bytes.len(), round_trip::<A>(bytes)?.len());

@@ -16,8 +16,9 @@ impl<A: App> AppHandle<A> {
     /// that lacks a command acknowledged before the wait started. The wait continues across
     /// elections and snapshot installation.
     ///
-    /// The wait has no timeout, but fails if this member cannot follow the log. To detect that, a
-    /// member with waiting calls performs one linearizable read per election timeout.
+    /// The wait has no timeout, but fails if this member cannot keep up with the committed log. To
+    /// detect that, a member with waiting calls performs one linearizable read per election
+    /// timeout.
     ///
     /// Keep `f` short, because no command is applied while it runs. To serve thousands of watchers,
     /// use one `wait_for` and fan out the result.
@@ -90,7 +91,7 @@ impl<A: App> AppHandle<A> {
                 return status.error.unwrap_or_else(shut_down);
             }
             // A new leader may not yet have applied its predecessor's commands.
-            match self.raw.confirm_following().await {
+            match self.raw.confirm_up_to_date().await {
                 Ok(_) => {}
                 Err(Rejection::Timeout(_)) => continue,
                 // The error is final, but the status may not show its cause yet.

@@ -6,8 +6,8 @@
 //! have been applied before.
 //!
 //! The table evicts an ID when it is full. Two *time limits* take effect at the log entry that
-//! records protocol version [`TIME_LIMITS_VERSION`]. Older binaries do not have them, so they must
-//! not apply to earlier entries, even during a replay.
+//! records protocol version [`TIME_LIMITS_VERSION`]. Older binaries do not enforce these limits, so
+//! the limits must not apply to earlier entries, even during a replay.
 //!
 //! - The leader appends an entry that evicts an ID once it is [`RETENTION`] older than both the
 //!   group time and the leader's wall clock.
@@ -200,8 +200,8 @@ impl DedupTable {
 
     /// Stores the reply to a request, within the size limits.
     ///
-    /// Future IDs may use a quarter of the space. Their replies therefore never have to be evicted,
-    /// which would prevent the replies of all smaller IDs from being stored.
+    /// Future IDs may use a quarter of the space. Their replies therefore never have to be evicted.
+    /// Evicting one would prevent the replies of all smaller IDs from being stored.
     pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_evicted = self.last_evicted_reply.is_some_and(|last| id <= last);
         let future_bytes = if self.is_future(id) { reply.len() } else { 0 };

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Integers are big-endian. Format 1 is written until the log records protocol version 3, so that
-//! older members can load the snapshot. Afterwards they must not load it, and they reject format 2.
+//! older members can load the snapshot. From then on, older members must not load the snapshot, so
+//! it is written in format 2, which they reject.
 
 use jraft_spi::message::SupportedVersions;
 

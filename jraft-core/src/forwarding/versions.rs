@@ -16,8 +16,8 @@ use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
 /// clock that the members share through the log).
 ///
-/// The dedup table cannot evict such an ID before its time has come, so this limits how long a
-/// client with a wrong clock can occupy a part of the table.
+/// The dedup table cannot evict such an ID until the group time approaches its timestamp, so this
+/// limits how long a client with a wrong clock can occupy a part of the table.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
 /// What a member must support to apply a command.

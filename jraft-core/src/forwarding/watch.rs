@@ -1,9 +1,10 @@
 //! Watches: waits for a condition on the state machine of one member.
 //!
 //! A watch starts with a read barrier, so it never sees a state that is older than its start. It
-//! has no deadline, and must fail instead when its member cannot follow the log. The member's
-//! status does not show that reliably: a lagging member still receives heartbeats, and an isolated
-//! learner keeps its leader. The member therefore repeats the read barrier while it has watches.
+//! has no deadline. To avoid waiting forever, it fails when its member can no longer keep up with
+//! the committed log. The member's status does not show that reliably: a lagging member still
+//! receives heartbeats, and an isolated learner keeps its leader. The member therefore repeats the
+//! read barrier while it has watches.
 
 use std::time::Duration;
 
@@ -21,21 +22,21 @@ impl RawHandle {
         mut check: impl FnMut() -> Result<Option<T>, Status> + Send + 'static,
     ) -> Result<T, Rejection> {
         let shared = self.node().inner();
-        let mut index = self.confirm_following().await?;
+        let mut index = self.confirm_up_to_date().await?;
         // The index is applied, but the FSM worker may be blocked in another call.
         let mut limit = shared.read_limit();
         loop {
             let node = self.node().clone();
             let query = move || Ok((check()?, check, node.applied()));
             let wait = shared.query_when_applied(index, limit, query);
-            if wait.needs_monitor && matches!(limit, Limit::WhileFollowing) {
+            if wait.needs_monitor && matches!(limit, Limit::WhileUpToDate) {
                 shared.env.spawn_on_loop("watch monitor", self.clone().monitor_watches());
             }
             let (value, returned_check, applied) = wait.result().await?;
             if let Some(value) = value {
                 return Ok(value);
             }
-            (check, index, limit) = (returned_check, applied.next(), Limit::WhileFollowing);
+            (check, index, limit) = (returned_check, applied.next(), Limit::WhileUpToDate);
         }
     }
 
@@ -53,16 +54,16 @@ impl RawHandle {
     }
 
     /// Repeats the read barrier once per election timeout, and fails all watches if it fails. One
-    /// task serves all watches of a member, so the number of reads does not depend on their number.
+    /// task serves all watches of a member, so more watches do not cause more reads.
     async fn monitor_watches(self) {
         let shared = self.node().inner();
         let interval = Duration::from_millis(shared.options.election_timeout_ms);
         loop {
             shared.env.sleep(interval).await;
-            if !shared.fsm.waiters.keeps_monitor(Monitor::Following) {
+            if shared.fsm.waiters.stop_monitor_if_idle(Monitor::Watches) {
                 return;
             }
-            if let Err(error) = self.confirm_following().await {
+            if let Err(error) = self.confirm_up_to_date().await {
                 shared.fsm.waiters.fail_watches(error.status());
             }
         }
@@ -70,7 +71,7 @@ impl RawHandle {
 
     /// Runs a [read barrier](Self::read_barrier). Every error that was retried until the timeout is
     /// returned as [`Rejection::Timeout`], so that a caller can distinguish it from final errors.
-    pub(crate) async fn confirm_following(&self) -> Result<LogIndex, Rejection> {
+    pub(crate) async fn confirm_up_to_date(&self) -> Result<LogIndex, Rejection> {
         self.read_barrier().await.map_err(|error| {
             super::read::final_error(self.node(), &error).unwrap_or_else(|| {
                 let message = format!("{} cannot follow the log: {error}", self.node().id());

@@ -86,7 +86,7 @@ impl<'a> Entries<'a> {
         if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
     }
 
-    /// Fails if the state machine has left entries that it could have taken.
+    /// Fails if the state machine returned without consuming all available entries.
     pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
         if self.entries.is_empty() || (self.is_past_shutdown_deadline)() {
             return Ok(());

@@ -42,7 +42,7 @@ impl NodeImpl {
                 env.sleep(interval).await;
                 let Some(node) = node.upgrade() else { return };
                 node.fsm.waiters.expire(env.clock.now(), node.view.applied());
-                if !node.fsm.waiters.keeps_monitor(Monitor::Deadlines) {
+                if node.fsm.waiters.stop_monitor_if_idle(Monitor::Deadlines) {
                     return;
                 }
             }

@@ -236,7 +236,7 @@ impl NodeImpl {
         self.await_shutdown_step("the state machine", async { drop(receiver.await) }).await;
         sim_point!("state machine stopped");
         self.warn_if_unapplied();
-        // The worker has not failed its waiters if it is blocked in the state machine.
+        // A worker that is blocked in the state machine cannot fail its waiters, so do that here.
         self.fsm.waiters.close(&shutdown_status());
         self.fsm.thread.close();
     }

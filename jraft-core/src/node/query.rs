@@ -47,7 +47,8 @@ pub(crate) struct PendingQuery<'a, T> {
     node: &'a NodeImpl,
     id: WaiterId,
     receiver: oneshot::Receiver<Result<T, Status>>,
-    /// See [`Inserted::needs_monitor`]. The monitor of deadlines has already been spawned.
+    /// Whether the caller must spawn the watch monitor. Ignore this for [`Limit::Deadline`], whose
+    /// monitor is spawned by `when_applied`.
     pub(crate) needs_monitor: bool,
 }
 

@@ -27,8 +27,9 @@ pub(super) async fn recover_meta(
 ) -> Result<RaftMeta, StorageError> {
     let stored = Stored { meta: opened.meta.as_ref(), log: &opened.recovered, snapshot };
     let Some(loss) = stored.data_loss() else { return Ok(opened.meta.clone().unwrap_or_default()) };
-    // The incarnation is not derived from stored state, because a second loss could take that state
-    // back and repeat the number. The time distinguishes restarts that share a seeded generator.
+    // The incarnation is not derived from stored state, because a second loss could revert that
+    // state, and the same number would then be derived again. The time distinguishes restarts that
+    // share a seeded generator.
     let purpose = format!("incarnation of {id} at {}", env.clock.now().as_nanos());
     let meta = stored.meta_after_loss(&id.peer, &loss, env.rng.stream(&purpose)())?;
     log.record_data_loss(opened.slot, meta.clone()).await?;

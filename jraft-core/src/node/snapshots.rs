@@ -88,7 +88,7 @@ impl NodeDriver {
         let to = to.endpoint().clone();
         let task = async move {
             let result = install_with_retries(&node, &to, (request, &sent), &reader, timeout).await;
-            // A read error that the peer's retries have overcome was transient.
+            // If the peer installed the snapshot despite a read error, that error was transient.
             let is_installed =
                 matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
             if let Some(reason) = files.first_error().filter(|_| !is_installed) {

@@ -20,10 +20,10 @@ use crate::io::Net;
 /// How long to wait for a lookup if there are earlier addresses to fall back on.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The lookups of one connection. Only that connection's task uses it.
+/// Runs the DNS lookups of one connection. Only that connection's task uses the resolver.
 #[derive(Default)]
 pub(super) struct Resolver {
-    /// The result of the last successful lookup, by either connection to the endpoint.
+    /// The result of the last successful lookup. An endpoint has two connections, which share it.
     last_addresses: Arc<Mutex<Vec<SocketAddr>>>,
     lookup: Mutex<Option<BoxFuture<'static, io::Result<Vec<SocketAddr>>>>>,
 }

@@ -13,8 +13,8 @@ struct CorruptSnapshot {
     reason: String,
 }
 
-/// Returns the newest intact snapshot, if any. The node determines whether its log makes up for
-/// the corrupt ones.
+/// Returns the newest intact snapshot, if any. If newer snapshots are corrupt, the node checks
+/// whether its log still has the entries that they covered.
 pub(super) fn find_newest_intact(
     root: &SnapshotRoot,
     log: &Logger,
@@ -22,8 +22,8 @@ pub(super) fn find_newest_intact(
     let mut corrupt_snapshots = Vec::new();
     for index in root.indexes_newest_first(PUBLISHED_PREFIX)? {
         let load = || FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index);
-        // A read error counts as corruption. Try twice, so that a transient error does not cost
-        // the node its snapshot and its vote.
+        // A read error counts as corruption. Try twice, so that a transient error does not discard
+        // the snapshot and exclude the node from voting.
         match load().or_else(|_| load()) {
             Ok(snapshot) => {
                 quarantine(root, &corrupt_snapshots, log)?;

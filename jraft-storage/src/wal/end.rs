@@ -4,8 +4,8 @@
 //! durable before it became unreadable. `END` is a separate file, so it survives such damage. It
 //! only ever names a position that is already durable, so a crash cannot leave it ahead of the log.
 //!
-//! The file has two *slots*, which are written in turn. The valid slot with the higher sequence
-//! number counts. `FORMAT.md` specifies the bytes.
+//! The file has two *slots*, which are written in turn. Recovery uses the valid slot with the
+//! higher sequence number. `FORMAT.md` specifies the bytes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -53,7 +53,7 @@ pub(super) fn recover(
     let (recorded, end_loss) = match end_state {
         EndState::Valid(record) => (Some(record), None),
         EndState::Corrupt => (None, Some(format!("{path} is corrupt: no valid slot"))),
-        // A new log has no `END` yet, and neither has one that an earlier version wrote.
+        // `END` does not exist yet if the log is new, or was written by an earlier version.
         EndState::Missing => (None, requires_end(&listing)?.then(|| format!("{path} is missing"))),
     };
     let has_end = recorded.is_some();
@@ -86,8 +86,9 @@ pub(super) fn recover(
         let segments = repair.listing.segments.len();
         info!(log, "log recovered"; "segments" => segments, "end" => %kept.end());
     } else if is_corrupt {
-        // Otherwise, after another crash, the new first segment would count as corrupt and replace
-        // the one that was set aside.
+        // The log starts over, so reset the position in `END`. With the old position, recovery
+        // after another crash would consider the new first segment corrupt, and overwrite the
+        // segment that was set aside.
         end.store(EndRecord { durable: Position::default(), data_loss: end.data_loss() })?;
     }
     let Listing { segments, spares, .. } = repair.listing;
@@ -256,7 +257,7 @@ impl Repair<'_> {
             offset += bytes.len() as u64;
         }
         self.sync_dir()?;
-        // `END` is durable now, so from now on its absence is a loss.
+        // `END` is durable now, so mark the segment: from now on, a missing `END` is a data loss.
         if !segment.has_end_marker()? {
             file.write_at(SEGMENT_HEADER_BYTES as u64, &END_MAGIC)
                 .context("write", &segment.path)?;

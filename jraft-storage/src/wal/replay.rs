@@ -50,7 +50,8 @@ impl Replay {
         !self.groups.is_empty()
     }
 
-    /// If live entries precede the replayed records, returns the index after the last of them.
+    /// Returns the index of the first replayed entry if there is a gap before it, that is, if
+    /// earlier entries were neither replayed nor compacted.
     pub(super) fn first_after_gap(&self) -> Option<u64> {
         let indexes = self.groups.values().map(|group| &group.index);
         let with_gap = indexes.filter(|index| index.first() < index.first_index_on_disk());

@@ -3,9 +3,9 @@
 //!
 //! A *stretch* is a sequence of batches whose checksums form an unbroken chain. An intact log is
 //! one stretch. After corruption, replay resumes at the next valid batch as a new stretch, which
-//! knows only the entries that were appended in it. A stretch is *usable* if a snapshot covers all
-//! live entries that precede it. Recovery keeps the last usable stretch, and has lost nothing if
-//! that stretch reaches the end of the log.
+//! knows only the entries that were appended in it. A stretch is *usable* if every earlier entry
+//! has been compacted or is covered by a snapshot. Recovery keeps the last usable stretch, and has
+//! lost nothing if that stretch reaches the end of the log.
 
 use std::sync::Arc;
 
@@ -67,8 +67,9 @@ pub(super) fn verify(
     let mut first_corruption = None;
     while let Some(corruption) = stretch.corruption_at_end(listing, recorded_end, durable)? {
         let next = stretch.replay_next(listing)?;
-        // This stretch may be a state from before the snapshot was installed. It must contain the
-        // snapshot's last entry, so that the node can check that the two agree.
+        // This stretch may predate an installed snapshot and conflict with it. If earlier entries
+        // are missing, keep the stretch only if it starts at or before the snapshot's last index,
+        // so that the node can compare the terms at that index.
         if stretch.replay.has_groups() && stretch.replay.first_after_gap() <= Some(snapshot_index) {
             verdict.kept = Some(stretch);
             verdict.data_loss = Some(corruption.clone());
@@ -212,24 +213,25 @@ impl Stretch {
         let size = self.segment.size()?;
         // A crash cannot truncate a segment, so a truncation counts as corruption even if it may
         // have removed only batches that are newer than `durable`.
-        let is_cut_off = size < self.segment.header.file_size
+        let is_truncated = size < self.segment.header.file_size
             && (reason != NO_BATCH || size < end.offset + BATCH_HEADER_BYTES as u64);
-        let is_next_intact = self.has_broken_link
+        let next_has_valid_first_batch = self.has_broken_link
             && self.later_segments(listing).first().is_some_and(|s| s.sequence() == next);
-        // `END` reaches a segment before any write in it is acknowledged. Without `END`, an
-        // unreadable segment may have held anything.
+        // `END` is updated to point into a new segment before any write to that segment is
+        // acknowledged. Without `END`, an unreadable segment may have held anything.
         let is_next_needed = durable.segment >= next
             || recorded_end == Position::default() && listing.unreadable.contains_key(&next);
-        let problem = if is_cut_off {
+        let problem = if is_truncated {
             format!("the file is truncated to {size} bytes")
-        } else if is_next_needed && !is_next_intact && reason == NO_BATCH {
+        } else if is_next_needed && !next_has_valid_first_batch && reason == NO_BATCH {
             return Ok(Some(describe_segment(listing, next)));
         } else if end < durable {
             format!("{reason}, but the log was durable up to {durable}")
         } else if self.has_broken_link || is_next_needed {
             format!("{reason}, and the next segment does not continue this one")
         } else if end.offset == DATA_START && end.segment != 1 {
-            // Older segments are removed only once this segment has a durable record.
+            // This segment cannot be empty: its predecessors are gone, and they are removed only
+            // after it has a durable record.
             format!("{reason} in the oldest segment")
         } else {
             return Ok(None);

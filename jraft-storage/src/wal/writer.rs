@@ -35,7 +35,7 @@ pub(super) struct Writer {
     /// Everything before this position has been fsynced.
     durable: Position,
     end_file: Arc<EndFile>,
-    /// The newest segment that `end_file` is known to have reached on disk.
+    /// The newest segment that is known to be durably recorded in `end_file`.
     segment_in_end_file: u64,
     /// The end position and the last checksum of the previous segment. Both are stored in the link
     /// record at the start of the active segment.
@@ -106,7 +106,7 @@ impl Writer {
     }
 
     /// Prepares a recovered group for writing. `first` is its first readable entry. If recovery has
-    /// skipped corrupt entries before it, they are removed durably.
+    /// skipped corrupt entries before `first`, they are removed durably.
     pub(super) fn resume_group(
         &mut self,
         group_number: u32,
@@ -121,7 +121,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Durably removes the data loss from `END`.
+    /// Durably removes the record of a data loss from `END`.
     pub(super) fn clear_data_loss(&mut self) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
             this.end_file.store(EndRecord { durable: this.durable, data_loss: None })
@@ -294,8 +294,8 @@ impl Writer {
             self.durable = self.written;
             self.end_file.advance(self.durable);
         }
-        // Nothing in a segment is acknowledged before `END` has reached it, so that the loss of a
-        // whole segment is always detected.
+        // No write to a segment is acknowledged until `END` points into that segment, so that the
+        // loss of a whole segment is always detected.
         if self.segment_in_end_file < self.durable.segment
             && self.end_file.write_slot_unless_full()?
         {

@@ -24,16 +24,16 @@ pub(crate) enum Limit {
     None,
     /// Until this time.
     Deadline(MonoTime, TimeoutError),
-    /// As long as the node follows the log.
+    /// As long as the node keeps up with the committed log.
     #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
-    WhileFollowing,
+    WhileUpToDate,
 }
 
 /// The tasks that enforce the limits. Each runs only while it has waiters.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Monitor {
     Deadlines,
-    Following,
+    Watches,
 }
 
 impl Limit {
@@ -41,7 +41,7 @@ impl Limit {
         match self {
             Self::None => None,
             Self::Deadline(..) => Some(Monitor::Deadlines),
-            Self::WhileFollowing => Some(Monitor::Following),
+            Self::WhileUpToDate => Some(Monitor::Watches),
         }
     }
 }
@@ -115,12 +115,13 @@ impl Waiters {
         reached.map(|(_, (_, callback))| callback).collect()
     }
 
-    /// Returns whether `monitor` has any waiters. If not, the monitor must exit.
-    pub(crate) fn keeps_monitor(&self, monitor: Monitor) -> bool {
+    /// Marks `monitor` as stopped if it has no waiters. Returns `true` in that case, and the
+    /// monitor's task must then exit.
+    pub(crate) fn stop_monitor_if_idle(&self, monitor: Monitor) -> bool {
         let mut state = self.0.lock();
         let is_needed = state.waiters.values().any(|(limit, _)| limit.monitor() == Some(monitor));
         state.has_monitor[monitor as usize] = is_needed;
-        is_needed
+        !is_needed
     }
 
     /// Fails the waiters whose deadline has passed.
@@ -133,10 +134,10 @@ impl Waiters {
         }
     }
 
-    /// Fails the waiters whose limit is [`Limit::WhileFollowing`].
+    /// Fails the waiters whose limit is [`Limit::WhileUpToDate`].
     #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
     pub(crate) fn fail_watches(&self, error: &Status) {
-        for (_, (_, callback)) in self.take_if(|limit| matches!(limit, Limit::WhileFollowing)) {
+        for (_, (_, callback)) in self.take_if(|limit| matches!(limit, Limit::WhileUpToDate)) {
             fail(callback, error.clone());
         }
     }

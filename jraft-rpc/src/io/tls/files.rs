@@ -121,7 +121,7 @@ impl TlsFiles {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read or parsed, the private key does not match the certificate, or a new
-    /// certificate could not serve a local member.
+    /// certificate would be rejected by the peers of a local member.
     #[error("{}: {reason}", path.display())]
     File {
         /// The path of the file.

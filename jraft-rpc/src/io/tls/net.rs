@@ -56,8 +56,9 @@ impl TlsNet {
     ///
     /// # Errors
     /// Returns [`TlsError::File`], [`TlsError::InvalidCertificate`], [`TlsError::InvalidName`] or
-    /// [`TlsError::InvalidServerName`] if `files` is invalid, or if its certificate could not serve
-    /// a [registered host](Self::register_host). The old configuration stays in use.
+    /// [`TlsError::InvalidServerName`] if `files` is invalid, or if peers would reject its
+    /// certificate for a [registered host](Self::register_host). The old configuration stays in
+    /// use.
     pub fn change(&self, files: TlsFiles) -> Result<(), TlsError> {
         self.shared.change(files)
     }

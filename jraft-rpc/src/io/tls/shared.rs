@@ -124,8 +124,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Loads `files`, and checks that the new certificate can serve the local members. A problem
-    /// that the current certificate also has is tolerated, because it must not block a renewal.
+    /// Loads `files`, and checks that the peers of the local members would accept the new
+    /// certificate. A problem that the current certificate also has is tolerated, because it must
+    /// not block a renewal.
     fn load_replacement(&self, files: TlsFiles) -> Result<Arc<ActiveConfig>, TlsError> {
         let (old, new) = (self.active_config(), ActiveConfig::load(files, &self.env)?);
         let hosts = self.hosts.lock().clone();

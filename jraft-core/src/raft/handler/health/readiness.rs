@@ -2,7 +2,8 @@
 //! use this definition.
 //!
 //! A member is healthy if the group could rely on it at once: to persist new entries, to vote, and
-//! to serve as the leader. A response to a heartbeat proves none of this. Two sides contribute:
+//! to serve as the leader. A response to a heartbeat proves none of this. Both the leader and the
+//! member run checks:
 //!
 //! - The leader checks that the member responds, counts toward the quorum and keeps up with the log
 //!   (`Replicator::problem`). It sends the result in each heartbeat.
@@ -11,7 +12,8 @@
 //!
 //! SOFAJRaft sends neither result, so each side also measures the lag on its own.
 //!
-//! A new condition belongs in one of these two functions. All three signals then follow it.
+//! A new condition belongs in one of these two functions. `/readyz`, the failure tolerance and
+//! `jraft-admin status` then all reflect it.
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::AppendEntriesRequest;
@@ -89,7 +91,7 @@ impl NodeState {
             return Some("installing a snapshot from the leader".to_owned());
         }
         let (position, target) = (self.position(applied), self.target(now));
-        // The state machine may have advanced since the last iteration.
+        // The state machine may have advanced since `update_progress` last ran.
         let mut progress = self.health.progress;
         target.inspect(|target| progress.update(position, *target));
         if !progress.is_caught_up(self.timing().election_timeout, now) {
@@ -98,7 +100,7 @@ impl NodeState {
                 None => "has not caught up with the leader's log".to_owned(),
             });
         }
-        (self.leadership.is_none() && self.health.is_unhealthy_for_leader).then(|| {
+        (self.leadership.is_none() && self.health.leader_reports_unhealthy).then(|| {
             "the leader considers this node unhealthy; see `jraft-admin status`".to_owned()
         })
     }
@@ -138,7 +140,7 @@ impl NodeState {
         now: MonoTime,
     ) {
         self.health.leader_commit = Some(Target { index: heartbeat.committed, at: now });
-        self.health.is_unhealthy_for_leader = heartbeat.is_peer_unhealthy;
+        self.health.leader_reports_unhealthy = heartbeat.is_peer_unhealthy;
     }
 
     /// Updates the progress of this node and, on the leader, of its peers.

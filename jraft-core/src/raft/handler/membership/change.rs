@@ -202,7 +202,7 @@ impl NodeState {
     }
 
     /// Returns whether the `added` voters have applied what was committed when the change began.
-    /// Fails if one of them has halted, or if all voters of the new configuration have.
+    /// Fails if one of them has halted, or if all voters of the new configuration have halted.
     ///
     /// A halted leader skips this check. Its group already rejects commands, and must remain able
     /// to replace a lost member.

@@ -17,13 +17,14 @@
 //! A node follows a leader of a child history only if its own log does not go beyond the fork, in
 //! the order that elections use. Its entries then have lower terms than all entries of the child,
 //! so the index and term again identify an entry. If such a node has committed an entry that the
-//! leader lacks, the leader's probes reveal a log divergence (see `reject_mismatched_append`). Any
-//! other node keeps its data, and reports why it has no leader.
+//! leader lacks, the leader's probes reveal a log divergence (see `reject_mismatched_append`). A
+//! node whose log goes beyond the fork rejects the leader, keeps its data, and reports why it has
+//! no leader.
 //!
 //! A node uses the ID in its log even before that entry is committed. No voter can receive a second
-//! ID for the same bootstrap or recovery, because the leader that generates one would need the vote
-//! of the node that has the first. Learners do not vote, so a leader replicates to them only once
-//! the entry with its ID is durable.
+//! ID for the same bootstrap or recovery, because a leader that generates a second ID would need
+//! the vote of the node that has the first ID. Learners do not vote, so a leader replicates to them
+//! only once the entry with its ID is durable.
 //!
 //! # SOFAJRaft
 //!
@@ -75,7 +76,8 @@ impl NodeState {
     }
 
     /// Like [`Self::check_cluster_id`], for a request from a leader. If this node rejects that
-    /// leader's history and has no live leader of its own, it reports the rejection as the cause.
+    /// leader's history and has no live leader of its own, it reports the rejection as the reason
+    /// for having no leader.
     pub(in crate::raft::handler) fn check_leader_cluster_id(
         &mut self,
         (sender, sender_id): (&PeerId, ClusterId),
@@ -100,11 +102,13 @@ impl NodeState {
 
     fn check_sender_history(&self, sender_id: ClusterId) -> Result<(), HistoryMismatch> {
         let leader_id = self.membership.leader_cluster_id;
-        // The log of a new member passes through the ancestors of its leader's history.
+        // Keep accepting the current leader. While a new member catches up, the latest ID in its
+        // log may be that of any ancestor of the leader's history.
         if leader_id.current != 0 && leader_id.current == sender_id.current {
             return Ok(());
         }
-        // The log does not show yet which history it will have after the install.
+        // A snapshot that is being installed belongs to the last leader's history, which the ID in
+        // the log does not reflect yet.
         let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
         if is_installing && leader_id.conflicts_with(sender_id) {
             return Err(HistoryMismatch::Unrelated);
@@ -134,7 +138,8 @@ impl NodeState {
             return logged;
         }
         // If the forced configuration has ended without a new ID, the entry that ended it came from
-        // a SOFAJRaft leader. A data loss also ends it, but leaves the history unchanged.
+        // a SOFAJRaft leader. A data loss also ends a forced configuration, but leaves the history
+        // unchanged.
         let is_stripped = !self.has_forced_conf() && !self.membership.lost_data;
         if stored.current == 0 && is_stripped { ClusterId::UNKNOWN } else { stored }
     }
@@ -189,9 +194,9 @@ impl NodeState {
 
     /// Returns the term of the next election.
     ///
-    /// After a recovery, the term is at least the wall clock time in microseconds. The lost entries
-    /// left no trace from which a higher term than theirs could be derived, and
-    /// `LogId::fencing_token` relies on such a term.
+    /// After a recovery, the term is at least the wall clock time in microseconds.
+    /// `LogId::fencing_token` needs a term that is higher than the terms of the lost entries, and
+    /// no node knows those terms.
     pub(in crate::raft::handler) fn next_term(&self, step: &Step) -> Term {
         let epoch = if self.has_forced_conf() { step.wall_ms.saturating_mul(1000) } else { 0 };
         // Leave room for later terms even if the clock is absurdly wrong.

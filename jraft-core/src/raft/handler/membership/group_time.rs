@@ -14,10 +14,11 @@
 //! **Initialization.** If no voter has an estimate, no monotonic clock has measured the time since
 //! the last entry. This happens at bootstrap, and after a quorum has restarted at once. The leader
 //! then takes the time that a quorum of wall clocks has reached, or the time in the log if that is
-//! higher. A member is not ready until it has an estimate, so a rolling restart never gets here.
+//! higher. A rolling restart that waits for readiness never causes an initialization, because a
+//! member is not ready until it has an estimate.
 //!
-//! **Correction.** While a quorum of wall clocks is ahead of the group time, the leader runs it
-//! 0.5% faster. While a quorum is behind, it runs it 0.5% slower.
+//! **Correction.** While a quorum of wall clocks is ahead of the group time, the group time
+//! advances 0.5% faster. While a quorum is behind, it advances 0.5% slower.
 
 use jraft_spi::Term;
 use jraft_spi::env::MonoTime;
@@ -118,8 +119,8 @@ impl NodeState {
     fn initial_clock(&self, wall_clocks: &WallClocks, now: MonoTime) -> Option<GroupClock> {
         let state = &self.membership.time;
         let log_time = state.log_time?;
-        // Wait briefly for the remaining voters. One of them may have an estimate. Also, a single
-        // slow wall clock decides the result if only a bare quorum has reported.
+        // Wait briefly for the remaining voters. One of them may have an estimate, and without
+        // their reports a single wall clock that is behind could decide the result.
         let has_waited = now.since(state.elected_at) >= self.timing().election_timeout / 2;
         let mut clock = self.clock_from_estimates(now).or_else(|| {
             let offset = wall_clocks.reached_by_quorum().unwrap_or(state.wall_offset);
@@ -153,7 +154,7 @@ impl NodeState {
         }
     }
 
-    /// Returns why this member is not ready as far as the group time is concerned, if it is not.
+    /// Returns a readiness problem if this member is still waiting for the group time.
     pub(in crate::raft) fn group_time_problem(&self) -> Option<String> {
         let state = &self.membership.time;
         (self.setup.has_group_time && state.clock.is_none() && !state.leader_omits_time)

@@ -1,4 +1,4 @@
-//! The side of a node that has lost data. The leader's side is in `data_loss`.
+//! How a node behaves after it has lost data. `data_loss` describes what the leader does.
 //!
 //! Each data directory has a random ID, its *incarnation*. The configuration stores the incarnation
 //! of each voter. A node can lose part of its data and keep its directory: a file is corrupt or
@@ -9,8 +9,8 @@
 //! because the candidate may lag so far behind that it has no incarnation for the node, or it may
 //! be a SOFAJRaft node. With `lost_data`, the node therefore neither votes nor campaigns until its
 //! own log has a configuration with the new incarnation. A leader appended that entry after the
-//! loss, so the node has again every entry that was committed with its earlier acknowledgements.
-//! The flag is cleared when the entry is committed and can no longer be truncated.
+//! loss, so by then the node has regained every committed entry that it acknowledged before the
+//! loss. The flag is cleared when the entry is committed and can no longer be truncated.
 //!
 //! The exception is an election that needs the votes of all voters, as after `reset_peers`. The
 //! most up-to-date log wins such an election, whichever members have lost data.

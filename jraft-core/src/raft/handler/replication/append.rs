@@ -94,9 +94,10 @@ impl NodeState {
 
     /// Rejects a request whose `prev` entry is not in the log.
     ///
-    /// Compacted entries match any entry, which is true only within one history. A leader of
-    /// another history is therefore directed to probe at the commit index next. If the logs differ
-    /// there too, they have diverged, and the leader never gets to probe a compacted entry.
+    /// A compacted entry is assumed to match the leader's entry, but that assumption holds only
+    /// within one history. A leader of another history is therefore directed to probe at the commit
+    /// index next. If the logs differ there too, the divergence is detected before the leader
+    /// probes a compacted entry.
     fn reject_mismatched_append(
         &mut self,
         request: &AppendEntriesRequest,

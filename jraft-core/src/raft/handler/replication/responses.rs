@@ -104,7 +104,7 @@ impl Leadership {
     }
 
     /// Stores the progress of the peer's state machine. Only a heartbeat response can report a
-    /// halt, so other responses count only until the peer has reported any progress.
+    /// halt, so other responses are used only while the progress is still unknown.
     fn record_apply_progress(&mut self, sent: &SentRequest, response: &AppendEntriesResponse) {
         let Some(replicator) = self.replicators.get_mut(&sent.peer) else { return };
         let is_heartbeat = matches!(sent.kind, RequestKind::Heartbeat { .. });

@@ -133,8 +133,8 @@ impl NodeState {
         }
     }
 
-    /// Appends a no-op entry if the log ends with a corrupt snapshot. A snapshot must be newer than
-    /// the previous one, so an idle group could not replace it otherwise.
+    /// Appends a no-op entry if the latest snapshot is corrupt and no entry follows it. A snapshot
+    /// must be newer than the previous one, so an idle group could not replace it otherwise.
     pub(in crate::raft::handler) fn append_entry_after_corrupt_snapshot(
         &mut self,
         step: &mut Step,

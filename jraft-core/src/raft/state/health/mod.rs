@@ -36,5 +36,5 @@ pub(in crate::raft) struct HealthState {
     /// The commit index in the last heartbeat from a leader.
     pub(in crate::raft) leader_commit: Option<Target>,
     /// Whether that heartbeat reported this node as unhealthy.
-    pub(in crate::raft) is_unhealthy_for_leader: bool,
+    pub(in crate::raft) leader_reports_unhealthy: bool,
 }

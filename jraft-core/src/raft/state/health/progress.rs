@@ -1,7 +1,8 @@
 //! Measures how far a member is behind the leader, in time rather than in entries.
 //!
-//! A number of entries says little: a healthy member of a busy group is always thousands of entries
-//! behind, while a member of an idle group that lacks one entry may be unable to store any.
+//! The number of missing entries is a poor measure: a healthy member of a busy group is always
+//! thousands of entries behind, while a member of an idle group that lacks one entry may be unable
+//! to store any.
 
 use std::time::Duration;
 

@@ -20,7 +20,8 @@ const MAX_DIVERGENCE_RATE: i64 = SLEW_RATE + 2;
 const MAX_SLEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The leader does not correct smaller differences, which may be measurement errors.
 const SLEW_THRESHOLD: i64 = 100_000;
-/// A time that is further behind a follower's estimate than this was probably delayed in transit.
+/// If the time in a request is more than this far behind the follower's estimate, the request was
+/// probably delayed in transit.
 const MAX_JITTER: i64 = 50_000;
 /// If the leader's times stay behind a follower's estimate for this long, the estimate is wrong.
 const MAX_DISAGREEMENT: Duration = Duration::from_secs(2);
@@ -46,7 +47,7 @@ pub(crate) struct GroupTimeState {
 /// The group time, as one member tracks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupClock {
-    /// The term of the leader whose clock this is, or follows.
+    /// The term of the leader from which the time originates. That leader may be this node.
     term: Term,
     offset: i64,
     /// When the clock was last set or corrected.
@@ -69,8 +70,8 @@ impl GroupClock {
         time_at(self.offset, now)
     }
 
-    /// Returns a time that the leader's clock has certainly reached, however it was corrected since
-    /// this clock was set.
+    /// Returns a time that the leader's clock has certainly reached, even if the leader has slowed
+    /// its clock since this one was set.
     pub(crate) fn lower_bound(&self, now: MonoTime) -> TimeEstimate {
         let error = per_thousand(now.since(self.synced_at), MAX_DIVERGENCE_RATE);
         TimeEstimate { term: self.term, micros: time_at(self.offset - error, now) }

@@ -4,8 +4,8 @@
 
 use jraft_spi::{ClusterId, LogId, LogIndex};
 
-/// The reason why a node rejects the requests of another one. The message follows the name of the
-/// rejecting node.
+/// The reason why a node rejects the requests of another one. Each error text is printed after the
+/// name of the rejecting node, which is the subject of the sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HistoryMismatch {
     /// The sender's history forked from this node's history after this index.
@@ -37,7 +37,8 @@ pub(in crate::raft) fn check_history(
         return Ok(());
     }
     if sender.parent == own.latest() {
-        // A candidate without an ID has no final fork yet. The vote compares the two logs.
+        // A recovered candidate has no new cluster ID yet, and its fork point can still change.
+        // Accept the request: the up-to-date check of RequestVote compares the logs.
         let is_before_fork =
             sender.current == 0 || (last <= sender.fork && committed <= sender.fork.index);
         return match is_before_fork {
@@ -49,11 +50,12 @@ pub(in crate::raft) fn check_history(
     Err(if has_forked { HistoryMismatch::Forked } else { HistoryMismatch::Unrelated })
 }
 
-/// Returns whether `logged`, an ID from a node's log, replaces the ID in the node's metadata. It
-/// does not if it is unknown, or if it belongs to an ancestor of the stored history.
+/// Returns whether `logged`, an ID from a node's log, replaces the ID in the node's metadata.
+/// Returns `false` if `logged` is unknown or belongs to an ancestor of `stored`.
 pub(in crate::raft) fn supersedes(logged: ClusterId, stored: ClusterId) -> bool {
-    // Until a leader generates the ID, the stored fork is only this node's last entry. The real
-    // fork is lower if this node has since lost entries.
+    // Until a leader generates the new cluster ID, `stored.fork` is provisional: it is this node's
+    // last entry at the time of the recovery. The logged fork point can be lower if the node lost
+    // entries after that.
     let is_result_of_recovery = stored.current == 0 && logged.parent == stored.parent;
     logged.current != 0
         && logged.current != stored.parent

@@ -122,7 +122,8 @@ impl PeerReports {
     pub(crate) fn time_estimates(&self, now: MonoTime) -> impl Iterator<Item = TimeEstimate> {
         self.0.values().filter_map(move |entry| {
             let TimeEstimate { term, micros } = entry.report.group_time?;
-            // Counting from the arrival of the report keeps the estimate a lower bound.
+            // Add only the time since the report arrived, so that the estimate remains a lower
+            // bound.
             Some(GroupClock::new(term, micros, entry.receipt?.at).lower_bound(now))
         })
     }
