@@ -258,6 +258,8 @@ fn status_fails_for_old_disk_after_restore() {
     block_on(member.handle().propose(1)).unwrap();
     let index = block_on(leader.node().snapshot()).unwrap().index;
     block_on(member.handle().propose(1)).unwrap();
+    // The leader's response can arrive before the entry does.
+    block_on(member.handle().read(|_| ())).unwrap();
     block_on(member.node().snapshot()).unwrap();
     block_on(member.shutdown());
     block_on(leader.shutdown());
