@@ -37,6 +37,10 @@ use axum::{Router, routing};
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, ProposeError, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::SetOnce;
+
+/// Set when the process is asked to exit.
+static SHUTDOWN: SetOnce<()> = SetOnce::const_new();
 
 #[derive(Default, Serialize, Deserialize)]
 struct Locks {
@@ -141,8 +145,11 @@ async fn release(locks: LocksHandle, Path((name, owner)): Path<(String, String)>
 
 async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Response {
     let is_free = move |locks: &Locks| (!locks.held.contains_key(&name)).then_some(());
-    locks.wait_for(is_free).await.map_err(http_error)?;
-    Ok("free\n".to_owned())
+    tokio::select! {
+        result = locks.wait_for(is_free) => result.map(|()| "free\n".to_owned()).map_err(http_error),
+        // A waiting client would delay the shutdown. It can retry on another member.
+        _ = SHUTDOWN.wait() => Err((StatusCode::SERVICE_UNAVAILABLE, "shutting down\n".to_owned())),
+    }
 }
 
 /// A rolling restart waits for this before it stops the next member.
@@ -168,9 +175,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let listener = tokio::net::TcpListener::bind(&http).await?;
     println!("listening on http://{http}");
     let mut terminate = signal(SignalKind::terminate())?; // from systemd, Docker or Kubernetes
-    let (stop_server, server_stop) = tokio::sync::oneshot::channel::<()>();
     let server = axum::serve(listener, routes).with_graceful_shutdown(async {
-        server_stop.await.ok();
+        SHUTDOWN.wait().await;
     });
     let server = tokio::spawn(server.into_future());
     tokio::select! {
@@ -178,12 +184,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ = tokio::signal::ctrl_c() => {}
         _ = terminate.recv() => {}
     }
-    // Stop the node first: a leader transfers leadership, and clients that wait for a lock get 503
-    // and can retry on another member. Otherwise they would keep the HTTP server running.
-    service.shutdown().await;
-    drop(stop_server);
-    // Let the last responses be sent, but do not wait for a client that has stalled.
+    // Finish the requests in progress while the node still runs, but do not wait for a client that
+    // has stalled.
+    SHUTDOWN.set(())?;
     tokio::time::timeout(Duration::from_secs(5), server).await.ok();
+    service.shutdown().await; // a leader transfers leadership
     Ok(())
 }
 
