@@ -41,7 +41,7 @@ pub(super) fn add_file_corruptions(plan: &mut Plan) {
 
 /// Returns whether `event` would make the simulator skip a corruption of `node` within `period`,
 /// because the node would be running or might not have recorded the end of its log.
-fn prevents_corruption(event: &Event, node: usize, period: Range<u64>) -> bool {
+pub(super) fn prevents_corruption(event: &Event, node: usize, period: Range<u64>) -> bool {
     let affects_node =
         event.action.nodes().contains(&node) || matches!(event.action, Action::Blackout(_));
     match event.action {

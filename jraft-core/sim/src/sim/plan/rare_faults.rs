@@ -5,7 +5,7 @@
 //! (see `rng.rs`). Probabilities passed to `chance` are per mille, and event times are in
 //! microseconds.
 
-use super::corruption::add_file_corruptions;
+use super::corruption::{add_file_corruptions, prevents_corruption};
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
@@ -130,11 +130,13 @@ fn add_corruption(plan: &mut Plan) {
         .choose(if plan.snapshots { &DATA_DIR_PARTS[..] } else { &DATA_DIR_PARTS[..2] })
         .to_owned();
     let (at, node) = (rng.within(1_000_000, plan.fault_ms * 1000), rng.index(plan.nodes));
-    let fault = if rng.chance(700) {
+    let fault = if rng.chance(500) {
         Action::FlipBit(node, part, rng.below(1 << 30))
     } else {
         Action::DeletePart(node, part)
     };
+    // Also remove the faults of the preceding second, so that the node is likely to be running.
+    plan.events.retain(|event| !prevents_corruption(event, node, at - 1_000_000..at + 600_000));
     let actions = [(0, Action::Stop(node)), (400_000, fault), (600_000, Action::Boot(node))];
     plan.events.extend(actions.map(|(offset, action)| Event { at: at + offset, action }));
     plan.events.sort_by_key(|event| event.at);
