@@ -50,9 +50,11 @@ impl World {
             let change =
                 ConfigurationChange::set_all(Configuration::new(conf.peers().to_vec(), learners));
             let (target, is_confirmed) = (conf.clone(), Arc::clone(is_confirmed));
+            let in_flight = Arc::clone(&self.membership_requests);
             // The node may reject the request, or crash before it responds.
             let task = async move {
                 let members = handle.change_members(change).await;
+                drop(in_flight);
                 if members.is_ok_and(|members| has_same_members(&members, &target)) {
                     is_confirmed.store(true, Ordering::Relaxed);
                 }
@@ -179,7 +181,11 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
         world.history.set_clients_paused(world.executor.now() >= pause_at);
         if world.executor.now() >= requested_at + RETRY_NANOS {
             requested_at = world.executor.now();
-            world.request_conf(conf, &is_confirmed);
+            // Concurrent requests execute in any order, so an earlier one that is still in flight
+            // could undo this one after its confirmation.
+            let is_only_request = Arc::strong_count(&world.membership_requests) == 1;
+            let ignored = Arc::default();
+            world.request_conf(conf, if is_only_request { &is_confirmed } else { &ignored });
         }
         let was_confirmed = is_confirmed.load(Ordering::Relaxed);
         restart_down_nodes(world);

@@ -231,7 +231,7 @@ pub struct Plan {
     pub node_overrides: Vec<(usize, String, String)>,
     /// The client workload.
     pub load: Workload,
-    /// The duration of the fault phase in milliseconds.
+    /// The duration of the fault phase in milliseconds. Events at or after its end are ignored.
     pub fault_ms: u64,
     /// Whether to add a phase after the fault phase, in which a quorum of the nodes is healthy
     /// while the other nodes stay faulty. That quorum must commit entries.

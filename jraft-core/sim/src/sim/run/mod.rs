@@ -199,7 +199,8 @@ impl Drop for HookGuard {
 
 /// Runs the first phase: the actions of the plan, under client load.
 fn fault_phase(world: &Arc<World>, plan: &Plan) {
-    for event in &plan.events {
+    // A later event would run during the next phase, and disturb the faults that it sets up.
+    for event in plan.events.iter().filter(|event| event.at < plan.fault_ms * 1000) {
         let (weak_world, action) = (Arc::downgrade(world), event.action.clone());
         world.executor.schedule_after(event.at * NANOS_PER_MICRO, move || {
             if let Some(world) = weak_world.upgrade() {

@@ -102,6 +102,8 @@ pub struct World {
     /// The last node whose disk was wiped, and its incarnation (the random ID of its data
     /// directory) before the wipe.
     pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
+    /// Each membership request holds a clone while it is in flight.
+    pub(crate) membership_requests: Arc<()>,
     /// The last node whose disk was corrupted.
     pub(crate) last_corrupted: Mutex<Option<usize>>,
 }
@@ -217,6 +219,7 @@ impl World {
             dead_services: Mutex::default(),
             has_dead_process: Mutex::new(false),
             last_wiped: Mutex::default(),
+            membership_requests: Arc::default(),
             last_corrupted: Mutex::default(),
         });
         world.install_disk_hooks();
