@@ -99,8 +99,7 @@ impl Cluster {
     /// Asserts that all members count `expected`, and that each is a voter with all its data.
     async fn assert_repaired(&self, expected: i64) {
         for i in [A, B, C] {
-            let is_ready = || self.node(i).report().checks.iter().all(|c| c.problem.is_none());
-            wait_until(is_ready).await;
+            wait_until(|| self.node(i).report().is_ready()).await;
             assert_eq!(self.handle(i).read(|sum| sum.0).await.unwrap(), expected);
             assert!(!self.node(i).report().lost_data);
             assert_eq!(self.node(i).status().conf.to_string(), PEERS.join(","));

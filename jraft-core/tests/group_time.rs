@@ -152,7 +152,7 @@ impl Group {
     }
 
     fn is_ready(&self, i: usize) -> bool {
-        self.handle(i).node().report().checks.iter().all(|check| check.problem.is_none())
+        self.handle(i).node().report().is_ready()
     }
 
     fn leader(&self) -> usize {

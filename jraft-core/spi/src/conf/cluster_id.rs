@@ -41,7 +41,7 @@ impl ClusterId {
     }
 
     /// Parses the output of [`to_wire`](Self::to_wire). Returns [`UNKNOWN`](Self::UNKNOWN) unless
-    /// there are two or four values.
+    /// there are two or four values, and the term is at most [`Term::MAX`].
     pub fn from_wire(numbers: &[u64]) -> Self {
         match *numbers {
             [current, parent] => Self { current, parent, fork: LogId::NONE },
@@ -94,6 +94,13 @@ mod tests {
         let recovered = ClusterId::new(1).child(LogId::NONE);
         assert_eq!(recovered.child(FORK), ClusterId { current: 0, parent: 1, fork: FORK });
         assert_eq!(ClusterId::UNKNOWN.child(FORK), ClusterId::UNKNOWN);
+    }
+
+    #[test]
+    fn fork_term_above_maximum_makes_id_unknown() {
+        let with_term = |term| ClusterId::from_wire(&[2, 1, 7, term]);
+        assert_eq!(with_term(Term::MAX.0).fork, LogId::new(LogIndex(7), Term::MAX));
+        assert_eq!(with_term(Term::MAX.0 + 1), ClusterId::UNKNOWN);
     }
 
     #[test]
