@@ -144,7 +144,7 @@ impl NodeDriver {
         let (now, wall_ms) = (self.node.env.clock.now(), self.node.env.wall_ms());
         let mut step = Step { now, wall_ms, effects: mem::take(&mut self.effects) };
         self.last_step_at = step.now;
-        state.record_wall_clock(step.now, || wall_ms);
+        state.record_wall_clock(&step);
         change(&mut state, &mut step);
         self.effects = step.effects;
         #[cfg(feature = "sim")]
@@ -194,13 +194,11 @@ impl NodeDriver {
 
     /// Fills in the fields of a response that the Raft state does not know.
     fn complete_response(&self, mut response: RaftResponse) -> RaftResponse {
-        match &mut response {
-            RaftResponse::RequestVote(vote) => vote.report.wall_ms = self.node.env.wall_ms(),
-            // This matches the response to a probe, but not the acknowledgement of entries.
-            RaftResponse::AppendEntries(append) if append.last_log_index.is_some() => {
-                append.state_machine = ApplyProgress::Applied(self.node.view.applied());
-            }
-            _ => {}
+        // This matches the response to a probe, but not the acknowledgement of entries.
+        if let RaftResponse::AppendEntries(append) = &mut response
+            && append.last_log_index.is_some()
+        {
+            append.state_machine = ApplyProgress::Applied(self.node.view.applied());
         }
         response
     }
@@ -253,7 +251,6 @@ impl NodeDriver {
                 to.send(result.map_err(|reason| reason.status()));
             }
             Effect::ReplyHeartbeat { to, mut response } => {
-                response.report.wall_ms = self.node.env.wall_ms();
                 response.state_machine = self.apply_progress();
                 to.send(Ok(RaftResponse::AppendEntries(response)));
             }

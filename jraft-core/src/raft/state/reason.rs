@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::message::SupportedVersions;
 use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{
@@ -108,6 +109,15 @@ pub(crate) enum Reason {
     /// Holds a voter whose state machine has halted, and the reason that the voter reported.
     #[error("the new configuration depends on {0}, where {1}")]
     VoterHalted(PeerId, String),
+    #[error(
+        "{peer} runs application version {} and protocol version {}, but the group runs {} and \
+         {}: upgrade {peer} first",
+        versions.app_version,
+        versions.protocol_version,
+        required.app_version,
+        required.protocol_version
+    )]
+    VoterOutdated { peer: PeerId, versions: SupportedVersions, required: SupportedVersions },
     #[error("the change was cancelled")]
     Cancelled,
     #[error("This node was removed.")]
@@ -239,6 +249,7 @@ impl Reason {
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
             | Self::VoterHalted(..)
+            | Self::VoterOutdated { .. }
             | Self::NewVotersLackQuorum { .. } => RaftError::ECATCHUP,
             Self::Cancelled => RaftError::ECANCELED,
             Self::Removed => RaftError::ELEADERREMOVED,

@@ -4,6 +4,7 @@
 use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
+use super::membership::{conf, rejection_status};
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
 use crate::raft::state::effect::TimerKind;
@@ -20,6 +21,34 @@ impl Group {
         group.elect(0);
         group.exchange_reports(0, &[]);
         group
+    }
+
+    /// Creates a forwarding group of nodes 0 to 2, whose leader is node 0. Node 3 is not a member.
+    /// Like an older release, the test nodes do not report the progress of their state machines.
+    fn forwarding_with_versions(versions: [u32; 4]) -> Self {
+        let mut group = Self::with_initial_members(4, &[0, 1, 2]);
+        group.has_group_time = true;
+        (0..4).for_each(|i| group.restart_with_version(i, versions[i]));
+        group.elect(0);
+        group.exchange_reports(0, &[]);
+        group
+    }
+
+    /// Asks node 0 to add node 3 as a voter, and returns why the change is rejected.
+    #[track_caller]
+    fn add_voter_expecting_rejection(&mut self, sofajraft_members: &[usize]) -> String {
+        let response = self.change(0, &ConfigurationChange::add_peers([peer(3)]));
+        self.settle();
+        self.exchange_reports(0, sofajraft_members);
+        assert_eq!(self.state(0).conf().conf, conf(&[0, 1, 2]));
+        rejection_status(response).message().to_owned()
+    }
+
+    #[track_caller]
+    fn assert_voter_is_added(&mut self) {
+        let mut response = self.change(0, &ConfigurationChange::add_peers([peer(3)]));
+        self.exchange_reports(0, &[]);
+        assert_eq!(response.try_recv().unwrap().unwrap(), conf(&[0, 1, 2, 3]));
     }
 
     /// Restarts node `i` with this application version.
@@ -88,6 +117,39 @@ fn cluster_version_is_minimum_of_members() {
     group.assert_version(1, PROTOCOL_VERSION, 2, None);
     group.settle();
     group.assert_version(0, PROTOCOL_VERSION, 2, Some(1));
+}
+
+#[test]
+fn outdated_voter_is_rejected_until_upgraded() {
+    let mut group = Group::forwarding_with_versions([2, 2, 2, 1]);
+    let reason = group.add_voter_expecting_rejection(&[]);
+    assert!(reason.starts_with("d:1 runs application version 1 and"), "{reason}");
+    assert!(reason.ends_with("upgrade d:1 first"), "{reason}");
+    group.restart_with_version(3, 2);
+    group.assert_voter_is_added();
+}
+
+#[test]
+fn voter_with_older_protocol_is_rejected() {
+    let reason = Group::forwarding_with_versions([1; 4]).add_voter_expecting_rejection(&[3]);
+    assert!(reason.contains("protocol version 1, but"), "{reason}");
+}
+
+#[test]
+fn outdated_voter_is_rejected_after_partial_restart() {
+    let mut group = Group::forwarding_with_versions([2, 2, 2, 1]);
+    group.crash(2);
+    (0..2).for_each(|i| group.restart(i));
+    group.elect(0);
+    group.exchange_reports(0, &[]);
+    group.assert_version(0, 1, 1, None);
+    let reason = group.add_voter_expecting_rejection(&[]);
+    assert!(reason.ends_with("upgrade d:1 first"), "{reason}");
+}
+
+#[test]
+fn old_voter_can_be_added_during_upgrade() {
+    Group::forwarding_with_versions([2, 2, 1, 1]).assert_voter_is_added();
 }
 
 #[test]

@@ -27,15 +27,11 @@ impl Group {
                 member.log_reads.push_back(LogRead { peer, version, from, limit });
             }
             Effect::Send { to, request, sent, .. } => self.send(i, &to, request, sent),
-            Effect::Reply { to, result: mut response } => {
-                if let Ok(RaftResponse::RequestVote(vote)) = &mut response {
-                    vote.report.wall_ms = member.wall_ms(self.now);
-                }
+            Effect::Reply { to, result: response } => {
                 to.send(response.map_err(|reason| reason.status()));
                 self.collect_responses(i);
             }
-            Effect::ReplyHeartbeat { to, mut response } => {
-                response.report.wall_ms = member.wall_ms(self.now);
+            Effect::ReplyHeartbeat { to, response } => {
                 to.send(Ok(RaftResponse::AppendEntries(response)));
                 self.collect_responses(i);
             }

@@ -271,9 +271,9 @@ impl Group {
         let member = &mut self.members[i];
         let wall_ms = member.wall_ms(self.now);
         let state = member.state.as_mut().expect("the node must be up");
-        state.record_wall_clock(self.now, || wall_ms);
-        let before = StateBeforeStep::capture(state);
         let mut step = Step { now: self.now, wall_ms, effects: std::mem::take(&mut member.outbox) };
+        state.record_wall_clock(&step);
+        let before = StateBeforeStep::capture(state);
         IS_IN_STEP.set(true);
         let result = handler(state, &mut step);
         state.finish_step(&mut step);

@@ -69,9 +69,8 @@ impl NodeState {
         let incarnation = self.membership.incarnation;
         let granted = rejection.is_none();
         // `incarnation` is a random ID that changes when this node loses its data. `report`
-        // describes this member, for example the versions that it supports. The node driver adds
-        // the wall clock time to the report when it sends the response.
-        let report = self.member_report(step.now);
+        // describes this member, for example the versions that it supports.
+        let report = self.member_report(step);
         let response = RequestVoteResponse { term, granted, incarnation, rejection, report };
         step.reply(reply, RaftResponse::RequestVote(response));
     }

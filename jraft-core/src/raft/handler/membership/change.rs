@@ -202,7 +202,8 @@ impl NodeState {
     }
 
     /// Returns whether the `added` voters have applied what was committed when the change began.
-    /// Fails if one of them has halted, or if all voters of the new configuration have halted.
+    /// Fails if one of them has halted or runs too old a version, or if all voters of the new
+    /// configuration have halted.
     ///
     /// A halted leader skips this check. Its group already rejects commands, and must remain able
     /// to replace a lost member.
@@ -227,9 +228,16 @@ impl NodeState {
         if let Some(reason) = if are_all_halted { voters } else { added }.iter().find_map(halt) {
             return Err(reason);
         }
+        // Only forwarding groups, which are the ones with a group time, record versions in the log.
+        let (reports, has_versions) = (&leadership.reports, self.setup.has_group_time);
+        if has_versions {
+            added.iter().try_for_each(|peer| self.check_new_voter_version(reports, peer))?;
+        }
         let is_behind = |peer: &PeerId| match progress(peer) {
             Some(ApplyProgress::Applied(index)) => *index < change.apply_target,
-            _ => false,
+            // An older release does not report its progress, so wait for its versions instead.
+            Some(_) => has_versions && reports.reported_versions(peer).is_none(),
+            None => false,
         };
         Ok(!added.iter().any(is_behind))
     }

@@ -31,11 +31,10 @@ use crate::raft::state::membership::group_clock::{
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
-    /// Records the local wall clock. `read_wall_ms` is called only in a group that has a group
-    /// time.
-    pub(crate) fn record_wall_clock(&mut self, now: MonoTime, read_wall_ms: impl FnOnce() -> u64) {
+    /// Records the offset of the local wall clock at the start of a step.
+    pub(crate) fn record_wall_clock(&mut self, step: &Step) {
         if self.setup.has_group_time {
-            self.membership.time.wall_offset = wall_clock_offset(read_wall_ms(), now);
+            self.membership.time.wall_offset = wall_clock_offset(step.wall_ms, step.now);
         }
     }
 

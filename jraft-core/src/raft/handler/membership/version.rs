@@ -15,7 +15,7 @@
 
 use std::sync::Arc;
 
-use jraft_spi::env::MonoTime;
+use jraft_spi::PeerId;
 use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, MemberReport, RaftResponse, SupportedVersions,
 };
@@ -27,6 +27,7 @@ use crate::raft::state::membership::cluster_version::{
 };
 use crate::raft::state::membership::peer_reports::PeerReports;
 use crate::raft::state::node_state::NodeState;
+use crate::raft::state::reason::Reason;
 
 impl NodeState {
     /// Responds to AppendEntries. A heartbeat response also carries this member's report.
@@ -43,17 +44,16 @@ impl NodeState {
         let applied_hash = self.health.applied_hashes.latest();
         let is_unready = !self.is_ready(step.now);
         response.report =
-            MemberReport { applied: applied_hash, is_unready, ..self.member_report(step.now) };
+            MemberReport { applied: applied_hash, is_unready, ..self.member_report(step) };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
-    /// Returns the report that this member attaches to vote and heartbeat responses. The node
-    /// driver fills in `wall_ms` when it sends the response.
-    pub(in crate::raft) fn member_report(&self, now: MonoTime) -> MemberReport {
+    /// Returns the report that this member attaches to vote and heartbeat responses.
+    pub(in crate::raft) fn member_report(&self, step: &Step) -> MemberReport {
         MemberReport {
             versions: self.supported_versions(),
-            wall_ms: 0,
-            group_time: self.group_time_estimate(now),
+            wall_ms: step.wall_ms,
+            group_time: self.group_time_estimate(step.now),
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
             is_unready: false,
@@ -65,6 +65,30 @@ impl NodeState {
             protocol_version: PROTOCOL_VERSION,
             app_version: self.setup.app_version,
         }
+    }
+
+    /// Fails if `peer`, which is about to become a voter, has reported versions that may be too low
+    /// to apply the log.
+    ///
+    /// Only the state machine knows which versions the log records, but they cannot exceed those of
+    /// a member that has not halted. The cluster version is not a safe bound: it drops to the
+    /// minimum if the group restarts while a member is down.
+    pub(super) fn check_new_voter_version(
+        &self,
+        reports: &PeerReports,
+        peer: &PeerId,
+    ) -> Result<(), Reason> {
+        let Some(versions) = reports.reported_versions(peer) else { return Ok(()) };
+        let members = [self.conf.list_peers(), self.conf.list_learners()].concat();
+        let required = members
+            .iter()
+            .filter(|member| reports.halted_at(member).is_none())
+            .filter_map(|member| reports.reported_versions(member))
+            .fold(self.supported_versions(), SupportedVersions::min);
+        if versions.min(required) == required {
+            return Ok(());
+        }
+        Err(Reason::VoterOutdated { peer: peer.clone(), versions, required })
     }
 
     /// Records the cluster version announced in a heartbeat.

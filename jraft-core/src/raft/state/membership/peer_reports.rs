@@ -70,6 +70,11 @@ impl PeerReports {
         self.0.get(peer)?.report.halted_at
     }
 
+    /// Returns the member's versions, if it has reported them to this leader.
+    pub(crate) fn reported_versions(&self, peer: &PeerId) -> Option<SupportedVersions> {
+        self.0.get(peer).filter(|entry| entry.receipt.is_some()).map(|entry| entry.report.versions)
+    }
+
     pub(crate) fn retain(&mut self, keep: impl Fn(&PeerId) -> bool) {
         self.0.retain(|peer, _| keep(peer));
     }
