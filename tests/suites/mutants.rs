@@ -56,15 +56,16 @@ fn failure_message(
     detector: &Detector,
     mutant: Option<&str>,
 ) -> Option<String> {
-    let Programs { sim, scripts, core, storage } = programs;
+    let Programs { sim, scripts, core, storage, sim_tests } = programs;
     match detector.kind {
         DetectorKind::Plan => {
             replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant)
         }
         DetectorKind::Script => panic_message(scripts, &detector.name, mutant),
-        DetectorKind::Test => match detector.name.strip_prefix("jraft_storage::") {
-            Some(test) => panic_message(storage, test, mutant),
-            None => panic_message(core, &test_path(&detector.name), mutant),
+        DetectorKind::Test => match detector.name.split_once("::") {
+            Some(("jraft_storage", test)) => panic_message(storage, test, mutant),
+            Some(("jraft_sim", test)) => panic_message(sim_tests, test, mutant),
+            _ => panic_message(core, &test_path(&detector.name), mutant),
         },
         DetectorKind::Schedules => panic_message(core, SCHEDULES_TEST, mutant),
     }

@@ -36,6 +36,8 @@ pub struct Programs {
     pub core: PathBuf,
     /// The unit tests of `jraft-storage`.
     pub storage: PathBuf,
+    /// The unit tests of `jraft-sim`.
+    pub sim_tests: PathBuf,
 }
 
 /// Returns the directory of the copy, `target/mutants`. The copy is built in its own `target`
@@ -54,7 +56,8 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     let mutated = mutate(&root(), mutants)?;
     let dir = copy_dir();
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
-    let packages = ["-p", "jraft-core", "-p", "jraft-storage", "-p", "jraft-tests"];
+    let packages =
+        ["-p", "jraft-core", "-p", "jraft-storage", "-p", "jraft-sim", "-p", "jraft-tests"];
     let targets = ["--lib", "--test", "scripts"];
     let arguments = [
         &["test", "--no-run", "--message-format=json-render-diagnostics"],
@@ -78,6 +81,7 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
         scripts: program("test", "scripts")?,
         core: program("lib", "jraft_core")?,
         storage: program("lib", "jraft_storage")?,
+        sim_tests: program("lib", "jraft_sim")?,
     })
 }
 
