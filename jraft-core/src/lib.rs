@@ -49,6 +49,7 @@
 //! # Where to start
 //!
 //! - Implement [`App`], start it with [`RaftGroupService`], and use it through [`AppHandle`].
+//! - A program that is not a member calls the group through a [`client`].
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
 //! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
@@ -91,6 +92,8 @@
 #[cfg(feature = "app")]
 mod app;
 mod cli;
+#[cfg(feature = "app")]
+pub mod client;
 mod closure;
 mod explain;
 mod forwarding;

@@ -3,7 +3,7 @@
 //! Commands and states must not contain unknown fields, because a member that dropped one would
 //! diverge. Replies may contain them, because replies do not affect the state.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use jraft_spi::{RaftError, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,10 +16,14 @@ const VERSION: u8 = 1;
 /// The first byte of a reply that could not be encoded; the error message follows. No MessagePack
 /// value starts with this byte.
 const UNENCODABLE_REPLY: u8 = 0xc1;
+/// The size of the buffer that consecutive replies share, and the free space at which it is
+/// replaced.
+const REPLY_BUFFER: usize = 1024;
+const MIN_REPLY_BUFFER: usize = 64;
 
 /// An error from decoding a command, reply or state.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CodecError {
+pub(crate) enum CodecError {
     #[error("unknown encoding version {0}; does the group contain a newer binary?")]
     Version(u8),
     #[error("empty input")]
@@ -32,7 +36,7 @@ pub(super) enum CodecError {
 
 /// Decodes a command. Fails if it is nested too deeply, has an unknown field or is followed by
 /// extra bytes.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     check_depth_and_length(bytes)?;
     decode_strictly(bytes)
 }
@@ -49,7 +53,7 @@ fn decode_leniently<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> 
 
 /// The reason why a command cannot be proposed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InvalidCommand {
+pub(crate) enum InvalidCommand {
     #[error("cannot encode the command: {0}")]
     Encoding(#[from] rmp_serde::encode::Error),
     #[error("cannot decode the encoded command: {0}")]
@@ -60,7 +64,7 @@ pub(super) enum InvalidCommand {
 ///
 /// The decoder rejects some values that the encoder accepts, such as deep nesting. Once committed,
 /// such a command would halt the state machine of every member.
-pub(super) fn encode_command_into<C: Serialize + DeserializeOwned>(
+pub(crate) fn encode_command_into<C: Serialize + DeserializeOwned>(
     bytes: &mut Vec<u8>,
     cmd: &C,
 ) -> Result<(), InvalidCommand> {
@@ -72,15 +76,23 @@ pub(super) fn encode_command_into<C: Serialize + DeserializeOwned>(
 
 /// Encodes a reply, or an error message if that fails. A reply is encoded even if the command was
 /// proposed on this node, so that local and forwarded commands behave the same.
-pub(super) fn encode_reply(reply: &impl Serialize) -> Bytes {
-    match rmp_serde::to_vec_named(reply) {
-        Ok(bytes) => bytes.into(),
-        Err(error) => [&[UNENCODABLE_REPLY][..], error.to_string().as_bytes()].concat().into(),
+///
+/// The result is split off `buffer`, which must be empty.
+pub(crate) fn encode_reply(buffer: &mut BytesMut, reply: &impl Serialize) -> Bytes {
+    // A buffer that has grown for a large reply is not kept.
+    if !(MIN_REPLY_BUFFER..=REPLY_BUFFER).contains(&buffer.capacity()) {
+        *buffer = BytesMut::with_capacity(REPLY_BUFFER);
     }
+    if let Err(error) = rmp_serde::encode::write_named(&mut buffer.writer(), reply) {
+        buffer.clear();
+        buffer.put_u8(UNENCODABLE_REPLY);
+        buffer.put_slice(error.to_string().as_bytes());
+    }
+    buffer.split().freeze()
 }
 
 /// Decodes a reply. Fails with `EINTERNAL` if it could not be encoded or cannot be decoded.
-pub(super) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
+pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Status> {
     let message = match bytes.split_first() {
         Some((&UNENCODABLE_REPLY, error)) => {
             format!("cannot encode the reply: {}", String::from_utf8_lossy(error))
@@ -140,8 +152,9 @@ mod tests {
             amount: i64,
         }
         let add = Add { amount: 5, note: "new".to_owned() };
-        assert_eq!(decode_reply::<OldAdd>(&encode_reply(&add)).unwrap().amount, 5);
-        assert!(decode::<OldAdd>(&encode_reply(&add)).is_err());
+        let reply = encode_reply(&mut BytesMut::new(), &add);
+        assert_eq!(decode_reply::<OldAdd>(&reply).unwrap().amount, 5);
+        assert!(decode::<OldAdd>(&reply).is_err());
         assert!(decode_state::<OldAdd>(&encode_state(&add).unwrap()).is_err());
     }
 

@@ -12,7 +12,9 @@ use super::App;
 use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
 use crate::closure::Rejection;
-use crate::forwarding::{AppliedReply, RawHandle, ReplyFuture, RequestId, envelope_header};
+use crate::forwarding::{
+    AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
+};
 use crate::node::{Node, ProposeError};
 
 /// Proposes commands to an [`App`] and reads its state, on any member.
@@ -49,6 +51,10 @@ impl<A: App> AppHandle<A> {
         Self { raw, state }
     }
 
+    pub(crate) const fn raw(&self) -> &RawHandle {
+        &self.raw
+    }
+
     /// Returns the underlying node. Do not propose commands through it: in an `App` group,
     /// [`Node::apply`] and [`Node::propose`] always fail. Use [`propose`](Self::propose) instead.
     pub const fn node(&self) -> &Node {
@@ -58,20 +64,17 @@ impl<A: App> AppHandle<A> {
     /// Proposes a command from any member. The returned future resolves to the result of
     /// [`App::apply`].
     ///
-    /// The command is queued before this method returns, unless the queue is full and
-    /// `apply_task_mode` is `Blocking` (see [`Node::propose`]). A follower forwards the command to
-    /// the leader. Rejected commands are retried until `rpc_default_timeout` expires. If the leader
-    /// fails, this member determines from the log whether the command can still commit, and retries
-    /// only if it cannot, so the command is applied at most once.
+    #[doc = include_str!("../forwarding/propose.txt")]
     ///
     /// The command is encoded on the calling thread, and then decoded again as a check, because a
     /// committed command that cannot be decoded would halt every member. The check costs about as
     /// much as the encoding.
     ///
     /// # Errors
-    /// - [`ProposeError::Rejected`]: the command was not applied. Either the timeout expired, or a
-    ///   retry cannot help: the node is shut down (`ENODESHUTDOWN`), has failed or is [not a
-    ///   member](Rejection::NotMember), or the command is invalid (`EINVAL`). A command is invalid
+    /// - [`ProposeError::Rejected`]: the command was not applied. The queue is full (`EBUSY`), the
+    ///   timeout expired, or a retry cannot help: the node is shut down (`ENODESHUTDOWN`), has
+    ///   failed or halted, or is [not a member](Rejection::NotMember), or the command is invalid
+    ///   (`EINVAL`). A command is invalid
     ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting), or
     ///   requires an [`App::VERSION`] that some member does not run yet. It is also invalid if it
     ///   is proposed from within [`App::apply`] or a read closure, because that could deadlock.
@@ -82,7 +85,7 @@ impl<A: App> AppHandle<A> {
     ///   encoded or decoded.
     ///
     /// # Cancel safety
-    /// Dropping the future does not withdraw the command. It may still be applied.
+    /// Dropping the future withdraws the command only if it still waits for room in the queue.
     ///
     /// # Examples
     ///
@@ -158,7 +161,7 @@ impl<A: App> AppHandle<A> {
                 format!("the command needs version {required}, but `App::VERSION` is {own}");
             return Err(invalid(message));
         }
-        let mut command = envelope_header(id);
+        let mut command = envelope_header(id.map(RequestKey::Id));
         encode_command_into(&mut command, cmd).map_err(|error| invalid(error.to_string()))?;
         Ok(command)
     }

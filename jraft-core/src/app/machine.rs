@@ -1,5 +1,7 @@
 //! Adapts an `App` to the `StateMachine` trait.
 
+use bytes::BytesMut;
+
 use super::App;
 use super::codec::{decode, decode_state, encode_reply, encode_state};
 use super::state::State;
@@ -10,13 +12,15 @@ use crate::fsm::{
 
 pub(super) struct AppMachine<A: App> {
     state: State<A>,
+    /// Replies are encoded into this buffer, so that many of them share one allocation.
+    reply_buffer: BytesMut,
 }
 
 impl<A: App> AppMachine<A> {
     /// Returns the state machine and a reference to its state for readers.
     pub(super) fn new(app: A) -> (Self, State<A>) {
         let state = State::new(app);
-        (Self { state: state.clone() }, state)
+        (Self { state: state.clone(), reply_buffer: BytesMut::new() }, state)
     }
 }
 
@@ -28,7 +32,7 @@ impl<A: App> StateMachine for AppMachine<A> {
                 .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
             let reply = app.apply(&entry.apply_context(), cmd);
             if entry.needs_reply() {
-                entry.reply(encode_reply(&reply));
+                entry.set_encoded_reply(encode_reply(&mut self.reply_buffer, &reply));
             }
         }
         Ok(())

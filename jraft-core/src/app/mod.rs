@@ -3,7 +3,7 @@
 //! An `App` runs as the state machine of a forwarding group, in which every member accepts commands
 //! and forwards them to the leader. SOFAJRaft has no equivalent.
 
-mod codec;
+pub(crate) mod codec;
 #[cfg(feature = "sim")]
 mod standalone;
 

@@ -6,7 +6,7 @@ pub(super) const MAX_DEPTH: usize = 128;
 
 /// A structural problem in a MessagePack value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum ShapeError {
+pub(crate) enum ShapeError {
     #[error("lists and maps are nested more than {MAX_DEPTH} levels deep")]
     TooDeep,
     #[error("{0} trailing bytes after the value")]

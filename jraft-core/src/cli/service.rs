@@ -130,7 +130,7 @@ impl CliService {
     }
 
     pub(super) fn transport(&self) -> &dyn RaftClientService {
-        self.client.transport()
+        &**self.client.transport()
     }
 
     /// Calls the admin RPC `name` on one node and decodes the response.

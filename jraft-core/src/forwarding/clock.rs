@@ -12,8 +12,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::envelope;
 use crate::closure::Outcome;
 use crate::fsm::GroupTime;
@@ -78,21 +76,6 @@ impl LeaderClock {
     /// time, or if some member does not support timestamps.
     pub(super) fn group_time(&self, node: &Node) -> Option<GroupTime> {
         node.inner().group_time().filter(|_| self.all_members_support_current_protocol(node))
-    }
-
-    /// Returns a copy of `command` with a timestamp, if it can have one. Called on the leader.
-    pub(super) fn add_timestamp(&self, node: &Node, command: Bytes) -> Bytes {
-        match self.group_time(node) {
-            Some(time) => envelope::with_time(&command, time).into(),
-            None => command,
-        }
-    }
-
-    /// Returns whether commands need a timestamp, but this leader does not know the group time. A
-    /// command would then be applied with a stale time.
-    pub(super) fn needs_timestamp_but_lacks_time(&self, node: &Node) -> bool {
-        node.inner().view.group_clock_offset().is_none()
-            && self.all_members_support_current_protocol(node)
     }
 
     /// Sets or clears the alarm and the next expiry of a request ID. Returns `true` if the caller

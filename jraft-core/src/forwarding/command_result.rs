@@ -4,7 +4,9 @@ use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::envelope::{ENCODING_VERSION, EnvelopeError};
+use super::wire::truncated_message;
 use crate::closure::{Outcome, Reply};
+use crate::fsm::Slot;
 use crate::node::ProposeError;
 
 // The second byte of an encoded result, which identifies its kind.
@@ -17,7 +19,7 @@ const INVALID_REPLY: u8 = 5;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum CommandResult {
+pub(crate) enum CommandResult {
     /// The command's log index and the state machine's reply.
     Committed(LogIndex, Bytes),
     /// Applied earlier at this index, but the reply is no longer stored.
@@ -51,23 +53,30 @@ impl CommandResult {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let response = |kind: u8, number: &[u8], rest: &[u8]| {
-            [&[ENCODING_VERSION, kind], number, rest].concat()
-        };
-        let with_status = |kind: u8, status: &Status| {
-            response(kind, &status.code().to_be_bytes(), status.message().as_bytes())
+        let mut bytes = Vec::new();
+        self.encode_into(&mut bytes);
+        bytes
+    }
+
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
+        let mut put = |kind: u8, number: &[u8], rest: &[u8]| {
+            for part in [&[ENCODING_VERSION, kind], number, rest] {
+                bytes.extend_from_slice(part);
+            }
         };
         match self {
-            Self::Committed(index, reply) => response(COMMITTED, &index.0.to_be_bytes(), reply),
-            Self::ReplyEvicted(index) => response(REPLY_EVICTED, &index.0.to_be_bytes(), &[]),
-            Self::IdReused(index) => response(ID_REUSED, &index.0.to_be_bytes(), &[]),
-            Self::InvalidReply(index) => response(INVALID_REPLY, &index.0.to_be_bytes(), &[]),
-            Self::Rejected(status) => with_status(REJECTED, status),
-            Self::Unknown(status) => with_status(UNKNOWN, status),
+            Self::Committed(index, reply) => put(COMMITTED, &index.0.to_be_bytes(), reply),
+            Self::ReplyEvicted(index) => put(REPLY_EVICTED, &index.0.to_be_bytes(), &[]),
+            Self::IdReused(index) => put(ID_REUSED, &index.0.to_be_bytes(), &[]),
+            Self::InvalidReply(index) => put(INVALID_REPLY, &index.0.to_be_bytes(), &[]),
+            Self::Rejected(status) | Self::Unknown(status) => {
+                let kind = if matches!(self, Self::Rejected(_)) { REJECTED } else { UNKNOWN };
+                put(kind, &status.code().to_be_bytes(), truncated_message(status));
+            }
         }
     }
 
-    pub(super) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
         let (kind, body) = match &bytes[..] {
             [ENCODING_VERSION, kind, body @ ..] => (*kind, body),
             [version, _, ..] => return Err(EnvelopeError::Version(*version)),
@@ -94,9 +103,14 @@ impl CommandResult {
     }
 }
 
+/// Takes the reply that the state machine has set for a command.
+pub(super) fn take_reply(slot: &mut Slot) -> Result<Bytes, Status> {
+    slot.encoded_reply.take().map_or_else(|| reply_bytes(Reply::new(slot.reply.take())), Ok)
+}
+
 /// Extracts the state machine's reply. In a group that forwards proposals to the leader, the reply
 /// must be `Bytes` or absent, because it may be sent to another node.
-pub(super) fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
+fn reply_bytes(mut reply: Reply) -> Result<Bytes, Status> {
     match reply.take::<Bytes>() {
         Some(bytes) => Ok(bytes),
         None if reply.is_none() => Ok(Bytes::new()),
@@ -118,7 +132,7 @@ pub(crate) struct AppliedReply {
 
 impl CommandResult {
     /// Converts to the caller's result. `to_rejection` turns a status into this node's `Rejection`.
-    pub(super) fn into_result(
+    pub(crate) fn into_result(
         self,
         to_rejection: impl FnOnce(Status) -> crate::closure::Rejection,
     ) -> Result<AppliedReply, ProposeError> {

@@ -44,12 +44,12 @@ const EXPIRY_STEP_MS: u64 = 60_000;
 ///
 /// Simulations and tests use a small capacity, because they are too short to fill a table of the
 /// production size.
-fn max_requests() -> usize {
+pub(super) fn max_requests() -> usize {
     if is_simulated() || cfg!(test) { 200 } else { 262_144 }
 }
 
 /// Returns the maximum total size of stored replies. This limit may differ between members.
-fn max_reply_bytes() -> usize {
+pub(super) fn max_reply_bytes() -> usize {
     if is_simulated() || cfg!(test) { 4 << 20 } else { 32 << 20 }
 }
 
@@ -66,7 +66,7 @@ const fn is_simulated() -> bool {
 }
 
 /// The maximum length of a stored reply. Longer replies are not stored.
-const MAX_REPLY_LEN: usize = 64 << 10;
+pub(super) const MAX_REPLY_LEN: usize = 64 << 10;
 
 /// The recently applied requests and their replies.
 #[derive(Debug, Default, PartialEq)]
@@ -111,13 +111,26 @@ pub(super) fn fingerprint(command: &[u8]) -> Fingerprint {
 }
 
 /// Returns the group time at which `id` expires.
-fn expiry(id: RequestId) -> GroupTime {
+pub(super) fn expiry(id: RequestId) -> GroupTime {
     GroupTime((id.created_at().0 / EXPIRY_STEP_MS + 1) * EXPIRY_STEP_MS) + RETENTION
 }
 
 impl DedupTable {
+    /// Records that a request is applied at `index`. Fails with the result of a request that must
+    /// not be applied.
+    pub(super) fn admit(
+        &mut self,
+        id: RequestId,
+        index: LogIndex,
+        fingerprint: Fingerprint,
+    ) -> Result<(), CommandResult> {
+        self.lookup(id, fingerprint).map_or(Ok(()), Err)?;
+        self.insert(id, index, Some(fingerprint));
+        Ok(())
+    }
+
     /// Returns the result of a request that must not be applied, or `None` if it may be applied.
-    pub(super) fn lookup(&self, id: RequestId, fingerprint: Fingerprint) -> Option<CommandResult> {
+    fn lookup(&self, id: RequestId, fingerprint: Fingerprint) -> Option<CommandResult> {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
@@ -137,12 +150,7 @@ impl DedupTable {
 
     /// Records that a new request is applied at `index`, and evicts the oldest request if the table
     /// is full.
-    pub(super) fn insert(
-        &mut self,
-        id: RequestId,
-        index: LogIndex,
-        fingerprint: Option<Fingerprint>,
-    ) {
+    fn insert(&mut self, id: RequestId, index: LogIndex, fingerprint: Option<Fingerprint>) {
         self.requests.insert(id, DedupEntry { index, fingerprint, reply: None });
         self.future_ids += usize::from(self.is_future(id));
         if self.requests.len() > max_requests() {

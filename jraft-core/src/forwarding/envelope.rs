@@ -1,4 +1,4 @@
-//! The format of log entries and forwarded requests in a forwarding group, that is, a group whose
+//! The format of log entries in a forwarding group, that is, a group whose
 //! followers forward proposals to the leader.
 //!
 //! - An *envelope* is the header in front of each body.
@@ -9,19 +9,20 @@
 //! - A *control entry* is written by this library and holds no application command.
 //!
 //! ```text
-//! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes] body
+//! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes]
+//!          [session ID, 16 bytes, sequence u64, first pending u64] body
 //!
 //! flags: 0x01 forwarded: origin and number are present
 //!        0x02 a request ID is present
 //!        0x04 the group time is present
+//!        0x08 a session call is present; excludes 0x02 (since protocol version 4)
 //!        0x40 fence: only origin and number follow
 //!        0x80 control entry: the first byte of the body is its kind
 //!
 //! Integers are big-endian.
 //! ```
 
-use bytes::{Buf, Bytes};
-use jraft_spi::Term;
+use bytes::{BufMut, Bytes};
 use jraft_spi::message::SupportedVersions;
 
 use super::request_id::RequestId;
@@ -29,17 +30,16 @@ use crate::fsm::GroupTime;
 
 /// The encoding version. It is the first byte of every envelope and every encoded command result.
 pub(super) const ENCODING_VERSION: u8 = 1;
-/// The lowest version of the protocol between members that supports all envelope fields. Members
+/// The lowest version of the protocol between members that supports timestamps. Members
 /// with an older version can decode only fences, and commands that have neither a request ID nor a
 /// time.
 pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
+const SESSION: u8 = 0x08;
 const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
-/// The offset at which the timestamp ends, in an envelope that has one.
-const TIME_END: usize = 10;
 /// The kind byte of a control entry that only carries the group time.
 const TICK: u8 = 0;
 const HASH_CHECK: u8 = 3;
@@ -66,9 +66,24 @@ pub(crate) enum EnvelopeError {
 pub(super) struct ForwardId {
     /// Identifies the sender. Generated at random each time a member starts.
     pub(super) origin: u64,
-    /// The sequence number of a command. For a fence, the sender's new *epoch*: the number of
-    /// fences that the sender has issued.
+    /// The sequence number of a command. For a fence, the sender's new epoch.
     pub(super) number: u64,
+}
+
+/// Identifies a command across retries, so that the group applies it only once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestKey {
+    Id(RequestId),
+    Call(SessionCall),
+}
+
+/// A command of a remote client. See [`sessions`](super::sessions).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SessionCall {
+    pub(crate) session: RequestId,
+    pub(crate) sequence: u64,
+    /// The lowest sequence number whose result the client still needs.
+    pub(crate) first_pending: u64,
 }
 
 /// The decoded header of a log entry.
@@ -76,7 +91,7 @@ pub(super) struct ForwardId {
 pub(super) struct Envelope {
     pub(super) time: Option<GroupTime>,
     pub(super) forward_id: Option<ForwardId>,
-    pub(super) request_id: Option<RequestId>,
+    pub(super) key: Option<RequestKey>,
     pub(super) content: Content,
 }
 
@@ -109,17 +124,20 @@ impl Envelope {
             let forward_id = take_forward_id(&mut rest).ok_or(length_error)?;
             return Ok(Self::without_fields(Content::Fence(forward_id)));
         }
-        if flags & !(FORWARDED | REQUEST_ID | TIME | CONTROL) != 0 {
+        let has = |flag: u8| flags & flag != 0;
+        if has(!(FORWARDED | REQUEST_ID | TIME | SESSION | CONTROL))
+            || (has(REQUEST_ID) && has(SESSION))
+        {
             return Err(EnvelopeError::Kind(flags));
         }
-        let has = |flag| flags & flag != 0;
         let mut read_fields = || {
             let time = if has(TIME) { Some(GroupTime(take_u64(&mut rest)?)) } else { None };
             let forward_id = if has(FORWARDED) { Some(take_forward_id(&mut rest)?) } else { None };
-            let request_id = if has(REQUEST_ID) { Some(take(&mut rest)?) } else { None };
-            Some((time, forward_id, request_id.map(RequestId::from_bytes)))
+            let key =
+                if has(REQUEST_ID | SESSION) { Some(take_key(&mut rest, flags)?) } else { None };
+            Some((time, forward_id, key))
         };
-        let (time, forward_id, request_id) = read_fields().ok_or_else(|| length_error.clone())?;
+        let (time, forward_id, key) = read_fields().ok_or_else(|| length_error.clone())?;
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
@@ -140,11 +158,11 @@ impl Envelope {
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
-        Ok(Self { time, forward_id, request_id, content })
+        Ok(Self { time, forward_id, key, content })
     }
 
     const fn without_fields(content: Content) -> Self {
-        Self { time: None, forward_id: None, request_id: None, content }
+        Self { time: None, forward_id: None, key: None, content }
     }
 }
 
@@ -170,47 +188,65 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_be_bytes)
 }
 
+fn take_key(bytes: &mut &[u8], flags: u8) -> Option<RequestKey> {
+    let id = RequestId::from_bytes(take(bytes)?);
+    if flags & SESSION == 0 {
+        return Some(RequestKey::Id(id));
+    }
+    let (sequence, first_pending) = (take_u64(bytes)?, take_u64(bytes)?);
+    Some(RequestKey::Call(SessionCall { session: id, sequence, first_pending }))
+}
+
 fn take_forward_id(bytes: &mut &[u8]) -> Option<ForwardId> {
     let origin = take_u64(bytes)?;
     Some(ForwardId { origin, number: take_u64(bytes)? })
 }
 
-/// Returns an envelope header with a placeholder for the timestamp, to which the caller appends the
-/// command. Before the command is submitted, [`set_time`] must fill in the placeholder or
-/// [`without_time`] must remove it. Neither copies the command.
-pub(crate) fn proposal_header(request_id: Option<RequestId>) -> Vec<u8> {
-    let mut prefix = [0; TIME_END];
-    prefix[..2].copy_from_slice(&[ENCODING_VERSION, TIME]);
-    let Some(id) = request_id else { return prefix.to_vec() };
-    prefix[1] |= REQUEST_ID;
-    [&prefix[..], &id.to_bytes()].concat()
-}
-
-/// Overwrites the timestamp of a command that has one.
-pub(super) fn set_time(command: &mut [u8], time: GroupTime) {
-    command[2..TIME_END].copy_from_slice(&time.0.to_be_bytes());
-}
-
-/// Removes the timestamp of a command, if it has one.
-pub(super) fn without_time(mut command: Vec<u8>) -> Bytes {
-    let flags = command[1];
-    if flags & TIME == 0 {
-        return command.into();
+/// Returns an envelope header without the fields that the leader adds. The caller appends the
+/// command.
+pub(crate) fn header(key: Option<RequestKey>) -> Vec<u8> {
+    // Most commands fit without a reallocation.
+    let mut bytes = Vec::with_capacity(112);
+    match key {
+        None => bytes.put_slice(&[ENCODING_VERSION, 0]),
+        Some(RequestKey::Id(id)) => {
+            bytes.put_slice(&[ENCODING_VERSION, REQUEST_ID]);
+            bytes.put_slice(&id.to_bytes());
+        }
+        Some(RequestKey::Call(SessionCall { session, sequence, first_pending })) => {
+            bytes.put_slice(&[ENCODING_VERSION, SESSION]);
+            bytes.put_slice(&session.to_bytes());
+            bytes.put_u64(sequence);
+            bytes.put_u64(first_pending);
+        }
     }
-    let start = TIME_END - 2;
-    command[start..TIME_END].copy_from_slice(&[ENCODING_VERSION, flags & !TIME]);
-    let mut command = Bytes::from(command);
-    command.advance(start);
-    command
+    bytes
 }
 
-/// Returns an envelope header without a timestamp.
-#[cfg(any(test, fuzzing))]
-pub(super) fn header(request_id: Option<RequestId>) -> Vec<u8> {
-    match request_id {
-        None => vec![ENCODING_VERSION, 0],
-        Some(id) => [&[ENCODING_VERSION, REQUEST_ID][..], &id.to_bytes()].concat(),
+/// Returns whether the group applies the command in `envelope` only once, however often it is sent.
+pub(super) fn is_idempotent(envelope: &[u8]) -> bool {
+    envelope[1] & (REQUEST_ID | SESSION) != 0
+}
+
+/// Returns the number of bytes that [`put_with_leader_fields`] adds to a command.
+pub(super) const fn leader_fields_len(time: Option<GroupTime>) -> usize {
+    if time.is_some() { 24 } else { 16 }
+}
+
+/// Appends `envelope` to `bytes`, with a timestamp and a forward ID added.
+pub(super) fn put_with_leader_fields(
+    bytes: &mut Vec<u8>,
+    envelope: &[u8],
+    time: Option<GroupTime>,
+    forward_id: ForwardId,
+) {
+    let flags = envelope[1] | FORWARDED | time.map_or(0, |_| TIME);
+    bytes.extend_from_slice(&[ENCODING_VERSION, flags]);
+    if let Some(time) = time {
+        bytes.extend_from_slice(&time.0.to_be_bytes());
     }
+    bytes.extend_from_slice(&forward_id_bytes(forward_id));
+    bytes.extend_from_slice(&envelope[2..]);
 }
 
 /// Returns a control entry that only carries the time.
@@ -266,30 +302,6 @@ fn insert_field(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
     [&[prefix[0], prefix[1] | flag][..], bytes, rest].concat()
 }
 
-/// A request to the leader to append a payload to the log.
-pub(super) struct ForwardRequest {
-    /// The term in which the sender believes the receiver to be leader. The payload is appended in
-    /// this term or not at all.
-    pub(super) term: Term,
-    /// The number of fences that the sender has issued.
-    pub(super) epoch: u64,
-    pub(super) payload: Bytes,
-}
-
-impl ForwardRequest {
-    pub(super) fn encode(&self) -> Vec<u8> {
-        [&self.term.0.to_be_bytes()[..], &self.epoch.to_be_bytes(), &self.payload].concat()
-    }
-
-    pub(super) fn decode(bytes: &Bytes) -> Result<Self, EnvelopeError> {
-        let mut rest = &bytes[..];
-        let mut number = || take_u64(&mut rest).ok_or(EnvelopeError::Length(bytes.len()));
-        let term = Term(number()?);
-        let epoch = number()?;
-        Ok(Self { term, epoch, payload: bytes.slice_ref(rest) })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -317,14 +329,14 @@ mod tests {
 
     #[test]
     fn all_envelope_fields_round_trip() {
-        let command = [header(Some(request_id())), b"body".to_vec()].concat();
+        let command = [header(Some(RequestKey::Id(request_id()))), b"body".to_vec()].concat();
         let encoded = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
         let envelope = Envelope::decode(&encoded).unwrap();
         let Content::Command(start) = envelope.content else { panic!() };
         assert_eq!(&encoded[start..], b"body");
         assert_eq!(envelope.time, Some(GroupTime(9)));
         assert_eq!(envelope.forward_id, Some(FORWARD_ID));
-        assert_eq!(envelope.request_id, Some(request_id()));
+        assert_eq!(envelope.key, Some(RequestKey::Id(request_id())));
         let tick = Envelope::decode(&tick(GroupTime(3))).unwrap();
         assert_eq!((tick.content, tick.time), (Content::Tick, Some(GroupTime(3))));
         // Any input that ends before the start of the body is invalid.
@@ -334,21 +346,26 @@ mod tests {
     }
 
     #[test]
-    fn timestamp_placeholder_is_filled_in_or_removed() {
-        for id in [None, Some(request_id())] {
-            let plain = [header(id), b"body".to_vec()].concat();
-            let mut command = [proposal_header(id), b"body".to_vec()].concat();
-            set_time(&mut command, GroupTime(9));
-            assert_eq!(command, with_time(&plain, GroupTime(9)));
-            assert_eq!(without_time(command), plain);
-            assert_eq!(without_time(plain.clone()), plain);
+    fn leader_adds_its_fields_in_front_of_the_key() {
+        let call = SessionCall { session: request_id(), sequence: 5, first_pending: 4 };
+        let command = [header(Some(RequestKey::Call(call))), b"body".to_vec()].concat();
+        let numbers = [5_u64, 4].map(u64::to_be_bytes).concat();
+        assert_eq!(command, [&[1, 8][..], &request_id().to_bytes(), &numbers, b"body"].concat());
+        let forwarded = with_forward_id(&command, FORWARD_ID);
+        let time = GroupTime(9);
+        for (time, expected) in [(Some(time), with_time(&forwarded, time)), (None, forwarded)] {
+            let mut entry = Vec::new();
+            put_with_leader_fields(&mut entry, &command, time, FORWARD_ID);
+            assert_eq!(entry, expected);
+            assert_eq!(entry.len(), command.len() + leader_fields_len(time));
+            assert_eq!(Envelope::decode(&entry).unwrap().key, Some(RequestKey::Call(call)));
         }
     }
 
     #[test]
     fn only_commands_are_extracted_from_envelopes() {
         let extract = |payload: Vec<u8>| extract_command(payload.into());
-        let command = [header(Some(request_id())), b"body".to_vec()].concat();
+        let command = [header(Some(RequestKey::Id(request_id()))), b"body".to_vec()].concat();
         let time = GroupTime(9);
         assert_eq!(
             extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),
@@ -377,7 +394,8 @@ mod tests {
     #[test]
     fn rejects_unknown_version_and_kind() {
         assert_eq!(Envelope::decode(&[2, 0]), Err(EnvelopeError::Version(2)));
-        assert_eq!(Envelope::decode(&[1, 0x08]), Err(EnvelopeError::Kind(8)));
+        assert_eq!(Envelope::decode(&[1, 0x10]), Err(EnvelopeError::Kind(0x10)));
+        assert_eq!(Envelope::decode(&[1, 0x0a]), Err(EnvelopeError::Kind(0x0a)));
         assert_eq!(Envelope::decode(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));
         assert_eq!(Envelope::decode(&[1, 0x80, 77]), Err(EnvelopeError::Kind(77)));
     }

@@ -3,11 +3,14 @@
 
 use bytes::Bytes;
 
+use super::batch;
 use super::dedup::DedupTable;
-use super::envelope::{self, Content, Envelope, ForwardRequest};
+use super::envelope::{self, Content, Envelope};
+use super::leader::unbatched::ForwardRequest;
+use super::sessions::SessionTable;
 
-/// Decodes `input` in three ways: as an envelope (the header in front of a command in a log entry),
-/// as a request forwarded to the leader, and as the table that deduplicates retried requests.
+/// Decodes `input` as an envelope (the header in front of a command in a log entry), as each message
+/// between a member and the leader, and as the tables that deduplicate retried requests.
 ///
 /// # Panics
 ///
@@ -16,7 +19,7 @@ pub fn fuzz_forwarding(input: &[u8]) {
     if let Ok(decoded) = Envelope::decode(input)
         && let Content::Command(command_offset) = decoded.content
     {
-        let mut encoded = envelope::header(decoded.request_id);
+        let mut encoded = envelope::header(decoded.key);
         encoded.extend_from_slice(&input[command_offset..]);
         if let Some(forward_id) = decoded.forward_id {
             encoded = envelope::with_forward_id(&encoded, forward_id);
@@ -26,8 +29,23 @@ pub fn fuzz_forwarding(input: &[u8]) {
         }
         assert_eq!(encoded, input);
     }
-    if let Ok(request) = ForwardRequest::decode(&Bytes::copy_from_slice(input)) {
+    if let Ok(request) = ForwardRequest::decode(Bytes::copy_from_slice(input)) {
         assert_eq!(request.encode(), input);
+    }
+    if let Ok((header, commands)) = batch::decode_request(input) {
+        let encoded = batch::encode_request(&header, &commands);
+        assert_eq!(
+            batch::decode_request(&encoded).ok().map(|(_, decoded)| decoded),
+            Some(commands)
+        );
+    }
+    if let Ok(response) = batch::BatchResponse::decode(input) {
+        assert!(batch::BatchResponse::decode(&response.encode()).is_ok());
+    }
+    if let Some(sessions) = SessionTable::decode(&mut &*input) {
+        let mut encoded = Vec::new();
+        sessions.encode(&mut encoded, /* with_replies */ true);
+        assert_eq!(SessionTable::decode(&mut &*encoded), Some(sessions));
     }
     for has_time_limits in [false, true] {
         let decode = |bytes: &[u8]| DedupTable::decode(bytes, Default::default(), has_time_limits);

@@ -5,13 +5,15 @@ use std::fmt;
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
-use super::envelope;
+#[cfg(feature = "app")]
+use jraft_spi::{RaftError, Status};
+
+use super::envelope::{self, RequestKey};
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
 use super::proposal::{RawProposal, ReplyFuture};
 use super::request_id::RequestId;
-use super::versions::Requirements;
 #[cfg(feature = "app")]
 use crate::closure::Rejection;
 use crate::node::Node;
@@ -53,17 +55,13 @@ impl RawHandle {
     /// Proposes a command from any member. The returned future resolves to the state machine's
     /// reply.
     ///
-    /// The command is queued before this method returns, unless backpressure delays it as described
-    /// at [`Node::propose`]. A follower forwards it to the leader. Rejected commands are retried
-    /// for up to `rpc_default_timeout`. If the leader fails, this member determines from the log
-    /// whether the command can still commit, and retries only if it cannot, so the command is
-    /// applied at most once.
+    #[doc = include_str!("propose.txt")]
     ///
     /// # Errors
-    /// - [`Rejected`](crate::ProposeError::Rejected): the command was not applied. Either the
-    ///   timeout expired, or a retry cannot help: the command is too large or malformed (`EINVAL`),
-    ///   or the node is shut down (`ENODESHUTDOWN`), has failed or is [not a
-    ///   member](crate::Rejection::NotMember).
+    /// - [`Rejected`](crate::ProposeError::Rejected): the command was not applied. The queue is
+    ///   full (`EBUSY`), the timeout expired, or a retry cannot help: the command is too large or
+    ///   malformed (`EINVAL`), or the node is shut down (`ENODESHUTDOWN`), has failed or halted, or
+    ///   is [not a member](crate::Rejection::NotMember).
     /// - [`Unknown`](crate::ProposeError::Unknown): the command may have been applied. This node
     ///   stopped, its state machine [halted](crate::status::NodeStatus::halted), it installed a
     ///   snapshot that may include the command, or it could not reach a quorum before the timeout.
@@ -71,7 +69,7 @@ impl RawHandle {
     ///   reply is not of type `Bytes`.
     ///
     /// # Cancel safety
-    /// Dropping the future does not withdraw the command. It may still be applied.
+    /// Dropping the future withdraws the command only if it still waits for room in the queue.
     pub fn propose(&self, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(None, command.as_ref(), INITIAL_APP_VERSION)
     }
@@ -97,7 +95,7 @@ impl RawHandle {
     }
 
     fn send(&self, id: Option<RequestId>, command: &[u8], version: u32) -> RawProposal {
-        let mut bytes = envelope::proposal_header(id);
+        let mut bytes = envelope::header(id.map(RequestKey::Id));
         bytes.extend_from_slice(command);
         RawProposal::new(self.submit_encoded(id, bytes, version))
     }
@@ -115,7 +113,7 @@ impl RawHandle {
         self.member.forwarding.recorded_app_version()
     }
 
-    /// Submits a command that already starts with a `proposal_header`. `id` is the request ID in
+    /// Submits a command that already starts with an envelope header. `id` is the request ID in
     /// that header, and `version` is the application version that the command requires.
     pub(crate) fn submit_encoded(
         &self,
@@ -125,16 +123,34 @@ impl RawHandle {
     ) -> ReplyFuture {
         #[cfg(feature = "sim")]
         if let Some(interceptor) = &self.interceptor {
-            let (reply_future, callback) = ReplyFuture::intercepted(self.member.clone());
+            let (reply_future, callback) = ReplyFuture::intercepted();
             interceptor.propose(
                 id,
-                &command[envelope::proposal_header(id).len()..],
+                &command[envelope::header(id.map(RequestKey::Id)).len()..],
                 version,
                 callback,
             );
             return reply_future;
         }
-        ReplyFuture::start(self.member.clone(), command, Requirements::new(version, id))
+        // Only the simulator needs the ID.
+        let _ = id;
+        ReplyFuture::start(&self.member, command, version)
+    }
+
+    /// Submits the encoded command of a remote client.
+    #[cfg(feature = "app")]
+    pub(crate) fn submit_remote(&self, key: RequestKey, command: &[u8]) -> ReplyFuture {
+        match (self.member.forwarding.app_info.required_version)(command) {
+            Ok(version) => {
+                let mut bytes = envelope::header(Some(key));
+                bytes.extend_from_slice(command);
+                ReplyFuture::start(&self.member, bytes, version)
+            }
+            Err(error) => {
+                let message = format!("{} cannot decode the command: {error}", self.node().id());
+                ReplyFuture::rejected(Rejection::Invalid(Status::new(RaftError::EINVAL, message)))
+            }
+        }
     }
 
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
@@ -142,7 +158,7 @@ impl RawHandle {
     pub(crate) fn reject(&self, error: Rejection) -> ReplyFuture {
         #[cfg(feature = "sim")]
         self.interceptor.iter().for_each(|interceptor| interceptor.rejected(&error));
-        ReplyFuture::rejected(self.member.clone(), error)
+        ReplyFuture::rejected(error)
     }
 }
 

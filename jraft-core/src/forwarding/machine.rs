@@ -6,7 +6,7 @@
 //! result goes to the `tracker`, where the caller waits for it.
 //!
 //! It also owns the library's part of the replicated state: the group time (the latest timestamp in
-//! the log), the recorded versions and the dedup table.
+//! the log), the recorded versions, the dedup table and the session table.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use std::sync::Arc;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
-use super::command_result::{CommandResult, reply_bytes};
+use super::command_result::{CommandResult, take_reply};
 use super::dedup::{DedupTable, TIME_LIMITS_VERSION, fingerprint};
-use super::envelope::{Content, Envelope};
+use super::envelope::{Content, Envelope, RequestKey};
 use super::hash_check::processor::spawn_periodic_check;
-use super::member::ForwardingState;
+use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
+use super::sender::tracker::Applied;
+use super::sessions::SessionTable;
 use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
-use crate::closure::Reply;
 use crate::fsm::{
-    ApplyContext, ApplyError, Commands, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
-    Slot, SnapshotReader, StateMachine,
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
+    SaveSnapshot, Slot, SnapshotReader, StateMachine,
 };
 use crate::node_status::LeaderChange;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
@@ -38,11 +39,13 @@ pub(super) struct EnvelopeMachine {
     /// The application version that all members run. A new group starts at version 1.
     version: u32,
     dedup: DedupTable,
+    sessions: SessionTable,
+    /// The results for local callers, which are delivered together at the end of `on_apply`.
+    applied: Applied,
     /// The envelopes of the batch that is passed to `inner` next.
     envelopes: Vec<Envelope>,
-    /// For each entry in that batch, the offset of the command in the payload, and whether its
-    /// reply is needed. See [`Commands`].
-    offsets: Vec<(usize, bool)>,
+    /// Describes each command in that batch.
+    infos: Vec<CommandInfo>,
 }
 
 impl EnvelopeMachine {
@@ -56,46 +59,33 @@ impl EnvelopeMachine {
             time: GroupTime(0),
             version: 1,
             dedup: DedupTable::default(),
+            sessions: SessionTable::default(),
+            applied: Applied::default(),
             envelopes: Vec::new(),
-            offsets: Vec::new(),
+            infos: Vec::new(),
         }
     }
 
-    /// Handles an entry that `inner` must not see: a control entry, a duplicate request or a fence
-    /// (an entry that invalidates its sender's commands that are still in flight). Returns `false`
-    /// for any other entry.
-    fn try_handle_internal(
-        &mut self,
-        entry: &LogEntry,
-        envelope: &Envelope,
-        slot: &mut Slot,
-    ) -> bool {
-        let previous_result = self.previous_result(entry, envelope);
-        if matches!(envelope.content, Content::Command(_)) && previous_result.is_none() {
-            return false;
+    /// Handles a control entry, or a fence (an entry that invalidates its sender's commands that
+    /// are still in flight).
+    fn apply_internal(&mut self, index: LogIndex, content: Content) -> Result<(), ApplyError> {
+        match content {
+            Content::Fence(fence) if fence.origin == self.forwarding.tracker.origin() => {
+                self.applied.fence_epoch = self.applied.fence_epoch.max(fence.number);
+            }
+            Content::EvictIds(expired_by) => {
+                self.dedup.evict_expired(expired_by);
+                self.sessions.evict_expired(expired_by);
+            }
+            Content::HashCheck => {
+                // Forget the result of the previous hash check, since this one replaces it.
+                self.forwarding.clear_state_divergence();
+                catch_panic("on_snapshot_save", || self.start_hashing(index))?;
+            }
+            Content::RaiseVersion(versions) => self.raise_version(versions)?,
+            Content::Fence(_) | Content::Tick | Content::Command(_) => {}
         }
-        self.forwarding.tracker.on_term_applied(entry.id.term);
-        if let Content::Fence(fence) = envelope.content {
-            self.forwarding.tracker.on_fence_applied(fence);
-        }
-        if let Content::EvictIds(expired_by) = envelope.content {
-            self.dedup.evict_expired(expired_by);
-        }
-        if envelope.content == Content::HashCheck {
-            // Forget the result of the previous hash check, since this one replaces it.
-            self.forwarding.clear_state_divergence();
-            self.start_hashing(entry.id.index);
-        }
-        if let Some(result) = previous_result {
-            self.deliver_result(envelope, slot, result);
-        }
-        true
-    }
-
-    /// Returns the result from the dedup table if the entry is a request that must not be applied.
-    fn previous_result(&self, entry: &LogEntry, envelope: &Envelope) -> Option<CommandResult> {
-        let Content::Command(start) = envelope.content else { return None };
-        self.dedup.lookup(envelope.request_id?, fingerprint(&entry.data[start..]))
+        Ok(())
     }
 
     /// Starts hashing the state at `index` for a hash check, which compares the members' states to
@@ -115,32 +105,41 @@ impl EnvelopeMachine {
         let mut metadata = self.time.0.to_be_bytes().to_vec();
         let with_replies = false; // Members may store different replies.
         self.dedup.encode(&mut metadata, with_replies);
+        if self.sessions != SessionTable::default() {
+            self.sessions.encode(&mut metadata, with_replies);
+        }
         self.forwarding.spawn_hashing(index, save, metadata);
     }
 
-    /// Collects the next batch of commands, and adds their request IDs to the dedup table. The
-    /// batch ends before any entry that is not a command, is a duplicate, or advances the group
-    /// time.
-    fn gather_batch(&mut self, entries: &[LogEntry]) {
+    /// Collects the next batch of commands, and records their keys. The batch ends before any entry
+    /// that is not a command, is a duplicate, or advances the group time. If the first entry is a
+    /// duplicate, returns its result.
+    fn gather_batch(&mut self, entries: &[LogEntry]) -> Option<CommandResult> {
         self.envelopes.clear();
-        self.offsets.clear();
+        self.infos.clear();
         for entry in entries {
-            let Ok(envelope) = Envelope::decode(&entry.data) else { return };
-            let Content::Command(start) = envelope.content else { return };
+            let envelope = Envelope::decode(&entry.data).ok()?;
+            let Content::Command(start) = envelope.content else { break };
             if envelope.time > Some(self.time) {
-                return;
+                break;
             }
-            if let Some(request) = envelope.request_id {
-                let checksum = fingerprint(&entry.data[start..]);
-                if self.dedup.lookup(request, checksum).is_some() {
-                    return;
+            let admission = match envelope.key {
+                None => Ok(()),
+                Some(RequestKey::Id(id)) => {
+                    self.dedup.admit(id, entry.id.index, fingerprint(&entry.data[start..]))
                 }
-                self.dedup.insert(request, entry.id.index, Some(checksum));
+                Some(RequestKey::Call(call)) => self.sessions.admit(call, entry.id.index),
+            };
+            if let Err(result) = admission {
+                // The result of a later duplicate may depend on a reply of this batch.
+                return self.infos.is_empty().then_some(result);
             }
-            self.offsets
-                .push((start, envelope.forward_id.is_some() || envelope.request_id.is_some()));
+            let is_local = self.local_number(&envelope).is_some();
+            let needs_reply = is_local || envelope.key.is_some();
+            self.infos.push(CommandInfo { start, needs_reply, is_local });
             self.envelopes.push(envelope);
         }
+        None
     }
 
     /// Applies the next entry, or the next batch of consecutive commands. Advances `entries` only
@@ -156,18 +155,15 @@ impl EnvelopeMachine {
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
-        if let Content::RaiseVersion(versions) = envelope.content {
-            self.raise_version(versions)?;
+        if !matches!(envelope.content, Content::Command(_)) {
+            self.apply_internal(first.id.index, envelope.content)?;
+        } else if let Some(result) = self.gather_batch(remaining) {
+            self.deliver_result(&envelope, &mut entries.slots()[0], result);
+        } else {
+            return self.apply_batch(remaining, entries);
         }
-        // A hash check entry calls `on_snapshot_save`, which may panic.
-        if catch_panic("on_snapshot_save", || {
-            self.try_handle_internal(first, &envelope, &mut entries.slots()[0])
-        })? {
-            entries.skip(1);
-            return Ok(());
-        }
-        self.gather_batch(remaining);
-        self.apply_batch(remaining, entries)
+        entries.skip(1);
+        Ok(())
     }
 
     /// Passes the gathered batch to `inner`.
@@ -176,14 +172,14 @@ impl EnvelopeMachine {
         remaining: &[LogEntry],
         entries: &mut Entries<'_>,
     ) -> Result<(), ApplyError> {
-        let commands = Commands { offsets: &self.offsets, time: self.time, version: self.version };
+        let commands = Commands { infos: &self.infos, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
         let result = catch_panic("on_apply", || self.inner.on_apply(&mut unwrapped))
             .and_then(|result| result)
             // The dedup table already lists the whole batch, so a second call would treat the
             // remaining commands as duplicates.
             .and_then(|()| unwrapped.check_consumed());
-        let consumed = self.offsets.len() - unwrapped.len();
+        let consumed = self.infos.len() - unwrapped.len();
         let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
         let applied = consumed.saturating_sub(rolled_back);
         self.complete_commands(&remaining[..applied], entries.slots());
@@ -191,19 +187,22 @@ impl EnvelopeMachine {
         result
     }
 
-    /// Delivers the results of applied commands to local callers and stores replies in the dedup
-    /// table.
+    /// Stores the replies of applied commands for retries, and collects those for local callers.
     fn complete_commands(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
-            self.forwarding.tracker.on_term_applied(entry.id.term);
-            if envelope.forward_id.is_none() && envelope.request_id.is_none() {
+            if envelope.key.is_none()
+                && slot.task.is_none()
+                && self.local_number(envelope).is_none()
+            {
                 continue;
             }
-            let result = match reply_bytes(Reply::new(slot.reply.take())) {
+            let result = match take_reply(slot) {
                 Ok(reply) => {
-                    if let Some(request) = envelope.request_id {
-                        self.dedup.store_reply(request, &reply);
+                    match envelope.key {
+                        Some(RequestKey::Id(id)) => self.dedup.store_reply(id, &reply),
+                        Some(RequestKey::Call(call)) => self.sessions.store_reply(call, &reply),
+                        None => {}
                     }
                     CommandResult::Committed(entry.id.index, reply)
                 }
@@ -214,15 +213,33 @@ impl EnvelopeMachine {
         self.envelopes = envelopes;
     }
 
-    /// Passes `result` to the caller that waits for it on this member, if any. `slot.task` is the
-    /// entry's proposal, and is set only if the entry was proposed on this node.
-    fn deliver_result(&self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
-        if let Some(forward_id) = envelope.forward_id {
-            self.forwarding.tracker.on_command_applied(forward_id, result.clone());
-        }
-        if slot.task.is_some() {
+    /// Passes `result` to whoever waits for it on this member: a local caller, or the task of an
+    /// [unbatched](super::leader::unbatched) request.
+    fn deliver_result(&mut self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
+        if let Some(number) = self.local_number(envelope) {
+            self.applied.results.push((number, result));
+        } else if slot.task.is_some() {
             slot.reply = Some(Box::new(result));
         }
+    }
+
+    /// Returns the number of a command that was proposed on this member since it started.
+    fn local_number(&self, envelope: &Envelope) -> Option<u64> {
+        let origin = self.forwarding.tracker.origin();
+        envelope.forward_id.filter(|id| id.origin == origin).map(|id| id.number)
+    }
+
+    /// Publishes the applied index, and then wakes the local callers of the applied commands.
+    fn complete_local_commands(&mut self, entries: &mut Entries<'_>) {
+        let forwarding = &self.forwarding;
+        if !self.applied.results.is_empty()
+            && let Some(Member { node, .. }) = forwarding.member()
+        {
+            entries.commit();
+            forwarding.tracker.complete(&mut self.applied, &forwarding.queue, node.inner());
+        }
+        let term = entries.last_yielded().map_or(Term::ZERO, |id| id.term);
+        forwarding.tracker.on_applied(term, self.applied.fence_epoch);
     }
 
     /// Advances the group time. It never moves backwards.
@@ -271,19 +288,26 @@ impl EnvelopeMachine {
     /// Schedules a wake-up for the group time that the application requests through `wake_at`, and
     /// the next eviction of request IDs.
     fn set_alarm(&self) {
-        self.forwarding.set_alarm(self.inner.wake_at(), self.dedup.next_expiry());
+        let expiry = self.dedup.next_expiry().into_iter().chain(self.sessions.next_expiry()).min();
+        self.forwarding.set_alarm(self.inner.wake_at(), expiry);
     }
 }
 
 impl StateMachine for EnvelopeMachine {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         while let remaining @ [_, ..] = entries.remaining() {
-            // `apply_next` advances only past applied entries, so there is nothing to roll back.
-            self.apply_next(remaining, entries).map_err(|error| error.roll_back(0))?;
+            if let Err(error) = self.apply_next(remaining, entries) {
+                self.complete_local_commands(entries);
+                // `apply_next` advances only past applied entries, so there is nothing to roll
+                // back.
+                return Err(error.roll_back(0));
+            }
         }
         // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
         // to the last entry.
-        catch_panic("wake_at", || self.set_alarm())
+        catch_panic("wake_at", || self.set_alarm())?;
+        self.complete_local_commands(entries);
+        Ok(())
     }
 
     fn on_leader_start(&mut self, term: Term) {
@@ -316,7 +340,7 @@ impl StateMachine for EnvelopeMachine {
     /// terms, which can no longer commit. Doing so here covers every term change, because each term
     /// starts with a configuration entry.
     fn on_configuration_committed(&mut self, conf: &Configuration, id: LogId) {
-        self.forwarding.tracker.on_term_applied(id.term);
+        self.forwarding.tracker.on_applied(id.term, self.applied.fence_epoch);
         self.inner.on_configuration_committed(conf, id);
     }
 
@@ -325,7 +349,8 @@ impl StateMachine for EnvelopeMachine {
         if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
             return Some(save);
         }
-        let bytes = metadata::encode(self.time, self.forwarding.recorded_versions(), &self.dedup);
+        let versions = self.forwarding.recorded_versions();
+        let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
         Some(SaveSnapshot::new(move |writer| {
             save.run(writer)?;
             Ok(writer.write(metadata::FILE, &bytes)?)
@@ -333,21 +358,20 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let Metadata { time, versions, dedup } = metadata::load(snapshot)?;
+        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot)?;
         self.raise_version(versions)?;
         self.inner.on_snapshot_load(snapshot)?;
-        (self.time, self.dedup) = (time, dedup);
+        (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
         if time != GroupTime(0) {
             self.forwarding.clock.mark_protocol_version_recorded();
         }
-        // The snapshot may already include pending commands, but it does not hold their results.
-        self.forwarding.tracker.resolve_all_as_unknown();
+        self.forwarding.tracker.on_snapshot_loaded();
         self.set_alarm();
         Ok(())
     }
 
     fn on_error(&mut self, reason: &Status) {
-        self.forwarding.tracker.resolve_all_as_unknown();
+        self.forwarding.tracker.on_error(reason);
         self.forwarding.mark_startup_replay_ended();
         self.inner.on_error(reason);
     }

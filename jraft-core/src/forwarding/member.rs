@@ -16,7 +16,8 @@ use jraft_spi::message::SupportedVersions;
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::request_id::RequestId;
-use super::tracker::ForwardTracker;
+use super::sender::queue::CommandQueue;
+use super::sender::tracker::Tracker;
 use crate::cli::StateHash;
 use crate::fsm::{GroupTime, SaveSnapshot};
 use crate::node::Node;
@@ -41,7 +42,8 @@ pub(crate) struct AppInfo {
 
 /// State shared between the FSM worker, the handles and the request processors.
 pub(crate) struct ForwardingState {
-    pub(super) tracker: ForwardTracker,
+    pub(super) queue: CommandQueue,
+    pub(super) tracker: Tracker,
     pub(super) clock: Arc<LeaderClock>,
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
@@ -64,7 +66,8 @@ pub(crate) struct ForwardingState {
 impl ForwardingState {
     pub(super) fn new(app_info: AppInfo) -> Arc<Self> {
         Arc::new(Self {
-            tracker: ForwardTracker::new(),
+            queue: CommandQueue::default(),
+            tracker: Tracker::default(),
             clock: Arc::new(LeaderClock::new()),
             app_info,
             recorded_app_version: AtomicU32::new(1),

@@ -1,57 +1,77 @@
 //! Forwarding groups, in which every member accepts commands and forwards them to the leader.
 //!
 //! Each command in the log is wrapped in an [`envelope`]. The envelope lets the *sender*, the
-//! member that accepted the command, find that command in the log ([`tracker`], [`fences`]). It
-//! also identifies client retries ([`dedup`]) and carries the group time, a timestamp on which all
-//! members agree ([`clock`]). The application's state machine sees only the command inside. Every
+//! member that accepted the command, find that command in the log. It also identifies client
+//! retries ([`dedup`], [`sessions`]) and carries the group time, a timestamp on which all members
+//! agree ([`clock`]). The application's state machine sees only the command inside. Every
 //! [`App`](crate::App) runs in a forwarding group. SOFAJRaft has no equivalent.
 //!
-//! # Exactly-once forwarding
+//! # The path of a command
 //!
-//! A forwarded request contains the leader's term and the sender's *epoch*, and the leader appends
-//! the request only if both are current. The sender starts a new epoch with a *fence*, a log entry
-//! that invalidates the sender's earlier requests. If the response to a request is lost, the sender
-//! waits until it applies one of the following:
+//! 1. A handle pushes the command onto the member's bounded FIFO queue ([`sender::queue`]).
+//! 2. The member's [`sender::task`] sends everything that is queued to the leader as one [`batch`].
+//!    It adds no delay, and keeps several batches in flight. The leader's own commands take the
+//!    same path, without the RPC.
+//! 3. The [`leader`] validates the batch and appends it as a whole. It responds once the batch is
+//!    committed, which advances the sender's commit index.
+//! 4. The sender's own state machine applies the command and produces the reply ([`machine`],
+//!    [`sender::tracker`]).
 //!
-//! - The command itself. Applying it produces the reply.
-//! - An entry of a later term, or the sender's own fence. Either proves that the command will never
-//!   commit, so the sender retries it.
-//! - A snapshot. The sender cannot determine whether the snapshot includes the command, so the
-//!   outcome is unknown unless the leader's response still arrives.
+//! # Order and exactly-once forwarding
+//!
+//! A batch names the leader's term, the sender's *epoch*, and its position in that epoch. The
+//! leader appends it only if the term is current, and the batch directly follows the previous one
+//! or starts a later epoch. The log therefore holds a prefix of the commands of each epoch.
+//!
+//! After any failure the sender stops, and waits until each command in flight is rejected or until
+//! it applies one of the following:
+//!
+//! - The command itself.
+//! - An entry of a later term, or its own *fence*: an entry that starts a later epoch, which the
+//!   sender requests if a response is lost. Either proves that the command will never commit.
+//! - A snapshot, followed by such a proof. The snapshot may include the command, so the outcome is
+//!   unknown unless the command has a request ID or session, which makes it safe to resend.
+//!
+//! The sender then starts a new epoch and resends the remaining commands before any newer ones.
 
+mod backoff;
+mod batch;
 mod clock;
 mod command_result;
 mod dedup;
 mod envelope;
-mod fences;
-mod forward;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 mod handle;
 pub(crate) mod hash_check;
 #[cfg(feature = "sim")]
 mod interceptor;
+mod leader;
 mod machine;
 mod member;
 mod metadata;
 mod proposal;
 mod read;
 mod request_id;
+mod sender;
+mod sessions;
 #[cfg(feature = "sim")]
 mod standalone;
 mod start;
 #[cfg(test)]
 #[cfg(feature = "app")]
 pub(crate) mod tests;
-mod tracker;
 mod versions;
 #[cfg(feature = "app")]
 mod watch;
+pub(crate) mod wire;
 
 #[cfg(feature = "app")]
-pub(crate) use self::command_result::AppliedReply;
+pub(crate) use self::backoff::Backoff;
 #[cfg(feature = "app")]
-pub(crate) use self::envelope::proposal_header as envelope_header;
+pub(crate) use self::command_result::{AppliedReply, CommandResult};
+#[cfg(feature = "app")]
+pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};

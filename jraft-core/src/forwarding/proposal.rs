@@ -10,16 +10,14 @@ use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::command_result::{AppliedReply, CommandResult};
-use super::envelope;
-use super::forward::forward_with_retry;
+use super::command_result::AppliedReply;
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
-use super::member::Member;
-use super::versions::Requirements;
-use crate::closure::{Outcome, Rejection};
-use crate::node::{OutcomeFuture, ProposeError};
-use crate::sync::atomic::{AtomicBool, Ordering};
+use super::member::{ForwardingState, Member};
+use super::sender::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
+use crate::closure::Rejection;
+use crate::node::ProposeError;
+use crate::worker::fsm::shutdown_status;
 
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
 #[must_use = "dropping the future loses the result of the command"]
@@ -51,149 +49,83 @@ impl Future for RawProposal {
     }
 }
 
-/// The future of a command that is already wrapped in its [`envelope`], the header that this
-/// library adds. The command is either submitted to the local node or forwarded to the leader.
+/// The future of a command in the queue of a member.
 pub(crate) struct ReplyFuture {
-    state: State,
-    /// The versions that the group must support before the command may be appended.
-    requirements: Requirements,
-    member: Member,
-}
-
-enum State {
-    /// Submitted to the local node. The command is kept so that it can still be forwarded if the
-    /// local node rejects it, for example after losing leadership.
-    Local(OutcomeFuture, Bytes),
-    Remote(Forwarded),
-    Rejected(Rejection),
-}
-
-/// A command that a background task is forwarding.
-struct Forwarded {
-    response: oneshot::Receiver<Result<AppliedReply, ProposeError>>,
-    /// Whether the command may have reached a leader, and so may be committed. If the background
-    /// task is dropped, this flag decides what the caller gets: an unknown outcome if it is set,
-    /// and a rejection otherwise.
-    may_commit: Arc<AtomicBool>,
+    result: oneshot::Receiver<ProposeResult>,
+    /// The queue and the command's number in it, if the command had to wait for capacity.
+    blocked_in: Option<(Arc<ForwardingState>, u64)>,
 }
 
 impl fmt::Debug for ReplyFuture {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReplyFuture({:?})", self.member.node)
+        f.write_str("ReplyFuture")
     }
 }
 
 impl ReplyFuture {
-    /// Submits `command`, which must start with an [`envelope::proposal_header`].
-    pub(super) fn start(member: Member, mut command: Vec<u8>, requirements: Requirements) -> Self {
-        let node = &member.node;
-        let state = if let Err(error) = node.inner().check_size(&command) {
-            State::Rejected(error)
-        } else if node.is_leader() && requirements.check(&member).is_ok() {
-            let command = match member.forwarding.clock.group_time(node) {
-                Some(time) => {
-                    envelope::set_time(&mut command, time);
-                    command.into()
-                }
-                None => envelope::without_time(command),
-            };
-            State::Local(node.submit(Bytes::clone(&command)), command)
-        } else {
-            State::Remote(spawn_forwarding(&member, envelope::without_time(command), requirements))
-        };
-        Self { state, requirements, member }
+    /// Queues a command, which must start with an [`envelope::header`](super::envelope::header).
+    /// `app_version` is the application version that the command requires.
+    pub(super) fn start(member: &Member, envelope: Vec<u8>, app_version: u32) -> Self {
+        let node = member.node.inner();
+        if let Err(error) = node.check_size(&envelope) {
+            return Self::rejected(error);
+        }
+        let (sender, result) = oneshot::channel();
+        let command = Command::new(envelope, app_version, node.env.clock.now(), sender);
+        match member.forwarding.queue.push(command, &node.options) {
+            Pushed::Queued => Self { result, blocked_in: None },
+            Pushed::Blocked(number) => {
+                Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }
+            }
+            Pushed::Closed => Self::rejected(Rejection::shutting_down()),
+            Pushed::Full => {
+                node.record_full_queue();
+                let message = format!(
+                    "{} has too many pending commands (limits: {} commands, which is option \
+                     `disruptor_buffer_size`, and {MAX_PENDING_BYTES} bytes)",
+                    member.node.id(),
+                    node.options.raft.disruptor_buffer_size
+                );
+                Self::rejected(Rejection::Busy(Status::new(RaftError::EBUSY, message)))
+            }
+        }
     }
 
-    #[cfg(feature = "app")]
-    pub(super) const fn rejected(member: Member, error: Rejection) -> Self {
-        // The requirements are a placeholder: they are never checked in this state.
-        Self { state: State::Rejected(error), requirements: Requirements::new(1, None), member }
+    pub(crate) fn rejected(error: Rejection) -> Self {
+        let (sender, result) = oneshot::channel();
+        drop(sender.send(Err(ProposeError::Rejected(error))));
+        Self { result, blocked_in: None }
     }
 
     /// Returns a future and the callback that completes it. Used when the simulator intercepts a
     /// proposal instead of submitting it to the node.
     #[cfg(feature = "sim")]
-    pub(super) fn intercepted(member: Member) -> (Self, ProposalCallback) {
-        let (sender, response) = oneshot::channel();
-        let state =
-            State::Remote(Forwarded { response, may_commit: Arc::new(AtomicBool::new(true)) });
+    pub(super) fn intercepted() -> (Self, ProposalCallback) {
+        let (sender, result) = oneshot::channel();
         let callback: ProposalCallback = Box::new(move |result| {
             // The client may have dropped its future.
             drop(sender.send(result.map(|(reply, index)| AppliedReply { index, reply })));
         });
-        // The requirements are a placeholder: they are never checked in this state.
-        (Self { state, requirements: Requirements::new(1, None), member }, callback)
+        (Self { result, blocked_in: None }, callback)
     }
-
-    /// Returns the error for a command whose forwarding task was dropped because the node's event
-    /// loop stopped.
-    fn loop_stopped_error(&self, may_commit: bool) -> ProposeError {
-        let message = "the node's event loop has stopped";
-        if may_commit {
-            return ProposeError::Unknown { status: Status::new(RaftError::ESHUTDOWN, message) };
-        }
-        let status = Status::new(RaftError::ENODESHUTDOWN, message);
-        ProposeError::Rejected(self.member.node.inner().rejection(status))
-    }
-}
-
-fn spawn_forwarding(member: &Member, command: Bytes, requirements: Requirements) -> Forwarded {
-    let (sender, response) = oneshot::channel();
-    let may_commit = Arc::new(AtomicBool::new(false));
-    let forwarded = Forwarded { response, may_commit: Arc::clone(&may_commit) };
-    let env = member.node.inner().env.clone();
-    let member = member.clone();
-    env.spawn_on_loop("forwarded proposal", async move {
-        // The command proceeds even if the caller has dropped its future.
-        drop(sender.send(forward_with_retry(member, command, requirements, may_commit).await));
-    });
-    forwarded
 }
 
 impl Future for ReplyFuture {
-    type Output = Result<AppliedReply, ProposeError>;
+    type Output = ProposeResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = &mut *self;
-        loop {
-            match &mut this.state {
-                State::Local(submitted, command) => {
-                    match ready!(Pin::new(submitted).poll(context)) {
-                        Outcome::Rejected(error) if is_final(&error) => {
-                            return Poll::Ready(Err(ProposeError::Rejected(error)));
-                        }
-                        Outcome::Rejected(_) => {
-                            let command = envelope::without_time(command.to_vec());
-                            this.state = State::Remote(spawn_forwarding(
-                                &this.member,
-                                command,
-                                this.requirements,
-                            ));
-                        }
-                        outcome => {
-                            let to_rejection = |status| this.member.node.inner().rejection(status);
-                            return Poll::Ready(
-                                CommandResult::from_outcome(outcome).into_result(to_rejection),
-                            );
-                        }
-                    }
-                }
-                State::Remote(Forwarded { response, may_commit }) => {
-                    let response = ready!(Pin::new(response).poll(context));
-                    let may_commit = may_commit.load(Ordering::Acquire);
-                    return Poll::Ready(
-                        response.unwrap_or_else(|_| Err(this.loop_stopped_error(may_commit))),
-                    );
-                }
-                State::Rejected(error) => {
-                    return Poll::Ready(Err(ProposeError::Rejected(error.clone())));
-                }
-            }
-        }
+        let result = ready!(Pin::new(&mut self.result).poll(context));
+        self.blocked_in = None;
+        Poll::Ready(
+            result.unwrap_or_else(|_| Err(ProposeError::Unknown { status: shutdown_status() })),
+        )
     }
 }
 
-/// Returns whether a rejection by the local node is final, so that the command is not forwarded.
-const fn is_final(error: &Rejection) -> bool {
-    matches!(error, Rejection::TooLarge(_) | Rejection::Invalid(_) | Rejection::ShuttingDown(_))
+impl Drop for ReplyFuture {
+    fn drop(&mut self) {
+        if let Some((forwarding, number)) = &self.blocked_in {
+            forwarding.queue.cancel_if_blocked(*number);
+        }
+    }
 }

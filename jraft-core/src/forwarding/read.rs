@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node_status::NodeStatus;
 use jraft_spi::LogIndex;
 
-use super::forward::{INITIAL_BACKOFF, MAX_BACKOFF};
+use super::backoff::Backoff;
 use super::handle::RawHandle;
 use crate::closure::Rejection;
 use crate::node::Node;
@@ -58,10 +58,9 @@ async fn retry_read_index(node: &Node) -> Result<LogIndex, Rejection> {
     let shared = node.inner();
     let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
     let deadline = shared.env.clock.now() + timeout;
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::default();
     loop {
-        shared.env.sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        shared.env.sleep(backoff.next_delay()).await;
         match try_read_index(node).await {
             ControlFlow::Break(result) => return result,
             ControlFlow::Continue(error) if shared.env.clock.now() >= deadline => {

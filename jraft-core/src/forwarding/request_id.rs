@@ -73,13 +73,13 @@ impl RequestId {
         format!("request {self} is {lead:?} ahead of the group time, which is {now}")
     }
 
-    pub(super) const fn to_bytes(self) -> [u8; 16] {
+    pub(crate) const fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
 
     /// Decodes an ID from the log. The UUID version is not checked again, because it was checked
     /// before the ID was appended.
-    pub(super) const fn from_bytes(bytes: [u8; 16]) -> Self {
+    pub(crate) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }
 }

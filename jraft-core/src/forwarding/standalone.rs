@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use jraft_spi::{LogEntry, LogIndex};
 
-use super::command_result::reply_bytes;
+use super::command_result::take_reply;
 use super::handle::RawHandle;
 use super::hash_check::local_hashes::compute_hash;
 use super::member::AppInfo;
 use crate::cli::StateHash;
-use crate::closure::Reply;
 use crate::fsm::{
-    ApplyContext, ApplyError, Commands, Entries, ForwardingStateMachine, Slot, StateMachine,
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Slot,
+    StateMachine,
 };
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
@@ -29,15 +29,14 @@ pub fn apply_standalone(
     let mut slots = [Slot::default()];
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
     // has none, so it starts at offset 0.
-    let (offset, needs_reply) = (0, true);
-    let offsets = [(offset, needs_reply)];
-    let commands = Commands { offsets: &offsets, time: context.time, version: context.version };
+    let infos = [CommandInfo { start: 0, needs_reply: true, is_local: false }];
+    let commands = Commands { infos: &infos, time: context.time, version: context.version };
     let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
     machine.on_apply(
         &mut Entries::new(&entry, &mut slots, &mut on_commit, &is_past_shutdown_deadline)
             .without_envelopes(commands),
     )?;
-    Ok(reply_bytes(Reply::new(slots[0].reply.take()))?)
+    Ok(take_reply(&mut slots[0])?)
 }
 
 /// Returns the hash of the state, or `None` if the state machine does not support snapshots.

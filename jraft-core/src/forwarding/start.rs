@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use super::envelope::extract_command;
-use super::forward::ForwardProcessor;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
+use super::leader::processor::BatchProcessor;
+use super::leader::unbatched::UnbatchedProcessor;
 use super::machine::EnvelopeMachine;
 use super::member::{AppInfo, ForwardingState, Member};
+use super::sender::task::spawn_sender;
 use crate::fsm::ForwardingStateMachine;
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
@@ -57,13 +59,18 @@ impl RaftGroupBuilder {
             .with_envelope(extract_command)
             .user_processor(move |node: &Node| {
                 state_for_forwarding.attach(node);
-                ForwardProcessor::new(member(node, state_for_forwarding))
+                BatchProcessor::new(member(node, state_for_forwarding))
             });
+        let state_for_old_members = Arc::clone(&forwarding);
+        let builder = builder.user_processor(move |node| {
+            UnbatchedProcessor::new(member(node, state_for_old_members))
+        });
         let state_for_hash_check = Arc::clone(&forwarding);
         let builder = builder.user_processor(move |node| {
             HashCheckProcessor::new(member(node, state_for_hash_check))
         });
         let service = builder.start_boxed(Box::new(machine)).await?;
+        spawn_sender(member(service.node(), Arc::clone(&forwarding)));
         Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
     }
 }

@@ -8,9 +8,11 @@ use std::time::Duration;
 use jraft_spi::message::SupportedVersions;
 use jraft_spi::{PeerId, RaftError, Status, Term};
 
-use super::envelope;
+use super::envelope::{self, Envelope, RequestKey};
 use super::member::Member;
 use super::request_id::RequestId;
+use super::sessions::SESSIONS_VERSION;
+use crate::fsm::GroupTime;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
 /// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
@@ -20,33 +22,67 @@ use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 /// limits how long a client with a wrong clock can occupy a part of the table.
 const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
+/// The maximum time by which a session ID may be ahead of the group time. Members generate these
+/// IDs, so the limit need not allow for wrong wall clocks.
+const MAX_SESSION_CLOCK_SKEW: Duration = Duration::from_secs(5);
+
 /// What a member must support to apply a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Requirements {
-    /// The library's protocol version.
-    protocol_version: u32,
-    app_version: u32,
-    request_id: Option<RequestId>,
+    versions: SupportedVersions,
+    /// The ID of the request or session, and how far it may be ahead of the group time.
+    id: Option<(RequestId, Duration)>,
 }
 
 impl Requirements {
-    /// Returns the requirements of a command. A command that has a request ID can be decoded only
-    /// by members that support [`envelope::PROTOCOL_VERSION`].
-    pub(super) const fn new(app_version: u32, request_id: Option<RequestId>) -> Self {
-        Self {
-            protocol_version: if request_id.is_none() { 1 } else { envelope::PROTOCOL_VERSION },
-            app_version,
-            request_id,
-        }
+    pub(super) const fn for_command(envelope: &Envelope, app_version: u32) -> Self {
+        let (protocol_version, id) = match envelope.key {
+            None => (1, None),
+            Some(RequestKey::Id(id)) => (envelope::PROTOCOL_VERSION, Some((id, MAX_ID_CLOCK_SKEW))),
+            Some(RequestKey::Call(call)) => {
+                (SESSIONS_VERSION, Some((call.session, MAX_SESSION_CLOCK_SKEW)))
+            }
+        };
+        Self { versions: SupportedVersions { protocol_version, app_version }, id }
     }
 
     /// Returns the requirements of a control entry: one that the library itself proposes, such as a
     /// state hash check.
     pub(super) const fn for_control_entry() -> Self {
-        Self { protocol_version: envelope::PROTOCOL_VERSION, app_version: 1, request_id: None }
+        let protocol_version = envelope::PROTOCOL_VERSION;
+        Self { versions: SupportedVersions { protocol_version, app_version: 1 }, id: None }
+    }
+}
+
+/// Why the leader does not append a command.
+pub(super) enum Refusal {
+    /// The leader will probably accept the command soon, so the commands behind it should wait.
+    Temporary(Status),
+    /// The command fails, so that it does not delay the commands behind it.
+    Final(Status),
+}
+
+impl From<Refusal> for Status {
+    fn from((Refusal::Temporary(status) | Refusal::Final(status)): Refusal) -> Self {
+        status
+    }
+}
+
+/// Checks on the leader that the commands of one batch may be appended.
+pub(super) struct Admission<'a> {
+    pub(super) leader: &'a Member,
+    /// The timestamp of the batch, if it can have one.
+    pub(super) time: Option<GroupTime>,
+    /// The versions that the last admitted command required.
+    admitted: Option<SupportedVersions>,
+}
+
+impl<'a> Admission<'a> {
+    pub(super) fn new(leader: &'a Member) -> Self {
+        Self { leader, time: leader.forwarding.clock.group_time(&leader.node), admitted: None }
     }
 
-    /// Checks on the leader that the command may be appended.
+    /// Checks one command.
     ///
     /// # Errors
     /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
@@ -54,63 +90,70 @@ impl Requirements {
     /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
     /// - `EBUSY`: the leader does not know the group time yet. The command would be applied with a
     ///   stale time, so an application-level lease that it grants would expire early.
-    pub(super) fn check(self, leader: &Member) -> Result<(), Status> {
-        let node_impl = leader.node.inner();
-        let clock = &leader.forwarding.clock;
-        if let Some(id) = self.request_id
-            && let Some(now) = clock.group_time(&leader.node)
-            && id.created_at() - now > MAX_ID_CLOCK_SKEW
+    pub(super) fn check(&mut self, requirements: Requirements) -> Result<(), Refusal> {
+        let Requirements { versions, id } = requirements;
+        if let (Some((id, max_skew)), Some(now)) = (id, self.time)
+            && id.created_at() - now > max_skew
         {
-            return Err(Status::new(RaftError::EINVAL, id.describe_lead(now)));
+            return Err(Refusal::Final(Status::new(RaftError::EINVAL, id.describe_lead(now))));
         }
-        if !clock.all_members_support_current_protocol(&leader.node) {
-            check_protocol_is_known(leader)?;
+        if self.admitted != Some(versions) {
+            self.check_versions(versions)?;
+            self.admitted = Some(versions);
         }
-        // Accept the command if all members can decode it and, according to the log, all of them
-        // run the required application version. The code after this `if` block only chooses the
-        // error.
-        if (self.protocol_version < envelope::PROTOCOL_VERSION
-            || clock.all_members_support_current_protocol(&leader.node))
-            && self.app_version <= leader.forwarding.recorded_app_version()
-        {
-            if clock.needs_timestamp_but_lacks_time(&leader.node) {
-                let message = "the leader does not know the group time yet";
-                return Err(Status::new(RaftError::EBUSY, message));
-            }
-            return Ok(());
-        }
-        if self.app_version <= node_impl.cluster_app_version()
-            && clock.all_members_support_current_protocol(&leader.node)
-        {
-            let message = "all members run the version that the command needs, but that version \
-             cannot be recorded in the log until every member responds";
-            return Err(Status::new(RaftError::EBUSY, message));
-        }
-        // The cluster version is the lowest version that any member runs, and `limiting_member` is
-        // the member that runs it.
-        let cluster_version = node_impl.cluster_version();
-        let Some(peer) = cluster_version.limiting_member else {
-            let message = "not all members have reported their versions yet";
-            let not_all_reported = || Status::new(RaftError::EBUSY, message);
-            return Err(cluster_version
-                .unreported_member
-                .as_ref()
-                .map_or_else(not_all_reported, not_reported_error));
-        };
-        let message = if self.app_version > cluster_version.app_version {
-            let version = self.app_version;
-            let running_version = cluster_version.app_version;
-            format!(
-                "the command needs version {version}; {peer} runs version {running_version}: upgrade {peer} first, or remove it"
-            )
-        } else {
-            format!(
-                "the command needs a newer version of jraft than {peer} runs: upgrade \
-                 {peer} first, or remove it"
-            )
-        };
-        Err(Status::new(RaftError::EINVAL, message))
+        Ok(())
     }
+
+    fn check_versions(&self, required: SupportedVersions) -> Result<(), Refusal> {
+        let Member { node, forwarding } = self.leader;
+        let has_timestamps = forwarding.clock.all_members_support_current_protocol(node);
+        if !has_timestamps {
+            check_protocol_is_known(self.leader).map_err(Refusal::Temporary)?;
+        }
+        let mut usable = forwarding.recorded_versions();
+        if has_timestamps {
+            usable.protocol_version = usable.protocol_version.max(envelope::PROTOCOL_VERSION);
+        }
+        if required.min(usable) != required {
+            return Err(version_refusal(self.leader, required));
+        }
+        if has_timestamps && self.time.is_none() {
+            let message = "the leader does not know the group time yet";
+            return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, message)));
+        }
+        Ok(())
+    }
+}
+
+/// Explains why the log does not record the `required` versions.
+fn version_refusal(leader: &Member, required: SupportedVersions) -> Refusal {
+    // The cluster version is the lowest version that any member runs, and `limiting_member` is the
+    // member that runs it.
+    let cluster_version = leader.node.inner().cluster_version();
+    let status = if required.min(cluster_version.versions()) == required {
+        let message = "all members run the version that the command needs, but that version \
+                       cannot be recorded in the log until every member responds";
+        Status::new(RaftError::EBUSY, message)
+    } else if let Some(peer) = cluster_version.limiting_member {
+        let (version, running_version) = (required.app_version, cluster_version.app_version);
+        let need = if version > running_version {
+            format!("version {version}; {peer} runs version {running_version}")
+        } else {
+            format!("a newer version of jraft than {peer} runs")
+        };
+        let message = format!("the command needs {need}: upgrade {peer} first, or remove it");
+        return Refusal::Final(Status::new(RaftError::EINVAL, message));
+    } else {
+        let message = "not all members have reported their versions yet";
+        let not_all_reported = || Status::new(RaftError::EBUSY, message);
+        cluster_version.unreported_member.as_ref().map_or_else(not_all_reported, not_reported_error)
+    };
+    if all_members_respond(leader) { Refusal::Temporary(status) } else { Refusal::Final(status) }
+}
+
+fn all_members_respond(leader: &Member) -> bool {
+    let timeout_ms = leader.node.options().election_timeout_ms;
+    leader.node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms)
 }
 
 /// Rejects commands while the leader cannot determine the group's protocol version.
@@ -145,9 +188,7 @@ fn versions_to_record(leader: &Member, recorded: SupportedVersions) -> Supported
         protocol_version: recorded.protocol_version.max(node.inner().cluster_protocol_version()),
         app_version: recorded.app_version.max(node.inner().cluster_app_version()),
     };
-    let timeout_ms = node.inner().options.election_timeout_ms;
-    let all_respond = || node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms);
-    if supported != recorded && all_respond() { supported } else { recorded }
+    if supported != recorded && all_members_respond(leader) { supported } else { recorded }
 }
 
 /// How often the leader checks whether all members are upgraded.

@@ -19,6 +19,8 @@ use crate::closure::AcceptedTask;
 pub(crate) struct Slot {
     pub(crate) task: Option<AcceptedTask>,
     pub(crate) reply: Option<Box<dyn Any + Send>>,
+    /// The reply of an `App`, which needs no `Box`.
+    pub(crate) encoded_reply: Option<Bytes>,
 }
 
 /// An iterator over a batch of committed commands, in log order.
@@ -42,11 +44,20 @@ pub struct Entries<'a> {
 /// [group time](Entry::time) and application version.
 #[derive(Clone, Copy)]
 pub(crate) struct Commands<'a> {
-    /// For each entry, the offset of the command in the payload, and whether its reply is needed. A
-    /// reply is needed by the member that forwarded the command, or by the deduplication table.
-    pub(crate) offsets: &'a [(usize, bool)],
+    pub(crate) infos: &'a [CommandInfo],
     pub(crate) time: GroupTime,
     pub(crate) version: u32,
+}
+
+/// Describes one command in a forwarding group.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommandInfo {
+    /// The offset of the command in the payload.
+    pub(crate) start: usize,
+    /// Whether a local caller or a deduplication table needs the reply.
+    pub(crate) needs_reply: bool,
+    /// Whether the command was proposed on this member since it started.
+    pub(crate) is_local: bool,
 }
 
 impl<'a> Entries<'a> {
@@ -98,7 +109,7 @@ impl<'a> Entries<'a> {
     /// Returns an iterator over the next commands, without their envelopes. Does not advance
     /// `self`.
     pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
-        let count = commands.offsets.len();
+        let count = commands.infos.len();
         Entries {
             entries: &self.entries[..count],
             slots: &mut self.slots[..count],
@@ -136,13 +147,14 @@ impl<'a> Iterator for Entries<'a> {
         let Some(commands) = &mut self.commands else {
             // Outside a forwarding group, the group time is always 0 and the application version 1.
             let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);
-            return Some(Entry { entry, slot, command: None, apply_context, reply_needed: false });
+            let info = CommandInfo { is_local: slot.task.is_some(), ..CommandInfo::default() };
+            return Some(Entry { entry, slot, command: None, apply_context, info });
         };
-        let ((start, reply_needed), offsets) = commands.offsets.split_first()?;
-        commands.offsets = offsets;
-        let command = Some(entry.data.slice(*start..));
+        let (&info, infos) = commands.infos.split_first()?;
+        commands.infos = infos;
+        let command = Some(entry.data.slice(info.start..));
         let apply_context = ApplyContext::new(entry.id, commands.time, commands.version);
-        Some(Entry { entry, slot, command, apply_context, reply_needed: *reply_needed })
+        Some(Entry { entry, slot, command, apply_context, info })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -159,7 +171,7 @@ pub struct Entry<'a> {
     /// The payload without its envelope, in a forwarding group.
     command: Option<Bytes>,
     apply_context: ApplyContext,
-    reply_needed: bool,
+    info: CommandInfo,
 }
 
 impl Entry<'_> {
@@ -187,15 +199,21 @@ impl Entry<'_> {
         self.apply_context
     }
 
-    /// Returns `true` if this node appended the entry as the leader, and has not restarted since.
+    /// Returns `true` if the command was proposed on this node, which has not restarted since.
     pub const fn is_local(&self) -> bool {
-        self.slot.task.is_some()
+        self.info.is_local
     }
 
     /// Returns `true` if the reply is needed: by a completion callback, by the member that
     /// forwarded the command, or by the deduplication table.
     pub(crate) fn needs_reply(&self) -> bool {
-        self.reply_needed || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
+        self.info.needs_reply || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
+    }
+
+    /// Sets the reply of a command in a forwarding group, without an allocation.
+    #[cfg(feature = "app")]
+    pub(crate) fn set_encoded_reply(self, reply: Bytes) {
+        self.slot.encoded_reply = Some(reply);
     }
 
     /// Returns the value attached with [`Task::context`](crate::Task::context), if the entry was

@@ -8,7 +8,7 @@ mod machine;
 mod snapshot;
 mod time;
 
-pub(crate) use entries::{Commands, Slot};
+pub(crate) use entries::{CommandInfo, Commands, Slot};
 pub use entries::{Entries, Entry};
 pub use error::ApplyError;
 pub use machine::{ForwardingStateMachine, StateMachine};

@@ -33,6 +33,7 @@ use crate::raft::state::effect::{Effect, SentRequest, Step};
 use crate::raft::state::event::Event;
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
+use crate::raft::state::replication::batch::{AppendedBatch, BatchOutcome};
 use crate::sync::panic_text;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::Writes;
@@ -51,6 +52,8 @@ pub(crate) struct NodeDriver {
     writes: Writes,
     /// Tasks whose entries are appended but not yet committed, in log order.
     pending: VecDeque<AcceptedTask>,
+    /// Batches of a forwarding group that are appended but not yet committed, in log order.
+    pending_batches: VecDeque<AppendedBatch>,
     /// Whether several tasks were in flight when the last batch was taken. If so, the driver may
     /// wait briefly for more tasks before it takes the next batch (see [`Batching`]).
     has_concurrent_tasks: bool,
@@ -81,6 +84,7 @@ impl NodeDriver {
             tasks: Vec::new(),
             writes: Vec::new(),
             pending: VecDeque::new(),
+            pending_batches: VecDeque::new(),
             has_concurrent_tasks: false,
             batching: Batching::default(),
             last_step_at: MonoTime::ZERO,
@@ -256,15 +260,21 @@ impl NodeDriver {
             }
             Effect::Commit { from_disk, slices, upto } => {
                 let tasks = self.take_pending(upto);
+                self.confirm_batches(upto);
                 self.proposal_tracker.record_committed(upto, self.last_step_at, &self.node.metrics);
                 self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
             }
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason } => {
-                self.node.metrics.iteration.record_rejection(&reason);
+                self.node.metrics.iteration.record_rejections(&reason, 1);
                 let rejection = self.node.rejection(reason.status());
                 self.complete(task.done, task.context, Outcome::Rejected(rejection));
+            }
+            Effect::BatchAppended(batch) => self.accept_batch(batch),
+            Effect::BatchRejected { responder, len, reason } => {
+                self.node.metrics.iteration.record_rejections(&reason, len);
+                responder.send(BatchOutcome::Rejected(reason.status()));
             }
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
@@ -323,6 +333,21 @@ impl NodeDriver {
         self.pending.extend(tasks);
     }
 
+    fn accept_batch(&mut self, batch: AppendedBatch) {
+        let (times, metrics) = ((batch.queued_at, self.last_step_at), &self.node.metrics.iteration);
+        self.proposal_tracker.record_appended(batch.last.index, batch.len, times, metrics);
+        self.pending_batches.push_back(batch);
+    }
+
+    /// Responds to the batches that are committed up to index `upto`. Their senders apply the
+    /// entries themselves, so the responses do not wait for this node's state machine.
+    fn confirm_batches(&mut self, upto: LogIndex) {
+        while let Some(batch) = self.pending_batches.pop_front_if(|batch| batch.last.index <= upto)
+        {
+            batch.responder.send(BatchOutcome::Committed(batch.last));
+        }
+    }
+
     /// Removes and returns the pending tasks up to and including index `upto`.
     fn take_pending(&mut self, upto: LogIndex) -> Vec<AcceptedTask> {
         let count = self.pending.partition_point(|task| task.id.index <= upto);
@@ -337,6 +362,9 @@ impl NodeDriver {
     /// completes the remaining tasks with an unknown outcome.
     fn orphan_pending_tasks(&mut self, reason: Status) {
         self.proposal_tracker.clear();
+        for batch in self.pending_batches.drain(..) {
+            batch.responder.send(BatchOutcome::Unknown(reason.clone()));
+        }
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };
         self.send_to_fsm(FsmCommand::Orphans(tasks));

@@ -7,6 +7,7 @@
 
 pub(crate) mod api;
 mod applied;
+mod batches;
 mod batching;
 mod callback_watchdog;
 mod driver;
@@ -33,10 +34,10 @@ mod tests;
 pub use self::api::admin_error::AdminError;
 pub use self::api::handle::Node;
 pub use self::api::manager::NodeManager;
-pub(crate) use self::api::proposal::OutcomeFuture;
 pub use self::api::proposal::{Proposal, ProposeError};
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::{UserLog, UserLogError};
+pub(crate) use self::batching::Batching;
 pub(crate) use self::lifecycle::NodeParts;
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
+use tokio::sync::oneshot;
 
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
@@ -16,6 +17,8 @@ pub(super) struct Lifecycle {
     /// Whether `prepare_shutdown` has run, which may save a final snapshot and transfer leadership.
     /// That method holds this lock for its whole duration.
     pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
+    /// The task that completes the pending commands of a forwarding group before a shutdown.
+    pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) shutdown_deadline_nanos: AtomicU64,

@@ -66,6 +66,15 @@ impl<H> RaftGroupService<H> {
         &self.member.0.node
     }
 
+    /// Registers a request processor on the node's listener. Does nothing if the node has stopped.
+    #[cfg(feature = "app")]
+    pub(crate) fn add_processor(
+        &self,
+        processor: Arc<dyn jraft_spi::rpc::UserProcessor>,
+    ) -> Result<(), super::error::StartError> {
+        self.member.0.listener.lock().as_mut().map_or(Ok(()), |listener| listener.add(processor))
+    }
+
     /// Returns the number of fsyncs in this node's data directory since it was opened.
     pub fn fsyncs(&self) -> u64 {
         self.member.0.node.fsyncs()

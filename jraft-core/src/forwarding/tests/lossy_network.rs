@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::forwarding::envelope::ForwardId;
-use crate::forwarding::fences::Fences;
+use crate::forwarding::leader::Fences;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// Creates clients that report a lost connection for two of every seven application requests (calls

@@ -15,8 +15,7 @@ use jraft_spi::{LogIndex, Status};
 use parking_lot::Mutex;
 
 use super::command_result::CommandResult;
-use super::envelope::ForwardRequest;
-use super::forward::request_name;
+use super::leader::unbatched::{ForwardRequest, request_name};
 use super::{RawHandle, RequestId};
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::cli::CliService;

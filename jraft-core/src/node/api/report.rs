@@ -34,7 +34,7 @@ impl Node {
         let (leader_since, changes) = node.view.leader_changes();
         report.leader_age_ms = in_millis(now.since(leader_since));
         report.leader_changes = changes;
-        report.proposals.queued = node.proposals.len() as u64;
+        report.proposals.queued = node.queued_proposals();
         node.metrics.add_to_report(&mut report);
         node.storage.log.metrics.add_to_report(now, &mut report.log);
         let non_default_rows =

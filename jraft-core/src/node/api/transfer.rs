@@ -97,7 +97,8 @@ impl NodeImpl {
         }
     }
 
-    /// Starts a graceful shutdown: saves a final snapshot if configured, and transfers leadership.
+    /// Starts a graceful shutdown: saves a final snapshot if configured, transfers leadership, and
+    /// waits for the pending commands of a forwarding group.
     ///
     /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
     /// Concurrent callers wait until the first call completes.
@@ -115,6 +116,15 @@ impl NodeImpl {
             && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
         {
             slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
+        }
+        let subscriber = self.lifecycle.drain_subscriber.lock().take();
+        let (guard, drained) = oneshot::channel();
+        if subscriber.is_some_and(|subscriber| subscriber.send(guard).is_ok()) {
+            tokio::select! {
+                biased;
+                _ = drained => {}
+                () = self.env.sleep(timeout) => {}
+            }
         }
     }
 

@@ -40,7 +40,7 @@ impl LoadSampler {
             max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations)
                 .max(log_report.disk_stall_ms),
             max_apply_ms: max_since(&apply_durations, &self.apply_durations),
-            queued_proposals: node.proposals.len() as u64,
+            queued_proposals: node.queued_proposals(),
         };
         self.written_entries = log_report.written_entries;
         self.fsync_durations = log_report.fsync;

@@ -36,6 +36,8 @@ pub(in crate::node) struct IterationMetrics {
     queue_latency: Histogram,
     commit_latency: Histogram,
     rejected: Mutex<BTreeMap<&'static str, u64>>,
+    /// The commands of a forwarding group that wait to be sent to the leader.
+    pub(in crate::node) unsent_commands: AtomicU64,
     elections_won: Counter,
     elections_lost: Counter,
     step_downs: Mutex<BTreeMap<&'static str, u64>>,
@@ -207,8 +209,8 @@ impl FsmMetrics {
 const ON_APPLY: &str = "on_apply";
 
 impl IterationMetrics {
-    pub(in crate::node) fn record_rejection(&self, reason: &Reason) {
-        *self.rejected.lock().entry(rejection_label(reason)).or_default() += 1;
+    pub(in crate::node) fn record_rejections(&self, reason: &Reason, count: u64) {
+        *self.rejected.lock().entry(rejection_label(reason)).or_default() += count;
     }
 
     /// Updates the election, step-down and snapshot counters from a log event.

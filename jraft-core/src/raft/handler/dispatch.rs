@@ -22,6 +22,8 @@ impl NodeState {
             // This event only signals that the proposal queue is not empty. The node driver drains
             // that queue itself, in one batch.
             Event::Tasks => {}
+            Event::Batch(batch) => self.on_batch(*batch, step),
+            Event::BatchConfirmed(last) => self.last_confirmed_batch = last,
             Event::Request { request, reply, arrived_at } => {
                 self.on_request(request, reply, arrived_at, step);
             }

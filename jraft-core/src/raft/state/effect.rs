@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::ids::{JobId, Version, WriteId};
 use super::log_event::LogEvent;
 use super::reason::Reason;
+use super::replication::batch::{AppendedBatch, BatchResponder};
 use crate::closure::{AcceptedTask, Reader, Task};
 use crate::raft::state::log::EntrySlice;
 
@@ -104,6 +105,10 @@ pub(crate) enum Effect {
     Accepted(Vec<AcceptedTask>),
     /// Fails a task that was not appended.
     Rejected { task: Task, reason: Reason },
+    /// Registers a batch that was appended to the log. It gets its response when it commits.
+    BatchAppended(AppendedBatch),
+    /// Rejects a batch of `len` entries.
+    BatchRejected { responder: BatchResponder, len: u64, reason: Reason },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
     /// committed become *orphans*: whether they commit now depends on the next leader.
     OrphanPendingTasks { reason: Reason },
@@ -143,8 +148,10 @@ impl Effect {
             Self::Reply { .. } | Self::ReplyHeartbeat { .. } => ("before reply", "after reply"),
             Self::Commit { .. } => ("before commit", "after commit"),
             Self::Fsm(_) => ("before fsm notice", "after fsm notice"),
-            Self::Accepted(_) => ("before accepted", "after accepted"),
-            Self::Rejected { .. } => ("before rejected", "after rejected"),
+            Self::Accepted(_) | Self::BatchAppended(_) => ("before accepted", "after accepted"),
+            Self::Rejected { .. } | Self::BatchRejected { .. } => {
+                ("before rejected", "after rejected")
+            }
             Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),
             Self::DropUnexecutedEffects(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),

@@ -6,7 +6,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{AppliedHash, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::{
-    Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogIndex, PeerId, Status, Term,
+    Cause, Configuration, ConfigurationChange, Endpoint, LogEntry, LogId, LogIndex, PeerId, Status,
+    Term,
 };
 
 use super::effect::{
@@ -14,6 +15,7 @@ use super::effect::{
     SnapshotResponder, TimerKind,
 };
 use super::ids::{JobId, Version, WriteId};
+use super::replication::batch::CommandBatch;
 use crate::node_status::Halted;
 
 /// An input that the node driver handles in its next iteration.
@@ -34,6 +36,10 @@ pub(crate) enum Event {
     Timer(TimerKind),
     /// The proposal queue is not empty.
     Tasks,
+    /// A batch of commands from a member of a forwarding group, which may be this node.
+    Batch(Box<CommandBatch>),
+    /// The leader has committed a batch of this node, which ends with this entry.
+    BatchConfirmed(LogId),
 
     /// An RPC from another member. `arrived_at` is the time at which it was received, which may be
     /// well before this event is handled.

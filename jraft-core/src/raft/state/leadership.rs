@@ -22,6 +22,8 @@ use crate::raft::state::log::{BatchLimit, Log};
 use crate::raft::state::membership::incarnations::Incarnations;
 use crate::raft::state::setup::Setup;
 
+use super::replication::batch::BatchOrder;
+
 /// Created when a node becomes the leader, and dropped when it steps down.
 #[derive(Debug)]
 pub(crate) struct Leadership {
@@ -38,6 +40,8 @@ pub(crate) struct Leadership {
     last_replicator_version: u64,
     /// Counts acknowledgements to determine which entries are committed.
     pub(crate) ballot_box: BallotBox,
+    /// Keeps each member's batches of commands in order.
+    pub(crate) batch_order: BatchOrder,
     /// The index of this leader's first entry. Set to `None` when that entry commits and the state
     /// machine is notified of the leadership.
     uncommitted_first_own_index: Option<LogIndex>,
@@ -85,6 +89,7 @@ impl Leadership {
             last_replicator_version: 0,
             ballot_box: BallotBox::new(last_index.next()),
             uncommitted_first_own_index: Some(last_index.next()),
+            batch_order: BatchOrder::default(),
             pending_commit_broadcast: None,
             reads: VecDeque::new(),
             transfer: None,

@@ -20,6 +20,6 @@ pub(crate) mod membership;
 pub(crate) mod node_state;
 pub(super) mod read;
 pub(crate) mod reason;
-pub(super) mod replication;
+pub(crate) mod replication;
 pub(crate) mod setup;
 pub(crate) mod snapshot;

@@ -51,6 +51,8 @@ pub(crate) struct NodeState {
     pub(in crate::raft) conf: Arc<ConfigurationEntry>,
     /// Leader-only state. `Some` exactly while the role is `Leader` or `Transferring`.
     pub(in crate::raft) leadership: Option<Box<Leadership>>,
+    /// The last entry of this node's latest batch of commands that the leader has committed.
+    pub(in crate::raft) last_confirmed_batch: LogId,
     /// The fatal error that stopped this node.
     pub(in crate::raft) error: Option<Status>,
     pub(in crate::raft) election: ElectionState,
@@ -97,6 +99,7 @@ impl NodeState {
             log,
             conf: Arc::new(conf),
             leadership: None,
+            last_confirmed_batch: LogId::NONE,
             error: None,
         }
     }

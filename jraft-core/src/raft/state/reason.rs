@@ -148,6 +148,12 @@ pub(crate) enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
+    #[error("an earlier batch of commands was lost or rejected")]
+    BatchOutOfOrder,
+    #[error("{0} is not a member of the leader's group")]
+    BatchFromNonMember(PeerId),
+    #[error("{0} is catching up with the leader's log; retry later or on another member")]
+    BatchFromLaggingMember(PeerId),
     /// Too many AppendEntries responses are deferred until their entries are durable.
     #[error("too many responses waiting for fsync (limit {0})")]
     TooManyDeferredResponses(usize),
@@ -273,6 +279,9 @@ impl Reason {
             | Self::TransferDuringConfChange
             | Self::ChangeInProgress(_)
             | Self::LogFull(_)
+            | Self::BatchOutOfOrder
+            | Self::BatchFromNonMember(_)
+            | Self::BatchFromLaggingMember(_)
             | Self::DiskFull(_)
             | Self::TooManyDeferredResponses(_)
             | Self::SavingSnapshot

@@ -38,6 +38,9 @@ impl Group {
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
+            Effect::BatchAppended(_) | Effect::BatchRejected { .. } => {
+                unreachable!("these tests propose tasks, not batches")
+            }
             Effect::Rejected { task, reason } => {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));
             }

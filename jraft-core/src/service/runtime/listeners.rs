@@ -57,6 +57,25 @@ impl Transport {
 pub(in crate::service) struct ListenerRegistration {
     pub(in crate::service) endpoint: Endpoint,
     request_names: Vec<String>,
+    registry: Arc<Registry>,
+}
+
+impl ListenerRegistration {
+    /// Registers another processor of the node.
+    #[cfg_attr(not(feature = "app"), expect(dead_code, reason = "only `serve` calls this"))]
+    pub(in crate::service) fn add(
+        &mut self,
+        processor: Arc<dyn UserProcessor>,
+    ) -> Result<(), StartError> {
+        let name = processor.request_name().to_owned();
+        self.registry.add(&[processor]).map_err(duplicate_error)?;
+        self.request_names.push(name);
+        Ok(())
+    }
+}
+
+fn duplicate_error(name: String) -> StartError {
+    StartError::Duplicate(format!("the request name {name}"))
 }
 
 impl Listeners {
@@ -75,7 +94,6 @@ impl Listeners {
     ) -> Result<ListenerRegistration, StartError> {
         let request_names =
             processors.iter().map(|processor| processor.request_name().to_owned()).collect();
-        let duplicate_error = |name| StartError::Duplicate(format!("the request name {name}"));
         let mut ports = self.ports.lock().await;
         if let Some(port) = ports.get_mut(endpoint) {
             if !port.transport.is_same(&transport) {
@@ -93,7 +111,8 @@ impl Listeners {
             let listener = factory.listen(endpoint, raft, user_processors).await?;
             ports.insert(endpoint.clone(), Port { transport, node_count: 1, registry, listener });
         }
-        Ok(ListenerRegistration { endpoint: endpoint.clone(), request_names })
+        let registry = Arc::clone(&ports[endpoint].registry);
+        Ok(ListenerRegistration { endpoint: endpoint.clone(), request_names, registry })
     }
 
     /// Returns the statistics of each listener, or an empty list while a listener is opening or

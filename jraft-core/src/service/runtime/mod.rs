@@ -341,8 +341,8 @@ impl UserClient {
         self.client.invoke(to, request, timeout).await
     }
 
-    pub(crate) fn transport(&self) -> &dyn RaftClientService {
-        &*self.client
+    pub(crate) const fn transport(&self) -> &Arc<dyn RaftClientService> {
+        &self.client
     }
 
     /// Sends a Raft protocol request.

@@ -146,7 +146,7 @@ impl FsmWorker {
                     .next_if(|task| task.id == entry.id)
                     // The task may have been proposed before this node stepped down as leader.
                     .or_else(|| self.orphans.take(entry.id)),
-                reply: None,
+                ..Slot::default()
             })
             .collect();
         let host = Arc::clone(&self.host);

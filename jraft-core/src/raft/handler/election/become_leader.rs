@@ -113,6 +113,7 @@ impl NodeState {
         self.append_entry_after_corrupt_snapshot(step);
         self.advance_conf_change(step);
         self.persist_new_entries(step);
+        self.commit_confirmed_batches(step);
         // The index at which the members' state machines were found to differ, if sending a
         // snapshot can repair that. Otherwise zero.
         let state_diverged_at = self.repairable_divergence_index();

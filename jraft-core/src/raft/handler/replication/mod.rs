@@ -46,6 +46,7 @@
 //! - At most 8,192 messages are deferred. Beyond that the oldest is rejected, and the peer retries.
 
 pub(crate) mod append;
+mod batch;
 mod commit_broadcast;
 mod deferred;
 mod persist;

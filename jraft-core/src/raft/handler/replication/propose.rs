@@ -61,7 +61,7 @@ impl NodeState {
     ///
     /// The log is *full* if its in-memory entries exceed their size limit or the disk is full.
     /// Rejecting proposals then provides backpressure.
-    fn proposal_rejection_reason(&self) -> Option<Reason> {
+    pub(super) fn proposal_rejection_reason(&self) -> Option<Reason> {
         match self.role {
             // `halt` is set if the state machine has stopped applying entries after an error.
             Role::Leader if self.health.halt.is_some() => self.halt_reason(),

@@ -9,7 +9,8 @@ use jraft_spi::{LogIndex, PeerId};
 ///
 /// - 2: timestamps, request IDs and control entries.
 /// - 3: the time limits of the dedup table, and its fingerprints in snapshots.
-pub(crate) const PROTOCOL_VERSION: u32 = 3;
+/// - 4: batches of forwarded commands, and the sessions of remote clients.
+pub(crate) const PROTOCOL_VERSION: u32 = 4;
 
 /// The minimum of the versions that the members support. The leader computes it from heartbeat
 /// responses, and followers learn it from the leader.

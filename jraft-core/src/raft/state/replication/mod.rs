@@ -4,6 +4,7 @@
 
 pub(in crate::raft) mod after_persist;
 pub(in crate::raft) mod ballot_box;
+pub(crate) mod batch;
 pub(in crate::raft) mod contact;
 pub(in crate::raft) mod flow_control;
 pub(in crate::raft) mod replicator;

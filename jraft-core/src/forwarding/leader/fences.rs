@@ -1,4 +1,4 @@
-//! The leader's record of fences, which invalidate forwarded commands that are still in flight.
+//! The leader's record of fences, which invalidate [unbatched](super::unbatched) commands in flight.
 //!
 //! After a lost connection, a member cannot know whether its last commands have reached the leader
 //! or may still do so. It therefore sends a fence: a log entry after which the leader rejects all
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use jraft_spi::{RaftError, Status, Term};
 
-use super::envelope::ForwardId;
+use crate::forwarding::envelope::ForwardId;
 use crate::sync::{Mutex, MutexGuard};
 
 /// The maximum number of origins that can send a fence in one term. An origin is the random ID that
@@ -18,7 +18,7 @@ const MAX_ORIGINS: usize = 4096;
 
 /// The fences that the leader has accepted in the current term.
 #[derive(Default)]
-pub(super) struct Fences(Mutex<FenceTable>);
+pub(in crate::forwarding) struct Fences(Mutex<FenceTable>);
 
 #[derive(Default)]
 struct FenceTable {
@@ -33,13 +33,13 @@ struct FenceTable {
 /// Permission to queue one command or fence. Holds the lock, so that a fence cannot be queued ahead
 /// of a command that was admitted earlier.
 #[must_use = "the lock must be held until the command is queued"]
-pub(super) struct Permit<'a>(
+pub(in crate::forwarding) struct Permit<'a>(
     #[expect(dead_code, reason = "the guard only needs to be held")] MutexGuard<'a, FenceTable>,
 );
 
 impl Permit<'_> {
     /// Calls `queue` and then releases the lock.
-    pub(super) fn run<R>(self, queue: impl FnOnce() -> R) -> R {
+    pub(in crate::forwarding) fn run<R>(self, queue: impl FnOnce() -> R) -> R {
         queue()
     }
 }
@@ -51,7 +51,7 @@ impl Fences {
     /// # Errors
     /// Returns `EPERM` if a fence or a later term has invalidated the request, and `EBUSY` if there
     /// are too many origins.
-    pub(super) fn admit(
+    pub(in crate::forwarding) fn admit(
         &self,
         term: Term,
         sender: ForwardId,

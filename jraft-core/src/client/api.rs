@@ -1,0 +1,28 @@
+//! The types that a client and the members of a group agree on.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The commands and queries that a group accepts from remote clients.
+///
+/// Implement it on any type, such as an empty struct. All four types are encoded as MessagePack
+/// with field names. A member rejects a command or query with an unknown field, and a client
+/// ignores unknown fields in replies and answers. Upgrade the members before their clients.
+pub trait Api: 'static {
+    /// The command type: [`App::Cmd`](crate::App::Cmd).
+    type Cmd: Serialize + DeserializeOwned + Send + 'static;
+    /// The reply to a command: [`App::Out`](crate::App::Out).
+    type Out: Serialize + DeserializeOwned + Send + 'static;
+    /// A read-only request. Queries are linearizable, and are not written to the log.
+    type Query: Serialize + DeserializeOwned + Send + 'static;
+    /// The answer to a query.
+    type Answer: Serialize + DeserializeOwned + Send + 'static;
+}
+
+/// A decoded request of a client, as the access check of a member sees it.
+pub enum Request<'a, P: Api> {
+    /// A command that the client proposes.
+    Command(&'a P::Cmd),
+    /// A query.
+    Query(&'a P::Query),
+}

@@ -1,0 +1,267 @@
+//! The public handles of the client.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf;
+use jraft_spi::env::Env;
+use jraft_spi::rpc::RaftClientService;
+use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, RpcOptions, Status};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot};
+
+use super::api::Api;
+use super::route::endpoints;
+use super::sender::{Kind, PendingCall, Sender};
+use crate::app::codec::{decode_reply, encode_command_into};
+use crate::closure::Rejection;
+use crate::forwarding::{AppliedReply, CommandResult, RequestId};
+use crate::memory::Network;
+use crate::node::ProposeError;
+use crate::service::Runtime;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of calls that can wait for the sender task. Further callers wait for room.
+const QUEUE_CAPACITY: usize = 4096;
+
+/// A connection to the processes that host one or more groups.
+///
+/// Cloning is cheap. All clients of a [`Runtime`] share one connection to each process. The
+/// [module documentation](super) has an example.
+#[derive(Clone)]
+pub struct Client {
+    runtime: Runtime,
+    transport: Arc<dyn RaftClientService>,
+    seeds: Vec<Endpoint>,
+    timeout: Duration,
+}
+
+impl Client {
+    /// Creates a client that uses the transport and TLS settings of `runtime`. It connects on the
+    /// first call.
+    ///
+    /// `addresses` is a comma-separated list of `host:port`. One running member is enough, because
+    /// the client learns the others from it.
+    ///
+    /// # Errors
+    /// Returns a [`ParseError`] if `addresses` is empty or malformed.
+    pub fn new(runtime: &Runtime, addresses: &str) -> Result<Self, ParseError> {
+        Self::with_transport(runtime, Arc::clone(runtime.user_client().transport()), addresses)
+    }
+
+    /// Creates a client for the nodes of an in-memory network.
+    ///
+    /// # Errors
+    /// Returns a [`ParseError`] if `addresses` is empty or malformed.
+    pub fn in_memory(
+        runtime: &Runtime,
+        network: &Network,
+        addresses: &str,
+    ) -> Result<Self, ParseError> {
+        let client = runtime.in_memory_client(network);
+        Self::with_transport(runtime, Arc::clone(client.transport()), addresses)
+    }
+
+    /// Creates a client that uses a custom transport.
+    ///
+    /// # Errors
+    /// Returns a [`ParseError`] if `addresses` is empty or malformed.
+    pub fn with_transport(
+        runtime: &Runtime,
+        transport: Arc<dyn RaftClientService>,
+        addresses: &str,
+    ) -> Result<Self, ParseError> {
+        let mut seeds = endpoints(&addresses.parse::<Configuration>()?.validate_ports()?);
+        if seeds.is_empty() {
+            // An empty list is a valid configuration, but not a valid address.
+            seeds.push(addresses.parse()?);
+        }
+        Ok(Self { runtime: runtime.clone(), transport, seeds, timeout: DEFAULT_TIMEOUT })
+    }
+
+    /// Sets how long a call may take, including all retries, for the groups that are opened
+    /// afterwards. Default: 10 s.
+    ///
+    /// The client waits for one member for 15 % of this time before it tries the next one.
+    #[must_use = "this returns the modified client"]
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
+    /// Returns a handle for the group `name`, whose members [serve](crate::RaftGroupService::serve)
+    /// the API `P`.
+    ///
+    /// Keep the handle and clone it, because only the clones of one handle share their batches and
+    /// what they know about the members.
+    ///
+    /// # Errors
+    /// Returns a [`ParseError`] if `name` is not a valid group name.
+    pub fn group<P: Api>(&self, name: &str) -> Result<GroupClient<P>, ParseError> {
+        let (env, group): (_, GroupId) = (self.runtime.env(), name.parse()?);
+        let (calls, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (transport, attempt_timeout) = (Arc::clone(&self.transport), self.timeout / 20 * 3);
+        let target = (group.clone(), self.seeds.clone());
+        let sender = Sender::new(env.clone(), transport, target, attempt_timeout);
+        env.spawn_on_loop("client", sender.run(receiver));
+        let (timeout, _runtime) = (self.timeout, self.runtime.clone());
+        let max_call_bytes = RpcOptions::default().max_frame_bytes as usize / 2;
+        let shared = Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime });
+        Ok(GroupClient { shared, api: PhantomData })
+    }
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Client").field(&self.seeds).finish()
+    }
+}
+
+/// Proposes commands to one group and queries it, from outside the group.
+///
+/// Cloning is cheap. Concurrent calls are sent in batches, and may be applied in any order. If
+/// thousands of calls are pending, further calls wait for room.
+///
+/// The handle learns the members from each response, and asks for them every 2 s while it is idle.
+/// It loses the group only if all members and all initial addresses are gone within that time.
+pub struct GroupClient<P> {
+    shared: Arc<Shared>,
+    api: PhantomData<fn() -> P>,
+}
+
+struct Shared {
+    group: GroupId,
+    env: Env,
+    calls: mpsc::Sender<PendingCall>,
+    timeout: Duration,
+    max_call_bytes: usize,
+    /// Keeps alive the event loop that runs the sender task.
+    _runtime: Runtime,
+}
+
+impl<P: Api> GroupClient<P> {
+    /// Proposes a command, and returns the reply once a quorum has persisted the command.
+    ///
+    /// If a member fails, the client retries on another one until the [timeout](Client::timeout).
+    /// The group applies the command at most once.
+    ///
+    /// # Errors
+    /// - [`ProposeError::Rejected`]: the command was not applied. It is invalid or too large
+    ///   (`EINVAL`), the access check denied it (`EACCES`), or no member accepted it before the
+    ///   timeout (`ETIMEDOUT`, with the reason in the message).
+    /// - [`ProposeError::Unknown`]: the command may have been applied. A member received it, but no
+    ///   result arrived before the timeout.
+    /// - [`ProposeError::ReplyEvicted`]: the command was applied, but its response was lost and the
+    ///   group no longer stores the reply. Replies of more than 64 KiB are not stored.
+    /// - [`ProposeError::InvalidReply`]: the command was applied, but its reply could not be
+    ///   encoded or decoded.
+    ///
+    /// # Cancel safety
+    /// Nothing is sent until the future is polled. If it is dropped later, the command is no longer
+    /// retried, but may still be applied.
+    pub async fn propose(&self, cmd: P::Cmd) -> Result<P::Out, ProposeError> {
+        let body = self.shared.encode(cmd)?;
+        decode(self.shared.call(Kind::NewCommand, body).await?)
+    }
+
+    /// Proposes a command with an idempotency key, for retries that outlive this call: after an
+    /// unknown outcome, or after a restart of this program.
+    ///
+    /// See [`AppHandle::propose_once`](crate::AppHandle::propose_once) for how long the group keeps
+    /// an ID.
+    ///
+    /// # Errors
+    /// Returns the errors of [`propose`](Self::propose), and those that
+    /// [`AppHandle::propose_once`](crate::AppHandle::propose_once) adds.
+    ///
+    /// # Cancel safety
+    /// As for [`propose`](Self::propose).
+    pub async fn propose_once(&self, id: RequestId, cmd: P::Cmd) -> Result<P::Out, ProposeError> {
+        let body = self.shared.encode(cmd)?;
+        decode(self.shared.call(Kind::CommandWithId(id), body).await?)
+    }
+
+    /// Fetches a new request ID from a member, which derives it from the group time.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::Timeout`] if no member that knows the leader responds in time.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn new_request_id(&self) -> Result<RequestId, Rejection> {
+        let applied = self.shared.call(Kind::NewRequestId, Vec::new()).await;
+        let number = applied.map_err(to_rejection)?.reply.try_get_u128().unwrap_or_default();
+        RequestId::try_from(number).map_err(|error| {
+            Rejection::Failed(Status::new(RaftError::EINTERNAL, error.to_string()))
+        })
+    }
+
+    /// Runs a linearizable query. The answer reflects every command that was acknowledged before
+    /// the call.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::Invalid`] if a member cannot decode the query or the answer is too
+    /// large, [`Rejection::Timeout`] if no member answers in time, and [`Rejection::Failed`] if the
+    /// access check denies the query (`EACCES`) or the answer cannot be decoded.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn query(&self, query: P::Query) -> Result<P::Answer, Rejection> {
+        let body = self.shared.encode(query)?;
+        self.shared.call(Kind::Query, body).await.and_then(decode).map_err(to_rejection)
+    }
+}
+
+impl Shared {
+    fn encode<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<Vec<u8>, Rejection> {
+        let invalid = |message| Status::new(RaftError::EINVAL, message);
+        let mut body = Vec::with_capacity(64);
+        encode_command_into(&mut body, &value)
+            .map_err(|error| Rejection::Invalid(invalid(error.to_string())))?;
+        let (len, limit) = (body.len(), self.max_call_bytes);
+        if len > limit {
+            let message = format!("request is too large: {len} bytes, limit {limit}");
+            return Err(Rejection::TooLarge(invalid(message)));
+        }
+        Ok(body)
+    }
+
+    async fn call(&self, kind: Kind, body: Vec<u8>) -> Result<AppliedReply, ProposeError> {
+        let stopped = || Status::new(RaftError::ESHUTDOWN, "the client's event loop has stopped");
+        let (result, receiver) = oneshot::channel();
+        let deadline = self.env.clock.now() + self.timeout;
+        let call = PendingCall { kind, body, deadline, uncertainty: None, result };
+        self.calls.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
+        let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));
+        result.into_result(Rejection::from_remote_status)
+    }
+}
+
+fn decode<T: DeserializeOwned>(applied: AppliedReply) -> Result<T, ProposeError> {
+    let AppliedReply { index, reply } = applied;
+    decode_reply(&reply).map_err(|status| ProposeError::InvalidReply { at: index, status })
+}
+
+/// Converts the error of a call that has no effect, and therefore no unknown outcome.
+fn to_rejection(error: ProposeError) -> Rejection {
+    match error {
+        ProposeError::Rejected(rejection) => rejection,
+        ProposeError::InvalidReply { status, .. } => Rejection::Failed(status),
+        other => Rejection::Failed(other.into()),
+    }
+}
+
+impl<P> Clone for GroupClient<P> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), api: PhantomData }
+    }
+}
+
+impl<P> fmt::Debug for GroupClient<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "GroupClient({})", self.shared.group)
+    }
+}

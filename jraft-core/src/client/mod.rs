@@ -1,0 +1,56 @@
+//! A typed client for programs that are not members of a group.
+//!
+//! Declare the commands and queries of a group in an [`Api`], in a crate that the client and the
+//! server share. Each member calls [`serve`](crate::RaftGroupService::serve), and a program then
+//! calls the group through a [`Client`].
+//!
+//! ```
+//! use jraft_core::client::{Api, Client};
+//! use jraft_core::{App, RaftGroupService, Runtime, block_on, memory::Network};
+//!
+//! struct CounterApi;
+//!
+//! impl Api for CounterApi {
+//!     type Cmd = i64;
+//!     type Out = i64;
+//!     type Query = ();
+//!     type Answer = i64;
+//! }
+//! # #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! # struct Counter(i64);
+//! # impl App for Counter {
+//! #     type Cmd = i64;
+//! #     type Out = i64;
+//! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
+//! # }
+//! # block_on(async {
+//! # let (runtime, network) = (Runtime::new()?, Network::new());
+//! # let builder = RaftGroupService::builder("counter", "a:1").initial_conf("a:1");
+//! # let builder = builder.runtime(&runtime).in_memory(&network);
+//!
+//! // On each member:
+//! let service = builder.start_app(Counter::default()).await?;
+//! service.serve::<CounterApi>(|_identity, _request| true, |counter, ()| counter.0)?;
+//!
+//! // In another program. Use `Client::new` for members that communicate over TCP.
+//! let client = Client::in_memory(&runtime, &network, "a:1")?;
+//! let counter = client.group::<CounterApi>("counter")?;
+//! assert_eq!(counter.propose(5).await?, 5);
+//! assert_eq!(counter.query(()).await?, 5);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # }).unwrap();
+//! ```
+//!
+//! The client finds the leader, follows membership changes, and sends concurrent calls in batches.
+//! After a failure it retries on another member, and the group applies the command only once
+//! (sessions, Raft thesis 6.3). The client never reads its wall clock.
+
+mod api;
+mod handle;
+mod protocol;
+mod route;
+mod sender;
+mod server;
+
+pub use self::api::{Api, Request};
+pub use self::handle::{Client, GroupClient};

@@ -1,0 +1,191 @@
+//! The RPC between a client and a member. One request carries a batch of calls.
+//!
+//! ```text
+//! request:  01, then for each call:
+//!           00, query string
+//!           01, request ID (16 bytes), command string
+//!           02, session ID (16 bytes), sequence u64, first pending u64, command string
+//!           03                                          asks for a new request ID
+//! response: 01, session ID (16 bytes, zero if none), leader string, members string,
+//!           then for each call: result string
+//! ```
+//!
+//! [`wire`](crate::forwarding::wire) describes the fields. Queries and commands are MessagePack. A
+//! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
+//! without calls only fetches the fields at the start of the response.
+
+use bytes::{Buf, BufMut, Bytes};
+use jraft_spi::GroupId;
+
+use crate::forwarding::wire::{MalformedMessage, get_bytes, get_version, put_bytes};
+use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
+
+/// The maximum number of calls in a request.
+pub(super) const MAX_CALLS: usize = 1024;
+const VERSION: u8 = 1;
+
+// The first byte of a call.
+const QUERY: u8 = 0;
+const COMMAND_WITH_ID: u8 = 1;
+const COMMAND_IN_SESSION: u8 = 2;
+const NEW_REQUEST_ID: u8 = 3;
+
+/// Returns the name of the RPC for `group`.
+pub(super) fn request_name(group: &GroupId) -> String {
+    format!("jraft.Client/{group}")
+}
+
+/// One call in a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call<'a> {
+    Query(&'a [u8]),
+    Command(RequestKey, &'a [u8]),
+    NewRequestId,
+}
+
+pub(super) fn encode_request<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(64 * (calls.size_hint().0 + 1));
+    bytes.put_u8(VERSION);
+    for call in calls {
+        match call {
+            Call::Query(_) => bytes.put_u8(QUERY),
+            Call::Command(RequestKey::Id(id), _) => {
+                bytes.put_u8(COMMAND_WITH_ID);
+                bytes.put_u128(id.into());
+            }
+            Call::Command(RequestKey::Call(call), _) => {
+                bytes.put_u8(COMMAND_IN_SESSION);
+                bytes.put_u128(call.session.into());
+                bytes.put_u64(call.sequence);
+                bytes.put_u64(call.first_pending);
+            }
+            Call::NewRequestId => bytes.put_u8(NEW_REQUEST_ID),
+        }
+        if let Call::Query(body) | Call::Command(_, body) = call {
+            put_bytes(&mut bytes, body);
+        }
+    }
+    bytes
+}
+
+pub(super) fn decode_request(mut bytes: &[u8]) -> Result<Vec<Call<'_>>, MalformedMessage> {
+    get_version(&mut bytes, VERSION)?;
+    let mut calls = Vec::new();
+    while !bytes.is_empty() {
+        if calls.len() == MAX_CALLS {
+            return Err(MalformedMessage::TooManyItems(MAX_CALLS));
+        }
+        calls.push(match bytes.try_get_u8()? {
+            QUERY => Call::Query(get_bytes(&mut bytes)?),
+            COMMAND_WITH_ID => {
+                let id = bytes.try_get_u128()?.try_into()?;
+                Call::Command(RequestKey::Id(id), get_bytes(&mut bytes)?)
+            }
+            COMMAND_IN_SESSION => {
+                let call = SessionCall {
+                    session: bytes.try_get_u128()?.try_into()?,
+                    sequence: bytes.try_get_u64()?,
+                    first_pending: bytes.try_get_u64()?,
+                };
+                Call::Command(RequestKey::Call(call), get_bytes(&mut bytes)?)
+            }
+            NEW_REQUEST_ID => Call::NewRequestId,
+            kind => return Err(MalformedMessage::Kind(kind)),
+        });
+    }
+    Ok(calls)
+}
+
+/// What a member knows about its group. Every response starts with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct GroupInfo {
+    /// An unused ID for the client's next session. `None` unless the member knows the leader and
+    /// the group time.
+    pub(super) session: Option<RequestId>,
+    /// The leader's peer ID as text, or empty if it is unknown.
+    pub(super) leader: Bytes,
+    /// The configuration as text.
+    pub(super) members: Bytes,
+}
+
+pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(128 + 24 * results.len());
+    bytes.put_u8(VERSION);
+    bytes.put_u128(info.session.map_or(0, u128::from));
+    put_bytes(&mut bytes, &info.leader);
+    put_bytes(&mut bytes, &info.members);
+    let mut encoded = Vec::new();
+    for result in results {
+        encoded.clear();
+        result.encode_into(&mut encoded);
+        put_bytes(&mut bytes, &encoded);
+    }
+    bytes
+}
+
+/// Decodes the response to a request with `calls` calls.
+pub(super) fn decode_response(
+    body: &Bytes,
+    calls: usize,
+) -> Result<(GroupInfo, Vec<CommandResult>), MalformedMessage> {
+    let mut bytes = &body[..];
+    get_version(&mut bytes, VERSION)?;
+    let info = GroupInfo {
+        session: bytes.try_get_u128()?.try_into().ok(),
+        leader: body.slice_ref(get_bytes(&mut bytes)?),
+        members: body.slice_ref(get_bytes(&mut bytes)?),
+    };
+    let mut results = Vec::with_capacity(calls);
+    for _ in 0..calls {
+        results.push(CommandResult::decode(&body.slice_ref(get_bytes(&mut bytes)?))?);
+    }
+    Ok((info, results))
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::{LogIndex, RaftError, Status};
+
+    use super::*;
+
+    fn id() -> RequestId {
+        "01939c3e-6b00-7abc-8def-0123456789ab".parse().unwrap()
+    }
+
+    #[test]
+    fn request_encoding_is_stable() {
+        let call = SessionCall { session: id(), sequence: 5, first_pending: 4 };
+        let calls = [
+            Call::Query(b"q"),
+            Call::Command(RequestKey::Id(id()), b"a"),
+            Call::Command(RequestKey::Call(call), b"b"),
+            Call::NewRequestId,
+        ];
+        let (id, numbers) = (id().to_bytes(), [5_u64, 4].map(u64::to_be_bytes).concat());
+        let parts = [&b"\x01\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
+        let bytes = [&parts.concat()[..], b"\0\0\0\x01b\x03"].concat();
+        assert_eq!(encode_request(calls.into_iter()), bytes);
+        assert_eq!(decode_request(&bytes).unwrap(), calls);
+        let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
+        assert_eq!(valid_prefixes.count(), calls.len());
+    }
+
+    #[test]
+    fn rejects_too_many_calls() {
+        let request = |count| encode_request(std::iter::repeat_n(Call::NewRequestId, count));
+        assert!(decode_request(&request(MAX_CALLS)).is_ok());
+        assert!(decode_request(&request(MAX_CALLS + 1)).is_err());
+    }
+
+    #[test]
+    fn responses_round_trip() {
+        let info = GroupInfo { session: Some(id()), leader: "a:1".into(), members: "a:1".into() };
+        let results = vec![
+            CommandResult::Committed(LogIndex(3), "reply".into()),
+            CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),
+        ];
+        let bytes = Bytes::from(encode_response(&info, &results));
+        assert_eq!(decode_response(&bytes, 2).unwrap(), (info, results));
+        assert!((0..bytes.len()).all(|len| decode_response(&bytes.slice(..len), 2).is_err()));
+    }
+}

@@ -1,0 +1,87 @@
+//! Chooses the member to which a client sends its requests.
+
+use bytes::Bytes;
+use jraft_spi::{Configuration, Endpoint, PeerId};
+
+use super::protocol::GroupInfo;
+
+/// The known addresses of a group, and the one in use.
+pub(super) struct Route {
+    /// The addresses that the client was created with.
+    seeds: Vec<Endpoint>,
+    /// The members in the latest response, followed by the other seeds.
+    addresses: Vec<Endpoint>,
+    pub(super) target: Endpoint,
+    /// The leader in the latest response.
+    pub(super) leader: Option<Endpoint>,
+    /// The latest response, kept so that its text is parsed only when it changes.
+    info: GroupInfo,
+}
+
+impl Route {
+    /// Creates a route that starts at the first of `seeds`, which must not be empty.
+    pub(super) fn new(seeds: Vec<Endpoint>) -> Self {
+        let (target, addresses) = (seeds[0].clone(), seeds.clone());
+        Self { seeds, addresses, target, leader: None, info: GroupInfo::default() }
+    }
+
+    /// Moves to the next address if the current one has failed, and returns whether it did.
+    pub(super) fn on_failure(&mut self, failed: &Endpoint) -> bool {
+        if *failed != self.target {
+            return false;
+        }
+        let position = self.addresses.iter().position(|address| address == failed);
+        let next = position.map_or(0, |position| (position + 1) % self.addresses.len());
+        self.target = self.addresses[next].clone();
+        true
+    }
+
+    /// Records what the member at `from` knows about the group.
+    ///
+    /// The route moves to the leader only after the leader itself has responded. Any member can
+    /// forward commands, so a leader that this client cannot reach delays no call.
+    pub(super) fn on_response(&mut self, from: &Endpoint, info: GroupInfo) {
+        // A member without a leader may have been removed long ago.
+        if info.leader.is_empty() {
+            return;
+        }
+        if info.leader != self.info.leader {
+            self.leader = parse::<PeerId>(&info.leader).map(|leader| leader.endpoint().clone());
+        }
+        if info.members != self.info.members
+            && let Some(members) = parse::<Configuration>(&info.members)
+        {
+            self.addresses = endpoints(&members);
+            let is_new = |seed: &&Endpoint| !self.addresses.contains(seed);
+            let seeds: Vec<_> = self.seeds.iter().filter(is_new).cloned().collect();
+            self.addresses.extend(seeds);
+        }
+        if self.leader.as_ref() == Some(from) {
+            self.target = from.clone();
+        }
+        // Copy the text, so that it does not keep the whole response in memory.
+        if (&info.leader, &info.members) != (&self.info.leader, &self.info.members) {
+            self.info.leader = Bytes::copy_from_slice(&info.leader);
+            self.info.members = Bytes::copy_from_slice(&info.members);
+        }
+    }
+
+    pub(super) fn address_count(&self) -> usize {
+        self.addresses.len()
+    }
+}
+
+/// Returns the distinct addresses of the voters and learners.
+pub(super) fn endpoints(members: &Configuration) -> Vec<Endpoint> {
+    let mut endpoints = Vec::new();
+    for member in members.peers().iter().chain(members.learners()) {
+        if !endpoints.contains(member.endpoint()) {
+            endpoints.push(member.endpoint().clone());
+        }
+    }
+    endpoints
+}
+
+fn parse<T: std::str::FromStr>(text: &[u8]) -> Option<T> {
+    str::from_utf8(text).ok()?.parse().ok()
+}

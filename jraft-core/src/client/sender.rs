@@ -1,0 +1,408 @@
+//! The task that sends the calls of a client to one group, in batches, and retries them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use jraft_spi::env::{BoxFuture, Env, MonoTime};
+use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
+use jraft_spi::{Endpoint, GroupId, RaftError, Status};
+use tokio::sync::{mpsc, oneshot};
+
+use super::protocol::{self, Call, GroupInfo, MAX_CALLS};
+use super::route::Route;
+use crate::forwarding::{Backoff, CommandResult, RequestId, RequestKey, SessionCall};
+
+/// The maximum number of requests in flight. Calls that are made meanwhile form the next batch.
+const MAX_REQUESTS_IN_FLIGHT: usize = 4;
+/// The payload of one request. A larger call is sent on its own.
+const MAX_REQUEST_BYTES: usize = 256 << 10;
+/// The maximum distance between the first pending and the latest sequence number. The group stores
+/// a result for each number in between.
+const MAX_SEQUENCE_SPAN: u64 = 8192;
+/// The age at which a session is replaced. The group evicts the oldest session first.
+const SESSION_LIFETIME: Duration = Duration::from_secs(10);
+/// How often an idle client fetches the members and a session ID.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum interval between attempts to contact a leader that is not the current target.
+const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a caller asks for.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Query,
+    NewRequestId,
+    CommandWithId(RequestId),
+    /// A command that has not been sent yet. It then becomes a `SessionCommand`.
+    NewCommand,
+    SessionCommand {
+        session: RequestId,
+        sequence: u64,
+    },
+}
+
+/// A call whose caller has no result yet.
+pub(super) struct PendingCall {
+    pub(super) kind: Kind,
+    pub(super) body: Vec<u8>,
+    pub(super) deadline: MonoTime,
+    /// Why an earlier attempt may have applied the command, if one may have.
+    pub(super) uncertainty: Option<Status>,
+    pub(super) result: oneshot::Sender<CommandResult>,
+}
+
+impl PendingCall {
+    const fn sequence(&self) -> Option<u64> {
+        if let Kind::SessionCommand { sequence, .. } = self.kind { Some(sequence) } else { None }
+    }
+
+    fn to_call(&self, first_pending: u64) -> Call<'_> {
+        match self.kind {
+            Kind::Query => Call::Query(&self.body),
+            Kind::NewRequestId => Call::NewRequestId,
+            Kind::CommandWithId(id) => Call::Command(RequestKey::Id(id), &self.body),
+            Kind::SessionCommand { session, sequence } => {
+                let call = SessionCall { session, sequence, first_pending };
+                Call::Command(RequestKey::Call(call), &self.body)
+            }
+            Kind::NewCommand => unreachable!("a command must have a session before it is sent"),
+        }
+    }
+
+    /// Delivers the final result. A rejection does not rule out an earlier attempt.
+    fn complete(self, result: CommandResult) {
+        let result = match (result, self.uncertainty) {
+            (CommandResult::Rejected(_), Some(status)) => CommandResult::Unknown(status),
+            (result, _) => result,
+        };
+        // The caller may have dropped its future.
+        drop(self.result.send(result));
+    }
+}
+
+/// A request in flight. A request without calls is a *probe*.
+struct Attempt {
+    to: Endpoint,
+    sent_at: MonoTime,
+    calls: Vec<PendingCall>,
+    first_sequence: Option<u64>,
+}
+
+/// The state of the task.
+pub(super) struct Sender {
+    env: Env,
+    transport: Arc<dyn RaftClientService>,
+    group: GroupId,
+    attempt_timeout: Duration,
+    route: Route,
+    /// Calls that are not in flight, ordered by deadline.
+    waiting: VecDeque<PendingCall>,
+    attempts: BTreeMap<u64, Attempt>,
+    last_attempt_number: u64,
+    responses: FuturesUnordered<BoxFuture<'static, (u64, Result<UserMessage, RpcError>)>>,
+    /// The ID for new commands, and when it was requested.
+    session: Option<(RequestId, MonoTime)>,
+    /// Sequence numbers continue across sessions.
+    next_sequence: u64,
+    /// The number of consecutive failures, and the reason for the most informative one.
+    failures: Option<(usize, Status)>,
+    backoff: Backoff,
+    random: Box<dyn FnMut() -> u64 + Send>,
+    retry_at: MonoTime,
+    /// When the last request and the last probe were sent. `None` until the first call.
+    last_request_at: Option<MonoTime>,
+    last_probe_at: Option<MonoTime>,
+    timer: Option<(MonoTime, BoxFuture<'static, ()>)>,
+}
+
+impl Sender {
+    pub(super) fn new(
+        env: Env,
+        transport: Arc<dyn RaftClientService>,
+        (group, seeds): (GroupId, Vec<Endpoint>),
+        attempt_timeout: Duration,
+    ) -> Self {
+        let purpose = format!("client of {group} at {}", env.clock.now().as_nanos());
+        Self {
+            random: env.rng.stream(&purpose),
+            env,
+            transport,
+            group,
+            attempt_timeout,
+            route: Route::new(seeds),
+            waiting: VecDeque::new(),
+            attempts: BTreeMap::new(),
+            last_attempt_number: 0,
+            responses: FuturesUnordered::new(),
+            session: None,
+            next_sequence: 0,
+            failures: None,
+            backoff: Backoff::default(),
+            retry_at: MonoTime::ZERO,
+            last_request_at: None,
+            last_probe_at: None,
+            timer: None,
+        }
+    }
+
+    /// Runs until all handles are dropped. No caller can be waiting by then.
+    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<PendingCall>) {
+        let mut received = Vec::new();
+        poll_fn(|context| {
+            self.poll_events(context);
+            // Calls beyond one batch stay in the channel, whose capacity provides backpressure.
+            let room = MAX_CALLS.saturating_sub(self.waiting.len());
+            let has_new_calls = room > 0
+                && match calls.poll_recv_many(context, &mut received, room) {
+                    Poll::Ready(0) => return Poll::Ready(()),
+                    poll => poll.is_ready(),
+                };
+            self.waiting.extend(received.drain(..));
+            self.step();
+            let has_new_room = room == 0 && self.waiting.len() < MAX_CALLS;
+            if self.poll_events(context) || has_new_calls || has_new_room {
+                context.waker().wake_by_ref();
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Handles responses and the timer. Returns whether there were any events.
+    fn poll_events(&mut self, context: &mut Context<'_>) -> bool {
+        let mut has_events = false;
+        while let Poll::Ready(Some((number, response))) = self.responses.poll_next_unpin(context) {
+            let attempt = self.attempts.remove(&number).expect("each response has an attempt");
+            self.on_response(attempt, response);
+            has_events = true;
+        }
+        has_events | self.timer.take_if(|(_, timer)| timer.poll_unpin(context).is_ready()).is_some()
+    }
+
+    fn step(&mut self) {
+        let now = self.env.clock.now();
+        while let Some(call) = self.waiting.pop_front_if(|call| call.deadline <= now) {
+            call.complete(CommandResult::Rejected(self.timeout_status()));
+        }
+        self.session.take_if(|(_, requested_at)| now.since(*requested_at) > SESSION_LIFETIME);
+        let mut wake_at = self.waiting.front().map(|call| call.deadline);
+        let mut wake_by = |time| wake_at = wake_at.into_iter().chain([time]).min();
+        if self.retry_at > now {
+            wake_by(self.retry_at);
+        } else {
+            while self.attempts.len() < MAX_REQUESTS_IN_FLIGHT && self.send_batch(now) {}
+            match self.next_probe() {
+                Some((at, to)) if at <= now => self.send(to, Vec::new(), now),
+                Some((at, _)) => wake_by(at),
+                None => {}
+            }
+        }
+        if let Some(wake_at) = wake_at
+            && self.timer.as_ref().is_none_or(|(armed_at, _)| wake_at < *armed_at)
+        {
+            self.timer = Some((wake_at, self.env.clock.sleep_until(wake_at)));
+        }
+    }
+
+    /// Returns when and where to send the next probe: for a session ID, to move to the leader, or
+    /// to follow membership changes while idle.
+    fn next_probe(&self) -> Option<(MonoTime, Endpoint)> {
+        let target = &self.route.target;
+        let is_probing = |address: &Endpoint| {
+            self.attempts.values().any(|attempt| attempt.calls.is_empty() && attempt.to == *address)
+        };
+        if self.session.is_none() && !self.waiting.is_empty() {
+            return (!is_probing(target)).then(|| (MonoTime::ZERO, target.clone()));
+        }
+        let last_request_at = self.last_request_at?;
+        if let Some(leader) = self.route.leader.as_ref().filter(|leader| *leader != target)
+            && self.last_probe_at < Some(last_request_at)
+            && !is_probing(leader)
+        {
+            let at = self.last_probe_at.map_or(MonoTime::ZERO, |at| at + LEADER_PROBE_INTERVAL);
+            return Some((at, leader.clone()));
+        }
+        // After a failure, try the other addresses at once.
+        let has_untried_address =
+            self.failures.as_ref().is_some_and(|(count, _)| *count < self.route.address_count());
+        let delay = if has_untried_address { Duration::ZERO } else { REFRESH_INTERVAL };
+        self.attempts.is_empty().then(|| (last_request_at + delay, target.clone()))
+    }
+
+    /// Sends the next batch of waiting calls. Returns `false` if no call can be sent.
+    fn send_batch(&mut self, now: MonoTime) -> bool {
+        let (first_pending, mut calls, mut bytes) = (self.first_pending(), Vec::new(), 0);
+        while let Some(call) = self.waiting.front_mut().filter(|_| calls.len() < MAX_CALLS) {
+            if call.result.is_closed() {
+                self.waiting.pop_front();
+                continue;
+            }
+            bytes += call.body.len();
+            if bytes > MAX_REQUEST_BYTES && !calls.is_empty() {
+                break;
+            }
+            if matches!(call.kind, Kind::NewCommand) {
+                let has_room = self.next_sequence - first_pending < MAX_SEQUENCE_SPAN;
+                let Some((session, _)) = self.session.filter(|_| has_room) else { break };
+                call.kind = Kind::SessionCommand { session, sequence: self.next_sequence };
+                self.next_sequence += 1;
+            }
+            calls.extend(self.waiting.pop_front());
+        }
+        let has_calls = !calls.is_empty();
+        if has_calls {
+            self.send(self.route.target.clone(), calls, now);
+        }
+        has_calls
+    }
+
+    /// Returns the lowest sequence number that is waiting or in flight.
+    fn first_pending(&self) -> u64 {
+        let waiting = self.waiting.iter().filter_map(PendingCall::sequence);
+        let in_flight = self.attempts.values().filter_map(|attempt| attempt.first_sequence);
+        waiting.chain(in_flight).min().unwrap_or(self.next_sequence)
+    }
+
+    fn send(&mut self, to: Endpoint, calls: Vec<PendingCall>, now: MonoTime) {
+        let first_sequence = calls.iter().filter_map(PendingCall::sequence).min();
+        let first_pending = self.first_pending().min(first_sequence.unwrap_or(u64::MAX));
+        let body = protocol::encode_request(calls.iter().map(|call| call.to_call(first_pending)));
+        let remaining = calls.first().map_or(Duration::MAX, |call| call.deadline.since(now));
+        let request = UserMessage::new(protocol::request_name(&self.group), body);
+        let response = self.transport.invoke(&to, request, self.attempt_timeout.min(remaining));
+        self.last_attempt_number += 1;
+        let number = self.last_attempt_number;
+        self.responses.push(response.map(move |response| (number, response)).boxed());
+        if to == self.route.target {
+            self.last_request_at = Some(now);
+        } else {
+            self.last_probe_at = Some(now);
+        }
+        self.attempts.insert(number, Attempt { to, sent_at: now, calls, first_sequence });
+    }
+
+    fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
+        let Attempt { to, sent_at, calls, .. } = attempt;
+        let decoded = response.map_err(|error| self.classify(&to, error)).and_then(|response| {
+            protocol::decode_response(&response.body, calls.len()).map_err(|error| {
+                let message = format!("malformed response from {to}: {error}");
+                CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
+            })
+        });
+        let (mut failure, results) = match decoded {
+            Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
+            Err(result) => (retry_reason(&result).cloned(), vec![result; calls.len()]),
+        };
+        let has_retries = results.iter().any(|it| retry_reason(it).is_some());
+        for (call, result) in calls.into_iter().zip(results) {
+            failure = self.on_result(call, result).or(failure);
+        }
+        if has_retries {
+            self.waiting.make_contiguous().sort_by_key(|call| call.deadline);
+        }
+        match failure {
+            Some(status) => self.on_failure(&to, status),
+            None if to == self.route.target => {
+                (self.failures, self.backoff) = (None, Backoff::default());
+            }
+            None => {}
+        }
+    }
+
+    /// Returns an error if the member cannot serve commands.
+    fn on_group_info(&mut self, from: &Endpoint, info: GroupInfo, at: MonoTime) -> Option<Status> {
+        let session = info.session;
+        self.route.on_response(from, info);
+        let Some(session) = session else {
+            let message = format!("{from} knows no leader of group {}", self.group);
+            return Some(Status::new(RaftError::EPERM, message));
+        };
+        // Replace the session before it expires, so that no command waits for a probe.
+        if self.session.is_none_or(|(_, since)| at.since(since) > SESSION_LIFETIME / 2) {
+            self.session = Some((session, at));
+        }
+        None
+    }
+
+    /// Completes a call, or returns why it must be retried.
+    fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
+        let Some(status) = retry_reason(&result).cloned() else {
+            // The group may have evicted the session, or its time may have changed in a restore.
+            if matches!(result, CommandResult::Unknown(_) | CommandResult::Rejected(_))
+                && let Kind::SessionCommand { session, .. } = call.kind
+            {
+                self.session.take_if(|(current, _)| *current == session);
+            }
+            call.complete(result);
+            return None;
+        };
+        let is_command = !matches!(call.kind, Kind::Query | Kind::NewRequestId);
+        if is_command && matches!(result, CommandResult::Unknown(_)) {
+            call.uncertainty = Some(status.clone());
+        }
+        self.waiting.push_back(call);
+        Some(status)
+    }
+
+    fn on_failure(&mut self, failed: &Endpoint, status: Status) {
+        if !self.route.on_failure(failed) {
+            return;
+        }
+        // The error of a member that responds says more than that another address is down.
+        self.failures = Some(match self.failures.take() {
+            Some((count, last)) if status.is(RaftError::EHOSTDOWN) => (count + 1, last),
+            failures => (failures.map_or(1, |(count, _)| count + 1), status),
+        });
+        let jitter = 0.5 + ((self.random)() % 512) as f64 / 1024.0;
+        self.retry_at = self.env.clock.now() + self.backoff.next_delay().mul_f64(jitter);
+    }
+
+    /// Converts a transport error to the result of each call in the request.
+    fn classify(&self, to: &Endpoint, error: RpcError) -> CommandResult {
+        let status = |code| Status::new(code, error.to_string());
+        match &error {
+            RpcError::Certificate { maybe_sent: false, .. } => {
+                CommandResult::Rejected(status(RaftError::EBADNODE))
+            }
+            _ if error.is_not_sent() => CommandResult::Rejected(status(RaftError::EHOSTDOWN)),
+            RpcError::Remote(remote) => match remote.error() {
+                RaftError::ENOENT => {
+                    let message = format!(
+                        "{to} serves no clients of group {}: check the group name, and that the \
+                         member calls `serve`",
+                        self.group
+                    );
+                    CommandResult::Rejected(Status::new(RaftError::ENOENT, message))
+                }
+                // With these errors, the member has not started any call of the request.
+                RaftError::EBUSY | RaftError::EACCES | RaftError::EINVAL => {
+                    CommandResult::Rejected(remote.clone())
+                }
+                _ => CommandResult::Unknown(remote.clone()),
+            },
+            _ => CommandResult::Unknown(status(RaftError::ETIMEDOUT)),
+        }
+    }
+
+    fn timeout_status(&self) -> Status {
+        let reason = self.failures.as_ref().map(|(_, status)| status.to_string());
+        let reason = reason.unwrap_or_else(|| "earlier calls are still in flight".to_owned());
+        let message = format!("the call to group {} timed out: {reason}", self.group);
+        Status::new(RaftError::ETIMEDOUT, message)
+    }
+}
+
+/// Returns the error in `result` if another attempt may succeed.
+fn retry_reason(result: &CommandResult) -> Option<&Status> {
+    match result {
+        CommandResult::Rejected(status) | CommandResult::Unknown(status) => {
+            let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
+            Some(status).filter(|status| !is_final.contains(&status.error()))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,287 @@
+//! Serves the requests of remote clients on a member.
+
+use std::future::Future;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use jraft_spi::identity::{Access, Identity};
+use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::{LogIndex, RaftError, Status};
+
+use super::api::{Api, Request};
+use super::protocol::{self, Call, GroupInfo};
+use crate::app::codec::{decode, encode_reply};
+use crate::app::{App, AppHandle};
+use crate::closure::Rejection;
+use crate::forwarding::{CommandResult, RawHandle, ReplyFuture};
+use crate::node::ProposeError;
+use crate::service::{RaftGroupService, StartError};
+
+impl<A: App> RaftGroupService<AppHandle<A>> {
+    /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
+    /// Call it once on every member. Without it, the member serves no client.
+    ///
+    /// - `allow` is the access check. It receives the sender's identity, which is `None` without
+    ///   TLS, and the decoded request. If it returns `false`, the client gets `EACCES`.
+    /// - `query` answers a query from the state. The read is linearizable.
+    ///
+    /// Both closures run on the node's event loop, so they must be short and must not block. Any
+    /// client that can connect learns the addresses of the members and the group time.
+    ///
+    /// # Errors
+    /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
+    pub fn serve<P: Api<Cmd = A::Cmd, Out = A::Out>>(
+        &self,
+        allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
+        query: impl Fn(&A, P::Query) -> P::Answer + Send + Sync + 'static,
+    ) -> Result<(), StartError> {
+        let (app, query) = (self.handle().clone(), Arc::new(query));
+        let answer = move |request| {
+            let (app, query) = (app.clone(), Arc::clone(&query));
+            async move { app.read_local(move |state| query(state, request)).await }
+        };
+        self.add_processor(processor::<P, _>(self.handle().raw().clone(), allow, answer))
+    }
+}
+
+impl RaftGroupService<RawHandle> {
+    /// Accepts the commands and queries of remote [clients](crate::client) on this node's port,
+    /// like the `serve` method for an [`App`].
+    ///
+    /// The state machine receives each command as MessagePack, and must reply with `P::Out` as
+    /// MessagePack. `query` is called after a [read barrier](RawHandle::read_barrier), so it can
+    /// read the local state directly. Its future is polled on the event loop and must not block.
+    ///
+    /// # Errors
+    /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
+    pub fn serve<P: Api, F>(
+        &self,
+        allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
+        query: impl Fn(P::Query) -> F + Send + Sync + 'static,
+    ) -> Result<(), StartError>
+    where
+        F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+    {
+        self.add_processor(processor::<P, F>(self.handle().clone(), allow, query))
+    }
+}
+
+fn processor<P: Api, F>(
+    member: RawHandle,
+    allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
+    query: impl Fn(P::Query) -> F + Send + Sync + 'static,
+) -> Arc<dyn UserProcessor>
+where
+    F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+{
+    let name = protocol::request_name(member.node().group());
+    let server = Server::<P, F> { name, member, allow: Box::new(allow), query: Box::new(query) };
+    Arc::new(ClientProcessor(Arc::new(server)))
+}
+
+type AccessCheck<P> = Box<dyn Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync>;
+
+struct Server<P: Api, F> {
+    name: String,
+    member: RawHandle,
+    allow: AccessCheck<P>,
+    query: Box<dyn Fn(P::Query) -> F + Send + Sync>,
+}
+
+struct ClientProcessor<P: Api, F>(Arc<Server<P, F>>);
+
+/// A call that has been checked.
+enum Started<Q> {
+    Command(ReplyFuture),
+    Query(Q),
+    Done(CommandResult),
+}
+
+impl<P: Api, F> UserProcessor for ClientProcessor<P, F>
+where
+    F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+{
+    fn request_name(&self) -> &str {
+        &self.0.name
+    }
+
+    /// The application's own check decides for each call.
+    fn access(&self) -> Access {
+        Access::Anyone
+    }
+
+    /// Serves the request in a task of its own, so that a panic in application code fails only this
+    /// request.
+    fn handle(&self, request: UserRequest, reply: Replier) {
+        let server = Arc::clone(&self.0);
+        let task = async move { reply.send(server.respond(request).await) };
+        self.0.member.node().inner().env.spawn_on_loop("client request", task);
+    }
+}
+
+impl<P: Api, F> Server<P, F>
+where
+    F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
+{
+    async fn respond(&self, request: UserRequest) -> Result<UserMessage, Status> {
+        let calls = protocol::decode_request(&request.body)
+            .map_err(|error| self.decode_error("request", &error))?;
+        let start = |call| {
+            let started = self.start(call, request.identity.as_deref());
+            started.unwrap_or_else(|status| Started::Done(CommandResult::Rejected(status)))
+        };
+        let started: Vec<_> = calls.into_iter().map(start).collect();
+        let has_queries = started.iter().any(|call| matches!(call, Started::Query(_)));
+        // All queries of the request share one barrier.
+        let barrier =
+            if has_queries { self.member.read_barrier().await } else { Ok(LogIndex::ZERO) };
+        let mut space = ResponseSpace::new(self.member.node().options().rpc.max_frame_bytes);
+        let (mut results, mut buffer) = (Vec::with_capacity(started.len()), BytesMut::new());
+        // Commands complete in order, so waiting for the last one first takes only one wake-up.
+        for call in started.into_iter().rev() {
+            results.push(match (call, &barrier) {
+                (Started::Done(result), _) => result,
+                (Started::Command(reply), _) => match reply.await {
+                    Ok(applied) => space.fit_reply(applied.index, applied.reply),
+                    Err(error) => to_result(error),
+                },
+                (Started::Query(_), Err(error)) => CommandResult::Rejected(error.clone().into()),
+                (Started::Query(_), Ok(_)) if space.is_full => CommandResult::Rejected(no_space()),
+                (Started::Query(query), Ok(index)) => match (self.query)(query).await {
+                    Ok(answer) => space.fit_answer(*index, encode_reply(&mut buffer, &answer)),
+                    Err(error) => CommandResult::Rejected(error.into()),
+                },
+            });
+        }
+        results.reverse();
+        Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
+    }
+
+    /// Decodes and authorizes a call, and submits it if it is a command.
+    fn start(
+        &self,
+        call: Call<'_>,
+        sender: Option<&Identity>,
+    ) -> Result<Started<P::Query>, Status> {
+        match call {
+            Call::Command(key, bytes) => {
+                let command =
+                    decode(bytes).map_err(|error| self.decode_error("command", &error))?;
+                self.authorize(sender, Request::Command(&command), "command")?;
+                Ok(Started::Command(self.member.submit_remote(key, bytes)))
+            }
+            Call::Query(bytes) => {
+                let query = decode(bytes).map_err(|error| self.decode_error("query", &error))?;
+                self.authorize(sender, Request::Query(&query), "query")?;
+                Ok(Started::Query(query))
+            }
+            Call::NewRequestId => {
+                let message =
+                    || format!("{} does not know the group time", self.member.node().id());
+                let id = self.group_info().session;
+                let id = id.ok_or_else(|| Status::new(RaftError::EBUSY, message()))?;
+                let reply = Bytes::copy_from_slice(&id.to_bytes());
+                Ok(Started::Done(CommandResult::Committed(LogIndex::ZERO, reply)))
+            }
+        }
+    }
+
+    fn authorize(
+        &self,
+        sender: Option<&Identity>,
+        request: Request<'_, P>,
+        kind: &str,
+    ) -> Result<(), Status> {
+        if (self.allow)(sender, request) {
+            return Ok(());
+        }
+        let sender = sender.map_or_else(|| "a client without TLS".to_owned(), Identity::to_string);
+        let message =
+            format!("{} does not allow this {kind} from {sender}", self.member.node().id());
+        Err(Status::new(RaftError::EACCES, message))
+    }
+
+    fn decode_error(&self, kind: &str, error: &dyn std::fmt::Display) -> Status {
+        let message = format!("{} cannot decode the {kind}: {error}", self.member.node().id());
+        Status::new(RaftError::EINVAL, message)
+    }
+
+    fn group_info(&self) -> GroupInfo {
+        let node = self.member.node();
+        let status = node.status();
+        let Some(leader) = status.leader else { return GroupInfo::default() };
+        GroupInfo {
+            session: node.inner().group_time().map(|_| self.member.new_request_id()),
+            leader: leader.to_string().into(),
+            members: status.conf.to_string().into(),
+        }
+    }
+}
+
+/// Keeps the replies and answers of a response within half of a frame. The client repeats the calls
+/// whose results do not fit.
+struct ResponseSpace {
+    limit: usize,
+    used: usize,
+    is_full: bool,
+}
+
+impl ResponseSpace {
+    const fn new(max_frame_bytes: u32) -> Self {
+        Self { limit: max_frame_bytes as usize / 2, used: 0, is_full: false }
+    }
+
+    fn fit_reply(&mut self, index: LogIndex, reply: Bytes) -> CommandResult {
+        if reply.len() > self.limit {
+            CommandResult::ReplyEvicted(index)
+        } else if self.try_reserve(reply.len()) {
+            CommandResult::Committed(index, reply)
+        } else {
+            CommandResult::Unknown(no_space())
+        }
+    }
+
+    fn fit_answer(&mut self, index: LogIndex, answer: Bytes) -> CommandResult {
+        let (len, limit) = (answer.len(), self.limit);
+        if len > limit {
+            self.is_full = true;
+            let message = format!(
+                "answer is too large: {len} bytes, limit {limit} (half of `max_frame_bytes`)"
+            );
+            CommandResult::Rejected(Status::new(RaftError::EINVAL, message))
+        } else if self.try_reserve(len) {
+            CommandResult::Committed(index, answer)
+        } else {
+            CommandResult::Rejected(no_space())
+        }
+    }
+
+    const fn try_reserve(&mut self, len: usize) -> bool {
+        let fits = self.used + len <= self.limit;
+        self.used += if fits { len } else { 0 };
+        self.is_full |= !fits;
+        fits
+    }
+}
+
+fn no_space() -> Status {
+    Status::new(RaftError::EBUSY, "the results of the batch do not fit into one response")
+}
+
+fn to_result(error: ProposeError) -> CommandResult {
+    match error {
+        ProposeError::Rejected(rejection) => {
+            // The message of a rejection can be more specific than that of its status.
+            let message = match &rejection {
+                Rejection::NotLeader { message, .. } => message,
+                other => other.status().message(),
+            };
+            CommandResult::Rejected(Status::new(rejection.status().error(), message))
+        }
+        ProposeError::Unknown { status } => CommandResult::Unknown(status),
+        ProposeError::ReplyEvicted { at } => CommandResult::ReplyEvicted(at),
+        ProposeError::RequestIdReused { at } => CommandResult::IdReused(at),
+        ProposeError::InvalidReply { at, .. } => CommandResult::InvalidReply(at),
+        ProposeError::NoReply { at, .. } => CommandResult::InvalidReply(at.index),
+    }
+}

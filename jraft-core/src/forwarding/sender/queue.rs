@@ -1,0 +1,188 @@
+//! The bounded FIFO queue between a member's handles and its sender task.
+//!
+//! A command counts towards the limits from its call until its result, so they also bound the
+//! commands that are in flight.
+
+use std::collections::BTreeMap;
+use std::task::{Context, Poll, Waker};
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ApplyTaskMode, NodeOptions};
+use tokio::sync::oneshot;
+
+use crate::forwarding::command_result::AppliedReply;
+use crate::node::ProposeError;
+use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicUsize, Ordering};
+
+/// The maximum total size of a member's pending commands. The last one may exceed it.
+pub(in crate::forwarding) const MAX_PENDING_BYTES: usize = 64 << 20;
+
+pub(in crate::forwarding) type ProposeResult = Result<AppliedReply, ProposeError>;
+
+/// A command whose caller has no result yet.
+pub(in crate::forwarding) struct Command {
+    /// The position in the order of calls, from 1. Assigned by the queue.
+    pub(super) number: u64,
+    /// The command, in an envelope without a timestamp or forward ID.
+    pub(super) envelope: Vec<u8>,
+    pub(super) app_version: u32,
+    pub(super) queued_at: MonoTime,
+    pub(super) was_sent: bool,
+    /// Whether this member loaded a snapshot that may include the command.
+    pub(super) may_be_applied: bool,
+    result: oneshot::Sender<ProposeResult>,
+}
+
+impl Command {
+    pub(in crate::forwarding) const fn new(
+        envelope: Vec<u8>,
+        app_version: u32,
+        queued_at: MonoTime,
+        result: oneshot::Sender<ProposeResult>,
+    ) -> Self {
+        let (was_sent, may_be_applied) = (false, false);
+        Self { number: 0, envelope, app_version, queued_at, was_sent, may_be_applied, result }
+    }
+}
+
+/// The result of [`CommandQueue::push`].
+pub(in crate::forwarding) enum Pushed {
+    Queued,
+    /// The command with this number waits for capacity.
+    Blocked(u64),
+    Full,
+    Closed,
+}
+
+/// The commands that the sender task has not taken yet, and the size of all pending commands.
+#[derive(Default)]
+pub(in crate::forwarding) struct CommandQueue {
+    state: Mutex<State>,
+    /// The length of `State::ready`. It can be read without the lock, which is contended.
+    ready_len: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    ready: Vec<Command>,
+    /// Commands that wait for capacity, by number. Each is removed when its future is dropped, so
+    /// this map grows only with the number of futures that the callers keep.
+    blocked: BTreeMap<u64, Command>,
+    last_number: u64,
+    pending_commands: usize,
+    pending_bytes: usize,
+    sender_waker: Option<Waker>,
+    is_closed: bool,
+}
+
+impl State {
+    const fn has_capacity(&self, options: &NodeOptions) -> bool {
+        self.pending_commands < options.raft.disruptor_buffer_size as usize
+            && self.pending_bytes < MAX_PENDING_BYTES
+    }
+
+    fn admit(&mut self, command: Command) {
+        self.pending_commands += 1;
+        self.pending_bytes += command.envelope.len();
+        self.ready.push(command);
+    }
+}
+
+impl CommandQueue {
+    /// Queues a command behind all earlier ones. If the queue is full, `apply_task_mode` determines
+    /// whether the command is dropped or waits.
+    pub(in crate::forwarding) fn push(
+        &self,
+        mut command: Command,
+        options: &NodeOptions,
+    ) -> Pushed {
+        self.update(|state| {
+            state.last_number += 1;
+            command.number = state.last_number;
+            if state.is_closed {
+                Pushed::Closed
+            } else if state.has_capacity(options) {
+                state.admit(command);
+                Pushed::Queued
+            } else if options.apply_task_mode == ApplyTaskMode::Blocking {
+                state.blocked.insert(command.number, command);
+                Pushed::Blocked(state.last_number)
+            } else {
+                Pushed::Full
+            }
+        })
+    }
+
+    /// Withdraws a command if it still waits for capacity.
+    pub(in crate::forwarding) fn cancel_if_blocked(&self, number: u64) {
+        let command = self.state.lock().blocked.remove(&number);
+        drop(command);
+    }
+
+    /// Frees the capacity of the commands, and then delivers their results, so that a caller that
+    /// proposes again finds room. The timeout of a blocked command starts at `now`.
+    pub(super) fn complete(
+        &self,
+        results: Vec<(Command, ProposeResult)>,
+        options: &NodeOptions,
+        now: impl Fn() -> MonoTime,
+    ) {
+        let bytes: usize = results.iter().map(|(command, _)| command.envelope.len()).sum();
+        self.update(|state| {
+            state.pending_commands -= results.len();
+            state.pending_bytes -= bytes;
+            while state.has_capacity(options)
+                && let Some((_, command)) = state.blocked.pop_first()
+            {
+                state.admit(Command { queued_at: now(), ..command });
+            }
+        });
+        for (command, result) in results {
+            // The caller may have dropped its future.
+            drop(command.result.send(result));
+        }
+    }
+
+    /// Rejects further commands. The blocked ones become ready, so that they get a result.
+    pub(super) fn close(&self) {
+        self.update(|state| {
+            state.is_closed = true;
+            while let Some((_, command)) = state.blocked.pop_first() {
+                state.admit(command);
+            }
+        });
+    }
+
+    /// Swaps the ready commands into `out`, which must be empty.
+    pub(super) fn take(&self, out: &mut Vec<Command>) {
+        if self.ready_len() > 0 {
+            self.update(|state| std::mem::swap(&mut state.ready, out));
+        }
+    }
+
+    pub(super) fn ready_len(&self) -> usize {
+        self.ready_len.load(Ordering::Acquire)
+    }
+
+    /// Waits until a command is ready.
+    pub(super) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if !state.ready.is_empty() {
+            return Poll::Ready(());
+        }
+        state.sender_waker.get_or_insert_with(|| context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Runs `change` under the lock, and then wakes the sender task if a command is ready.
+    fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        self.ready_len.store(state.ready.len(), Ordering::Release);
+        let waker = if state.ready.is_empty() { None } else { state.sender_waker.take() };
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+        result
+    }
+}

@@ -1,0 +1,61 @@
+//! The field encodings that batch requests, client requests and the session table share.
+//!
+//! Integers are big-endian. A *string* is a length (u32) followed by that many bytes. A *status* is
+//! an error code (i32) followed by a message string.
+
+use bytes::{Buf, BufMut, TryGetError};
+use jraft_spi::{ParseError, Status};
+
+use super::envelope::EnvelopeError;
+use super::request_id::ParseRequestIdError;
+
+/// The maximum length of the message in an encoded status. A message can quote a client's input.
+const MAX_MESSAGE_LEN: usize = 700;
+
+/// An error from decoding a request or response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MalformedMessage {
+    #[error("truncated message: expected {} more bytes, got {}", .0.requested, .0.available)]
+    Truncated(#[from] TryGetError),
+    #[error("unknown encoding version {actual}, expected {expected}")]
+    Version { expected: u8, actual: u8 },
+    #[error("unknown kind {0}")]
+    Kind(u8),
+    #[error("more than {0} items in one message")]
+    TooManyItems(usize),
+    #[error("{0}")]
+    Address(#[from] ParseError),
+    #[error("{0}")]
+    RequestId(#[from] ParseRequestIdError),
+    #[error("{0}")]
+    Result(#[from] EnvelopeError),
+}
+
+pub(crate) fn get_version(bytes: &mut &[u8], expected: u8) -> Result<(), MalformedMessage> {
+    let actual = bytes.try_get_u8()?;
+    if actual == expected { Ok(()) } else { Err(MalformedMessage::Version { expected, actual }) }
+}
+
+pub(crate) fn put_bytes(bytes: &mut Vec<u8>, value: &[u8]) {
+    bytes.put_u32(value.len() as u32);
+    bytes.extend_from_slice(value);
+}
+
+pub(crate) fn get_bytes<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], TryGetError> {
+    let (requested, available) = (bytes.try_get_u32()? as usize, bytes.len());
+    bytes.split_off(..requested).ok_or(TryGetError { requested, available })
+}
+
+pub(crate) fn put_status(bytes: &mut Vec<u8>, status: &Status) {
+    bytes.put_i32(status.code());
+    put_bytes(bytes, truncated_message(status));
+}
+
+pub(super) fn truncated_message(status: &Status) -> &[u8] {
+    let message = status.message();
+    &message.as_bytes()[..message.floor_char_boundary(MAX_MESSAGE_LEN)]
+}
+
+pub(crate) fn get_status(bytes: &mut &[u8]) -> Result<Status, TryGetError> {
+    Ok(Status::from_wire(bytes.try_get_i32()?, String::from_utf8_lossy(get_bytes(bytes)?)))
+}

@@ -1,0 +1,143 @@
+//! Batches of commands from the members of a forwarding group, and the order in which a leader
+//! accepts them.
+//!
+//! The protocol is described in `crate::forwarding`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ClusterId, LogId, PeerId, Status, Term};
+
+/// The maximum number of origins that a leader tracks. Every restart of a member adds one.
+const MAX_ORIGINS: usize = 4096;
+
+/// Identifies a batch and its sender.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct BatchHeader {
+    /// The batch is appended in this term or not at all.
+    pub(crate) term: Term,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) sender: PeerId,
+    /// The random ID that the sender generated at startup.
+    pub(crate) origin: u64,
+    /// The sender starts a new epoch after a failure, which invalidates its earlier batches.
+    pub(crate) epoch: u64,
+    /// The position of the batch in its epoch, from 0.
+    pub(crate) sequence: u64,
+}
+
+/// Entries that the leader appends together or not at all.
+#[derive(Debug)]
+pub(crate) struct CommandBatch {
+    pub(crate) header: BatchHeader,
+    /// The payload of each entry, and its checksum if checksums are enabled. Never empty.
+    pub(crate) payloads: Vec<(Bytes, Option<u64>)>,
+    /// When the first command was queued on this node. Used for latency metrics.
+    pub(crate) queued_at: MonoTime,
+    pub(crate) responder: BatchResponder,
+}
+
+/// The outcome of a [`CommandBatch`].
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum BatchOutcome {
+    /// All entries are committed. Holds the ID of the last one.
+    Committed(LogId),
+    /// No entry was appended.
+    Rejected(Status),
+    /// Any prefix of the entries may commit.
+    Unknown(Status),
+}
+
+/// Receives a [`BatchOutcome`] on the event loop. It runs transport code, so handlers must move it
+/// into an effect.
+pub(crate) struct BatchResponder(pub(crate) Box<dyn FnOnce(BatchOutcome) + Send + Sync>);
+
+impl BatchResponder {
+    pub(crate) fn send(self, outcome: BatchOutcome) {
+        (self.0)(outcome);
+    }
+}
+
+impl fmt::Debug for BatchResponder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BatchResponder")
+    }
+}
+
+/// A batch that is appended but not yet committed.
+#[derive(Debug)]
+pub(crate) struct AppendedBatch {
+    pub(crate) last: LogId,
+    pub(crate) len: u64,
+    pub(crate) queued_at: MonoTime,
+    pub(crate) responder: BatchResponder,
+}
+
+/// The last batch that a leader accepted from each origin in its term.
+#[derive(Debug, Default)]
+pub(crate) struct BatchOrder(BTreeMap<u64, LastBatch>);
+
+#[derive(Debug)]
+struct LastBatch {
+    epoch: u64,
+    sequence: u64,
+    accepted_at: MonoTime,
+}
+
+impl BatchOrder {
+    /// Accepts a batch if it directly follows the last one of its origin, or starts a later epoch.
+    pub(crate) fn try_accept(&mut self, header: &BatchHeader, now: MonoTime) -> bool {
+        let BatchHeader { origin, epoch, sequence, .. } = *header;
+        let is_next = match self.0.get(&origin) {
+            Some(last) if epoch < last.epoch => false,
+            Some(last) if epoch == last.epoch => sequence == last.sequence + 1,
+            _ => sequence == 0,
+        };
+        if is_next {
+            self.0.insert(origin, LastBatch { epoch, sequence, accepted_at: now });
+            self.evict_least_recent();
+        }
+        is_next
+    }
+
+    /// Forgetting an origin is unsafe only if one of its requests is still in transit after
+    /// [`MAX_ORIGINS`] other processes have started.
+    fn evict_least_recent(&mut self) {
+        if self.0.len() > MAX_ORIGINS
+            && let Some((&origin, _)) = self.0.iter().min_by_key(|(_, last)| last.accepted_at)
+        {
+            self.0.remove(&origin);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accepts(order: &mut BatchOrder, origin: u64, (epoch, sequence): (u64, u64)) -> bool {
+        let (term, cluster_id, sender) = (Term(1), ClusterId::UNKNOWN, "a:1".parse().unwrap());
+        let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence };
+        order.try_accept(&header, MonoTime::from_nanos(origin))
+    }
+
+    #[test]
+    fn accepts_only_consecutive_batches_of_latest_epoch() {
+        let mut order = BatchOrder::default();
+        let batches = [(1, 1), (1, 0), (1, 0), (1, 2), (1, 1), (3, 1), (3, 0), (1, 2), (2, 0)];
+        let accepted: Vec<_> =
+            batches.into_iter().filter(|batch| accepts(&mut order, 7, *batch)).collect();
+        assert_eq!(accepted, [(1, 0), (1, 1), (3, 0)]);
+        assert!(accepts(&mut order, 8, (1, 0)), "origins must be independent");
+    }
+
+    #[test]
+    fn evicts_least_recent_origin() {
+        let mut order = BatchOrder::default();
+        assert!((0..=MAX_ORIGINS as u64).all(|origin| accepts(&mut order, origin, (1, 0))));
+        assert_eq!(order.0.len(), MAX_ORIGINS);
+        assert!(!accepts(&mut order, 0, (1, 1)) && accepts(&mut order, 1, (1, 1)));
+    }
+}
