@@ -2,18 +2,50 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, ValueEnum};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::option::ApplyMode;
 use jraft_core::{NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
 use jraft_example::settings::{Settings, SettingsError, parse_member, parse_members};
 
-/// Run one member of a benchmark group
+use crate::app::AppArgs;
+use crate::app::worker::WorkerArgs;
+
+#[derive(Subcommand)]
+pub(crate) enum Mode {
+    /// Measure the calls of an App on the leader, on a follower, on all members and from a remote
+    /// client
+    App(AppArgs),
+    /// Run one process of `app`
+    #[command(hide = true)]
+    Worker(WorkerArgs),
+    #[command(skip)]
+    Member(Box<BenchArgs>),
+}
+
+impl Mode {
+    /// Parses the command line. Exits if it is invalid.
+    pub(crate) fn parse() -> Self {
+        // The TLS arguments are global, but the subcommands do not support them.
+        let member = BenchArgs::command().mut_args(|argument| argument.global(false));
+        let command = Self::augment_subcommands(member).subcommand_negates_reqs(true);
+        let matches = command.args_conflicts_with_subcommands(true).get_matches();
+        let mode = match matches.subcommand() {
+            Some(_) => Self::from_arg_matches(&matches),
+            None => BenchArgs::from_arg_matches(&matches).map(Box::new).map(Self::Member),
+        };
+        mode.unwrap_or_else(|error| error.exit())
+    }
+}
+
+/// Measure the throughput and latency of jraft
 ///
-/// Start one process per peer. The leader generates load and prints one line of JSON. On SIGTERM,
-/// each process prints the number of applied entries, and a CRC-32 computed over their payloads in
-/// log order.
+/// `jraft-bench app` starts a group and measures the calls that an application makes.
+///
+/// Without a subcommand, run one member of a group that measures `Node::apply`. Start one process
+/// per peer. The leader generates load and prints one line of JSON. On SIGTERM, each process prints
+/// the number of applied entries, and a CRC-32 computed over their payloads in log order.
 #[derive(Parser, Clone, Debug)]
 #[command(name = "jraft-bench", version, after_help = EXAMPLES)]
 pub(crate) struct BenchArgs {
@@ -115,6 +147,9 @@ impl BenchArgs {
 }
 
 const EXAMPLES: &str = "\
+Example: measure writes on each kind of member and from a client (see `jraft-bench app --help`)
+  jraft-bench app
+
 Example: run three local processes for 10 seconds, with 64 proposals of 16 bytes in flight
   P=127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083
   for i in 1 2 3; do

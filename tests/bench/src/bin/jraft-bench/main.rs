@@ -1,9 +1,11 @@
-//! `jraft-bench`: one member of a benchmark group.
+//! `jraft-bench`: measures the calls of an `App` ([`app`]), or runs one member of a group that
+//! measures `Node::apply`.
 //!
-//! It behaves like the SOFAJRaft program in `tests/interop/java`: startup, load generation, the
-//! sequence numbers in the payloads and shutdown are the same. The two programs can therefore be
-//! members of one group.
+//! That member behaves like the SOFAJRaft program in `tests/interop/java`: startup, load
+//! generation, the sequence numbers in the payloads and shutdown are the same. The two programs can
+//! therefore be members of one group.
 
+mod app;
 mod args;
 mod load;
 mod machine;
@@ -18,7 +20,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use clap::Parser;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{Node, RaftGroupService};
@@ -27,13 +28,23 @@ use jraft_example::real_time;
 use serde::Serialize;
 use slog::{Level, Logger};
 
-use args::{BenchArgs, SyncMode};
+use args::{BenchArgs, Mode, SyncMode};
 use load::Load;
 use machine::{BenchMachine, SharedState};
 
-#[tokio::main(worker_threads = 1)]
-async fn main() -> ExitCode {
-    exit_status(run(&BenchArgs::parse()).await)
+fn main() -> ExitCode {
+    exit_status(run_mode(&Mode::parse()))
+}
+
+fn run_mode(mode: &Mode) -> Result<ExitCode, Box<dyn Error>> {
+    let mut tokio = tokio::runtime::Builder::new_multi_thread();
+    tokio.enable_all();
+    match mode {
+        Mode::App(args) => tokio.worker_threads(1).build()?.block_on(app::run(args)),
+        // One thread per CPU, as `#[tokio::main]` gives an application.
+        Mode::Worker(args) => tokio.build()?.block_on(app::worker::run(args)),
+        Mode::Member(args) => tokio.worker_threads(1).build()?.block_on(run(args)),
+    }
 }
 
 /// Runs until a signal arrives, the node fails, or the benchmark's lifetime is over.

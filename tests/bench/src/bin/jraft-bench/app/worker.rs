@@ -1,0 +1,243 @@
+//! `jraft-bench worker`: a member or a remote client that generates load on request.
+
+use std::io;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use clap::Args;
+use hdrhistogram::Histogram;
+use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::{App, AppHandle, NodeOptions, ProposeError, RaftGroupService, Runtime, block_on};
+use jraft_example::real_time::{self, Instant};
+use jraft_example::settings::Settings;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use super::Result;
+use super::case::Call;
+use super::protocol::{Load, LoadResult, Request};
+use crate::print;
+use crate::schedule::Schedule;
+
+const GROUP: &str = "bench";
+/// An open loop gives up if it is this far behind its schedule.
+const MAX_DELAY: Duration = Duration::from_secs(10);
+
+#[derive(Args, Debug)]
+pub(crate) struct WorkerArgs {
+    /// Address of this member; without it, the worker is a remote client
+    #[arg(long = "self", requires = "data")]
+    me: Option<String>,
+    /// All members
+    #[arg(long)]
+    peers: String,
+    /// Data directory
+    #[arg(long)]
+    data: Option<PathBuf>,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+impl App for Counter {
+    type Cmd = u64;
+    type Out = u64;
+
+    fn apply(&mut self, add: u64) -> u64 {
+        self.0 += add;
+        self.0
+    }
+}
+
+impl Api for Counter {
+    type Cmd = u64;
+    type Out = u64;
+    type Query = ();
+    type Answer = u64;
+}
+
+#[derive(Clone)]
+enum Target {
+    Member(AppHandle<Counter>),
+    Client(GroupClient<Counter>),
+}
+
+impl Target {
+    async fn call(&self, call: Call) -> std::result::Result<u64, ProposeError> {
+        match (self, call) {
+            (Self::Member(app), Call::Propose) => app.propose(1).await,
+            (Self::Member(app), Call::Once) => app.propose_once(app.new_request_id(), 1).await,
+            (Self::Member(app), Call::Read) => Ok(app.read(|counter| counter.0).await?),
+            (Self::Client(client), Call::Propose) => client.propose(1).await,
+            (Self::Client(client), Call::Once) => {
+                client.propose_once(client.new_request_id().await?, 1).await
+            }
+            (Self::Client(client), Call::Read) => Ok(client.query(()).await?),
+        }
+    }
+}
+
+/// Serves requests until the end of stdin. Blocks the calling thread, which must not be a worker
+/// thread of tokio.
+pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
+    let runtime = Runtime::new()?;
+    let (target, _service) = if let (Some(me), Some(data)) = (&args.me, &args.data) {
+        let service = RaftGroupService::builder(GROUP, me.as_str())
+            .initial_conf(args.peers.as_str())
+            .runtime(&runtime)
+            .options(args.settings.apply_to(NodeOptions::default())?)
+            .data_dir(data)
+            .start_app(Counter::default())
+            .await?;
+        service.serve::<Counter>(|_, _| true, |counter, ()| counter.0)?;
+        (Target::Member(service.handle().clone()), Some(service))
+    } else {
+        (Target::Client(Client::new(&runtime, &args.peers)?.group(GROUP)?), None)
+    };
+    for line in io::stdin().lines() {
+        match serde_json::from_str(&line?)? {
+            Request::IsLeader => {
+                print(&matches!(&target, Target::Member(app) if app.node().is_leader()))?;
+            }
+            Request::Counter => print(&target.call(Call::Read).await?)?,
+            Request::Load(load) => print(&generate(&target, load).await?)?,
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The state that the callers of one load share.
+struct Run {
+    target: Target,
+    load: Load,
+    is_measuring: AtomicBool,
+    is_stopped: AtomicBool,
+    results: Mutex<(LoadResult, Histogram<u64>)>,
+}
+
+async fn generate(target: &Target, load: Load) -> Result<LoadResult> {
+    let run = Arc::new(Run {
+        target: target.clone(),
+        load,
+        is_measuring: AtomicBool::new(false),
+        is_stopped: AtomicBool::new(false),
+        results: Mutex::new((LoadResult::default(), Histogram::new(3)?)),
+    });
+    let ops_per_s = match load.rate {
+        Some(rate) => open_loop(&run, rate)?,
+        None => closed_loop(&run).await?,
+    };
+    let (counts, latency) = &*run.results();
+    let latencies =
+        latency.iter_recorded().map(|step| (step.value_iterated_to(), step.count_at_value()));
+    Ok(LoadResult { ops_per_s, latencies: latencies.collect(), ..*counts })
+}
+
+/// Returns the acknowledged calls per second.
+async fn closed_loop(run: &Arc<Run>) -> Result<f64> {
+    let callers: Vec<_> = (0..run.load.callers)
+        .map(|number| real_time::spawn(Arc::clone(run).call_repeatedly(number)))
+        .collect();
+    real_time::sleep(Duration::from_millis(run.load.warmup_ms)).await;
+    let started = real_time::now();
+    run.is_measuring.store(true, Relaxed);
+    real_time::sleep(Duration::from_millis(run.load.measure_ms)).await;
+    run.is_measuring.store(false, Relaxed);
+    let elapsed = started.elapsed();
+    run.is_stopped.store(true, Relaxed);
+    let mut measured = 0;
+    for caller in callers {
+        measured += caller.await?;
+    }
+    Ok(measured as f64 / elapsed.as_secs_f64())
+}
+
+/// Starts a task for each call at its scheduled time, and returns the acknowledged calls per
+/// second. No call is skipped, however late it is. Blocks the thread between calls, because tokio's
+/// timers have a resolution of 1 ms.
+fn open_loop(run: &Arc<Run>, rate: u32) -> Result<f64> {
+    let Load { callers, warmup_ms, measure_ms, .. } = run.load;
+    let calls_in = |millis: u64| (millis * u64::from(rate)).div_ceil(1000);
+    let (first_measured, end) = (calls_in(warmup_ms), calls_in(warmup_ms + measure_ms));
+    let permits = Arc::new(Semaphore::new(callers as usize));
+    // Tokio's cooperative budget is not replenished while this thread blocks.
+    let acquire = |count| {
+        block_on(tokio::task::unconstrained(Arc::clone(&permits).acquire_many_owned(count)))
+    };
+    let started = real_time::now() + Duration::from_millis(warmup_ms);
+    let schedule = Schedule::new(Some(rate));
+    for number in 0..end {
+        let due = schedule.wait_for(number);
+        if number.is_multiple_of(64) && due.elapsed() > MAX_DELAY {
+            return Err(format!("cannot sustain {rate} calls per second in one process").into());
+        }
+        let (permit, run) = (acquire(1)?, Arc::clone(run));
+        real_time::spawn(async move {
+            match run.target.call(run.load.call).await {
+                Ok(_) => run.record_acknowledged(1, (number >= first_measured).then_some(due)),
+                Err(error) => run.record_failure(&error),
+            }
+            drop(permit);
+        });
+    }
+    drop(acquire(callers)?);
+    let elapsed = started.elapsed().max(Duration::from_millis(measure_ms));
+    Ok(run.results().1.len() as f64 / elapsed.as_secs_f64())
+}
+
+impl Run {
+    /// Returns the number of calls that were acknowledged during the measurement.
+    ///
+    /// With many callers, only a sample of the calls is timed. The other calls neither read the
+    /// clock nor write to shared memory, which would be significant at a million calls per second.
+    async fn call_repeatedly(self: Arc<Self>, number: u32) -> u64 {
+        let sample_interval = self.load.callers.div_ceil(32);
+        let mut until_sample = number % sample_interval;
+        let (mut acknowledged, mut measured) = (0, 0);
+        while !self.is_stopped.load(Relaxed) {
+            let is_sample = until_sample == 0 && self.is_measuring.load(Relaxed);
+            until_sample = until_sample.checked_sub(1).unwrap_or(sample_interval - 1);
+            let started = is_sample.then(real_time::now);
+            if let Err(error) = self.target.call(self.load.call).await {
+                self.record_failure(&error);
+                // A rejection can be immediate, and the caller would then spin.
+                real_time::sleep(Duration::from_millis(1)).await;
+                continue;
+            }
+            acknowledged += 1;
+            measured += u64::from(self.is_measuring.load(Relaxed));
+            if is_sample {
+                self.record_acknowledged(0, started);
+            }
+        }
+        self.record_acknowledged(acknowledged, None);
+        measured
+    }
+
+    /// Adds `count` to the acknowledged calls, and records the time since `started` as a latency.
+    fn record_acknowledged(&self, count: u64, started: Option<Instant>) {
+        let micros = started.map(|started| started.elapsed().as_micros() as u64);
+        let (counts, latency) = &mut *self.results();
+        counts.acknowledged += count;
+        if let Some(micros) = micros {
+            *latency += micros;
+        }
+    }
+
+    fn record_failure(&self, error: &ProposeError) {
+        let counts = &mut self.results().0;
+        match error {
+            ProposeError::Rejected(_) => counts.rejected += 1,
+            _ => counts.unknown += 1,
+        }
+    }
+
+    fn results(&self) -> MutexGuard<'_, (LoadResult, Histogram<u64>)> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
