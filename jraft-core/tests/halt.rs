@@ -185,16 +185,13 @@ fn outdated_member_halts_until_upgraded() {
         assert_rejected_as_halted(old.handle().read_local(|state| state.0), halt_index).await;
         assert_rejected_as_halted(old.node().read_index(), halt_index).await;
         assert_rejected_as_halted(old.node().snapshot(), halt_index).await;
-        assert_eq!(
-            old.handle().propose(OldCommand::Add(1)).await.unwrap(),
-            11,
-            "the reply must come from the leader"
-        );
+        let error = old.handle().propose(OldCommand::Add(1)).await.unwrap_err();
+        assert!(error.is_rejected() && error.to_string().contains("has halted"), "{error}");
 
         // Once the leader is gone, `other` needs the halted member for a quorum: first to be
         // elected, and then to commit.
         leader.shutdown().await;
-        assert_eq!(other.handle().propose(NewCommand::Add(1)).await.unwrap(), 12);
+        assert_eq!(other.handle().propose(NewCommand::Add(2)).await.unwrap(), 12);
         assert_eq!(
             wait_for_status(old.node(), |_| true).await.halted.map(|halted| halted.index),
             Some(halt_index)

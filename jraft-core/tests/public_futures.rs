@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
+use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::members::{Configuration, ConfigurationChange, GroupId};
 use jraft_core::memory::Network;
 use jraft_core::status::StatusWatch;
@@ -62,6 +63,11 @@ fn every_public_future_runs_without_tokio() {
     drive_admin_client(&mut driver, &CliService::in_memory(&runtime, &network), "a:1");
     drive_node(&mut driver, leader.node());
     drive_app(&mut driver, leader.handle());
+    leader.serve::<CounterApi>(|_, _| true, |counter, ()| counter.0).unwrap();
+    drive_client(&mut driver, &Client::in_memory(&runtime, &network, "a:1").unwrap());
+    let unreachable = Client::in_memory(&runtime, &network, "missing:1").unwrap();
+    let unreachable = unreachable.timeout(SHORT_TIMEOUT).group::<CounterApi>("g").unwrap();
+    block_on(unreachable.propose(1)).unwrap_err();
 
     let leaderless = block_on(builder("b:1", "b:1,missing:1").start_app(Counter(0))).unwrap();
     drive_app(&mut driver, leaderless.handle());
@@ -105,6 +111,25 @@ fn drive_app(driver: &mut Driver, counter: &AppHandle<Counter>) {
         AppHandle::read(counter, total);
         AppHandle::read_local(counter, total);
         AppHandle::wait_for(counter, |_| Some(()));
+    }
+}
+
+struct CounterApi;
+
+impl Api for CounterApi {
+    type Cmd = i64;
+    type Out = i64;
+    type Query = ();
+    type Answer = i64;
+}
+
+fn drive_client(driver: &mut Driver, client: &Client) {
+    let counter = &client.group::<CounterApi>("g").unwrap();
+    let id = driver.run("GroupClient::new_request_id", counter.new_request_id()).unwrap();
+    drive! { driver,
+        GroupClient::propose(counter, 1);
+        GroupClient::propose_once(counter, id, 1);
+        GroupClient::query(counter, ());
     }
 }
 

@@ -64,7 +64,17 @@ impl<A: App> AppHandle<A> {
     /// Proposes a command from any member. The returned future resolves to the result of
     /// [`App::apply`].
     ///
-    #[doc = include_str!("../forwarding/propose.txt")]
+    /// The command is queued before this method returns, and a follower forwards it to the leader.
+    /// The commands of one member are applied in the order of the calls, also across leader
+    /// changes, except for those that fail. Rejected commands are retried until
+    /// `rpc_default_timeout` expires. If the leader fails, this member determines from the log
+    /// whether a command can still commit, and retries only if it cannot, so the command is applied
+    /// at most once.
+    ///
+    /// A member holds at most `disruptor_buffer_size` pending commands (default 16,384), and at
+    /// most 64 MiB of them. Further commands are rejected immediately with
+    /// [`Busy`](crate::Rejection::Busy). If `apply_task_mode` is `Blocking`, their futures wait for
+    /// room instead, and keep their order.
     ///
     /// The command is encoded on the calling thread, and then decoded again as a check, because a
     /// committed command that cannot be decoded would halt every member. The check costs about as

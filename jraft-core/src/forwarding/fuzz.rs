@@ -9,8 +9,8 @@ use super::envelope::{self, Content, Envelope};
 use super::leader::unbatched::ForwardRequest;
 use super::sessions::SessionTable;
 
-/// Decodes `input` as an envelope (the header in front of a command in a log entry), as each message
-/// between a member and the leader, and as the tables that deduplicate retried requests.
+/// Decodes `input` as an envelope (the header in front of a command in a log entry), as each
+/// message between a member and the leader, and as the tables that deduplicate retried requests.
 ///
 /// # Panics
 ///

@@ -31,6 +31,7 @@ use super::node_impl::NodeImpl;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
 use crate::raft::state::effect::{Effect, SentRequest, Step};
 use crate::raft::state::event::Event;
+use crate::raft::state::log::EntrySlice;
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::batch::{AppendedBatch, BatchOutcome};
@@ -258,12 +259,7 @@ impl NodeDriver {
                 response.state_machine = self.apply_progress();
                 to.send(Ok(RaftResponse::AppendEntries(response)));
             }
-            Effect::Commit { from_disk, slices, upto } => {
-                let tasks = self.take_pending(upto);
-                self.confirm_batches(upto);
-                self.proposal_tracker.record_committed(upto, self.last_step_at, &self.node.metrics);
-                self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
-            }
+            Effect::Commit { from_disk, slices, upto } => self.commit(from_disk, slices, upto),
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason } => {
@@ -339,19 +335,22 @@ impl NodeDriver {
         self.pending_batches.push_back(batch);
     }
 
-    /// Responds to the batches that are committed up to index `upto`. Their senders apply the
-    /// entries themselves, so the responses do not wait for this node's state machine.
-    fn confirm_batches(&mut self, upto: LogIndex) {
+    /// Passes the entries up to index `upto` to the FSM worker, with their tasks.
+    fn commit(
+        &mut self,
+        from_disk: Option<(LogIndex, LogIndex)>,
+        slices: Vec<EntrySlice>,
+        upto: LogIndex,
+    ) {
+        let count = self.pending.partition_point(|task| task.id.index <= upto);
+        let tasks = self.pending.drain(..count).collect();
+        self.proposal_tracker.record_committed(upto, self.last_step_at, &self.node.metrics);
+        self.send_to_fsm(FsmCommand::Apply(ApplyRange { from_disk, slices, upto, tasks }));
+        // The sender of a batch applies it too, so the response does not wait for the FSM worker.
         while let Some(batch) = self.pending_batches.pop_front_if(|batch| batch.last.index <= upto)
         {
             batch.responder.send(BatchOutcome::Committed(batch.last));
         }
-    }
-
-    /// Removes and returns the pending tasks up to and including index `upto`.
-    fn take_pending(&mut self, upto: LogIndex) -> Vec<AcceptedTask> {
-        let count = self.pending.partition_point(|task| task.id.index <= upto);
-        self.pending.drain(..count).collect()
     }
 
     /// Passes the pending tasks to the FSM worker after a step-down. Such tasks are called orphans:

@@ -1,4 +1,4 @@
-//! The leader's record of fences, which invalidate [unbatched](super::unbatched) commands in flight.
+//! The leader's record of the fences of [unbatched](super::unbatched) requests.
 //!
 //! After a lost connection, a member cannot know whether its last commands have reached the leader
 //! or may still do so. It therefore sends a fence: a log entry after which the leader rejects all

@@ -1,9 +1,11 @@
 //! Tests of groups whose members forward proposals to the leader, run in one process: idempotent
 //! requests, hash checks (which compare hashes of the members' states) and clock skew.
 
-mod lossy_network;
+mod batches;
+mod faults;
 mod raw_handle;
 mod request_ids;
+mod unbatched;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -15,7 +15,6 @@ impl NodeState {
             Event::Start => self.on_start(step),
             Event::Shutdown => self.on_shutdown(step),
             Event::Failed(status) => self.on_error(&status, step),
-            // `Halted` and `Applied` are reports from the state machine.
             Event::Halted(halted) => self.on_halted(halted, step),
             Event::Applied(applied_hash) => self.health.applied_hashes.add(applied_hash),
             Event::Timer(kind) => self.on_timer(kind, step),
@@ -55,8 +54,7 @@ impl NodeState {
             Event::SnapshotCorrupt(index, reason) => self.on_snapshot_corrupt(index, reason, step),
             // A state machine method has been running for `elapsed`.
             Event::StuckCall(method, elapsed) => {
-                let should_warn = self.on_long_state_machine_call(elapsed, step);
-                if should_warn {
+                if self.on_long_state_machine_call(elapsed, step) {
                     step.record(LogEvent::StuckCall(method, elapsed));
                 }
             }

@@ -15,6 +15,7 @@ use jraft_spi::{
 };
 
 use super::membership::history::HistoryMismatch;
+use super::replication::batch::BatchError;
 use crate::node_status::Role;
 
 /// The error code for a request whose cluster ID differs from the receiver's. No other rejection of
@@ -148,12 +149,8 @@ pub(crate) enum Reason {
     DiskFull(Status),
     #[error("expected_term={expected} doesn't match current_term={current}")]
     TermMismatch { expected: Term, current: Term },
-    #[error("an earlier batch of commands was lost or rejected")]
-    BatchOutOfOrder,
-    #[error("{0} is not a member of the leader's group")]
-    BatchFromNonMember(PeerId),
-    #[error("{0} is catching up with the leader's log; retry later or on another member")]
-    BatchFromLaggingMember(PeerId),
+    #[error("{0}")]
+    Batch(BatchError),
     /// Too many AppendEntries responses are deferred until their entries are durable.
     #[error("too many responses waiting for fsync (limit {0})")]
     TooManyDeferredResponses(usize),
@@ -217,6 +214,8 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
+    ///
+    /// SOFAJRaft also uses `EHIGHERTERMRESPONSE` for a vote request with a higher term.
     const fn error_code(&self) -> RaftError {
         match self {
             Self::Started
@@ -232,7 +231,6 @@ impl Reason {
             Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
             Self::VoteTimeout => RaftError::ETIMEDOUT,
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
-            // SOFAJRaft also uses `EHIGHERTERMRESPONSE` for a vote request with a higher term.
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
             Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
@@ -279,9 +277,7 @@ impl Reason {
             | Self::TransferDuringConfChange
             | Self::ChangeInProgress(_)
             | Self::LogFull(_)
-            | Self::BatchOutOfOrder
-            | Self::BatchFromNonMember(_)
-            | Self::BatchFromLaggingMember(_)
+            | Self::Batch(_)
             | Self::DiskFull(_)
             | Self::TooManyDeferredResponses(_)
             | Self::SavingSnapshot

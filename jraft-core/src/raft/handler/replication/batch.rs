@@ -11,7 +11,9 @@ use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log::BatchSizer;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::raft::state::replication::batch::{AppendedBatch, BatchHeader, CommandBatch};
+use crate::raft::state::replication::batch::{
+    AppendedBatch, BatchError, BatchHeader, CommandBatch,
+};
 
 impl NodeState {
     /// Appends all entries of a batch, or none.
@@ -47,22 +49,22 @@ impl NodeState {
             return Err(Reason::TermMismatch { expected: header.term, current: self.term });
         }
         if header.sender != *self.setup.me() {
-            self.check_batch_sender(header)?;
+            self.check_batch_sender(header).map_err(Reason::Batch)?;
         }
         let leadership = self.leadership.as_mut().expect("a leader must have leader state");
         let is_in_order = leadership.batch_order.try_accept(header, step.now);
-        if is_in_order { Ok(()) } else { Err(Reason::BatchOutOfOrder) }
+        if is_in_order { Ok(()) } else { Err(Reason::Batch(BatchError::OutOfOrder)) }
     }
 
     /// Rejects a sender that would not apply the new entries soon. Its callers then get a rejection
     /// and can retry on another member, instead of an unknown outcome.
-    fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), Reason> {
+    fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
         let leadership = self.leadership.as_ref().expect("a leader must have leader state");
         let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
         match leadership.replicators.get(&header.sender).filter(|_| is_same_group) {
-            None => Err(Reason::BatchFromNonMember(header.sender.clone())),
+            None => Err(BatchError::NotMember(header.sender.clone())),
             Some(replicator) if replicator.is_catching_up(self.log.first_in_memory()) => {
-                Err(Reason::BatchFromLaggingMember(header.sender.clone()))
+                Err(BatchError::CatchingUp(header.sender.clone()))
             }
             Some(_) => Ok(()),
         }

@@ -50,6 +50,17 @@ pub(crate) enum BatchOutcome {
     Unknown(Status),
 }
 
+/// Why a leader rejects a batch although it accepts proposals.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BatchError {
+    #[error("an earlier batch of commands was lost or rejected")]
+    OutOfOrder,
+    #[error("{0} is not a member of the leader's group")]
+    NotMember(PeerId),
+    #[error("{0} is catching up with the leader's log; retry later or on another member")]
+    CatchingUp(PeerId),
+}
+
 /// Receives a [`BatchOutcome`] on the event loop. It runs transport code, so handlers must move it
 /// into an effect.
 pub(crate) struct BatchResponder(pub(crate) Box<dyn FnOnce(BatchOutcome) + Send + Sync>);
