@@ -367,10 +367,12 @@ impl Sender {
 
     /// Returns commands that are certain not to be appended to `unsent`.
     fn requeue(&mut self, commands: Vec<Command>) {
-        let Some(first) = commands.first().map(|command| command.number) else { return };
-        let position = self.unsent.partition_point(|command| command.number < first);
-        let later = self.unsent.split_off(position);
-        self.unsent.extend(commands.into_iter().chain(later));
+        if !commands.is_empty() {
+            self.unsent.extend(commands);
+            // Rejected and dropped batches can alternate. This sort merges sorted runs in linear
+            // time.
+            self.unsent.make_contiguous().sort_by_key(|command| command.number);
+        }
     }
 
     /// Fails commands that are not in flight.

@@ -133,11 +133,13 @@ impl Tracker {
 impl Tracker {
     /// Adds commands that are about to be sent. Their numbers must exceed those in flight.
     pub(super) fn add(&self, commands: impl Iterator<Item = Command>) {
-        let sent = commands.map(|mut command| {
+        let in_flight = &mut self.state.lock().commands;
+        for mut command in commands {
+            // An unordered command would not be found when it is applied, and would be resent.
+            assert!(in_flight.back().is_none_or(|last| last.number < command.number));
             command.was_sent = true;
-            command
-        });
-        self.state.lock().commands.extend(sent);
+            in_flight.push_back(command);
+        }
     }
 
     /// Returns the progress if it has changed since the last call.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{ApplyTaskMode, ClusterId, RaftError};
+use jraft_spi::{ApplyTaskMode, RaftError};
 
-use super::faults::{Fault, Group, lossy};
+use super::faults::{Fault, Group, Link, lossy};
 use super::{Journal, start_three};
 use crate::app::tests::{TestHost, in_virtual_time};
 use crate::closure::Rejection;
@@ -51,6 +51,20 @@ fn commands_apply_once_and_in_call_order_despite_lost_requests_and_transfers() {
             let own = applied.iter().copied().filter(|number| number % 3 == member);
             assert_eq!(Vec::from_iter(own), Vec::from_iter((member..COMMANDS).step_by(3)));
         }
+    });
+}
+
+#[test]
+fn lost_and_rejected_batches_are_resent_in_order() {
+    in_virtual_time(async {
+        // Each command is a batch of its own.
+        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        let mut faults = [Fault::DeliverLate(500), Fault::NotSent, Fault::DeliverLate(500)].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let results = join_all((0..6).map(|number| group.follower().propose(number))).await;
+        assert!(results.into_iter().map(Result::unwrap).eq(1..=6));
+        sleep_ms(1000).await;
+        assert_eq!(group.applied().await, [0, 1, 2, 3, 4, 5]);
     });
 }
 
@@ -179,12 +193,12 @@ fn only_idempotent_commands_are_resent_after_snapshot() {
             (options.raft.log_retention_bytes, options.rpc.rpc_default_timeout) = (0, 20_000);
         })
         .await;
-        group.starve_follower(true);
+        group.set_follower_link(Link::Down);
         let follower = group.follower();
         let (plain, once) =
             (follower.propose(1), follower.propose_once(follower.new_request_id(), 2));
         group.compact_leader_log().await;
-        group.starve_follower(false);
+        group.set_follower_link(Link::Up);
         assert!(matches!(plain.await, Err(ProposeError::Unknown { .. })));
         assert_eq!(once.await.unwrap(), 2);
         assert_eq!(group.applied().await, [1, 2]);
@@ -195,9 +209,10 @@ fn only_idempotent_commands_are_resent_after_snapshot() {
 fn member_that_needs_snapshot_rejects_commands() {
     in_virtual_time(async {
         let group = Group::start(|options| options.raft.log_retention_bytes = 0).await;
-        group.starve_follower(true);
+        group.set_follower_link(Link::Down);
         group.leader().propose(1).await.unwrap();
         group.compact_leader_log().await;
+        group.set_follower_link(Link::OnlyHeartbeats);
         let result = group.follower().propose(2).await;
         assert!(is_busy(&result) && format!("{result:?}").contains("catching up"), "{result:?}");
         assert_eq!(group.applied().await, [1]);
@@ -205,7 +220,7 @@ fn member_that_needs_snapshot_rejects_commands() {
 }
 
 #[test]
-fn leader_rejects_batches_of_other_groups_and_malformed_batches() {
+fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands() {
     in_virtual_time(async {
         let host = TestHost::new();
         let mut members = start_three(&host).await;
@@ -233,9 +248,7 @@ fn leader_rejects_batches_of_other_groups_and_malformed_batches() {
                 &[BatchCommand { number: 1, envelope, app_version: None }],
             )
         };
-        let other_cluster = ClusterId::new(cluster_id.current ^ 2);
         for header in [
-            BatchHeader { cluster_id: other_cluster, ..valid.clone() },
             BatchHeader { sender: "d:1".parse().unwrap(), ..valid.clone() },
             BatchHeader { term: term.next(), ..valid.clone() },
         ] {

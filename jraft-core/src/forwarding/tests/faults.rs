@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_spi::env::{BoxFuture, Env, Rng, SeededRng, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
@@ -43,18 +43,23 @@ pub(super) enum Fault {
     NoProcessor,
 }
 
-/// Returns faults for three of every seven requests.
+/// Returns faults for a random quarter of the requests.
 pub(super) fn lossy() -> impl FnMut(&str) -> Fault + Send {
-    let mut number = 0;
-    move |_| {
-        number += 1;
-        match number % 7 {
-            0 => Fault::DeliverLate(number % 60),
-            3 => Fault::DeliverLate(0),
-            5 => Fault::NotSent,
-            _ => Fault::None,
-        }
+    let mut random = SeededRng::new(1).stream("faults");
+    move |_| match random() % 12 {
+        0 => Fault::DeliverLate(random() % 60),
+        1 => Fault::DeliverLate(0),
+        2 => Fault::NotSent,
+        _ => Fault::None,
     }
+}
+
+/// Which Raft requests reach a member.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Link {
+    Up,
+    OnlyHeartbeats,
+    Down,
 }
 
 type ChooseFault = Box<dyn FnMut(&str) -> Fault + Send>;
@@ -62,8 +67,7 @@ type ChooseFault = Box<dyn FnMut(&str) -> Fault + Send>;
 #[derive(Default)]
 struct Faults {
     choose: Option<ChooseFault>,
-    /// The member that receives heartbeats, but no entries or snapshots.
-    starved: Option<Endpoint>,
+    follower_link: Option<(Endpoint, Link)>,
     request_counts: BTreeMap<String, usize>,
 }
 
@@ -105,13 +109,13 @@ impl Group {
         self.faults.lock().choose = Some(Box::new(choose));
     }
 
-    /// Sets whether the [follower](Self::follower) receives only heartbeats.
-    pub(super) fn starve_follower(&self, is_starved: bool) {
+    pub(super) fn set_follower_link(&self, link: Link) {
         let endpoint = self.follower().node().id().endpoint();
-        self.faults.lock().starved = is_starved.then(|| endpoint.clone());
+        self.faults.lock().follower_link = Some((endpoint.clone(), link));
     }
 
-    /// Makes the leader discard the entries that the follower lacks.
+    /// Makes the leader discard the entries that the follower lacks. The follower's link must be
+    /// down.
     pub(super) async fn compact_leader_log(&self) {
         let env = self.host.runtime.env();
         env.sleep(Duration::from_millis(100)).await;
@@ -167,7 +171,9 @@ impl RaftClientService for Faulty<dyn RaftClientService> {
             RaftRequest::AppendEntries(append) => !append.entries.is_empty(),
             request => matches!(request, RaftRequest::InstallSnapshot(_)),
         };
-        if has_data && self.faults.lock().starved.as_ref() == Some(to) {
+        let link = self.faults.lock().follower_link.clone().filter(|(member, _)| member == to);
+        let link = link.map_or(Link::Up, |(_, link)| link);
+        if link == Link::Down || (link == Link::OnlyHeartbeats && has_data) {
             return not_connected(to);
         }
         self.inner.call(to, request, timeout)

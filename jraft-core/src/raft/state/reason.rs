@@ -214,6 +214,7 @@ pub(crate) enum Reason {
 }
 
 impl Reason {
+    /// Returns the SOFAJRaft error code.
     ///
     /// SOFAJRaft also uses `EHIGHERTERMRESPONSE` for a vote request with a higher term.
     const fn error_code(&self) -> RaftError {
