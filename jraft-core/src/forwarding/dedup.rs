@@ -18,15 +18,16 @@
 //! Fingerprints and replies determine only the response to a duplicate, which is never applied.
 //! They may therefore differ between members.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_spi::{LogEntry, LogIndex, RaftError, Status};
+use smallvec::SmallVec;
 
 use super::command_result::CommandResult;
 use super::request_id::RequestId;
+use super::sorted_deque::SortedDeque;
 use crate::fsm::GroupTime;
 
 /// The protocol version that introduced the time limits, and fingerprints in snapshots.
@@ -72,7 +73,7 @@ pub(super) const MAX_REPLY_LEN: usize = 64 << 10;
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct DedupTable {
     horizon: Option<RequestId>,
-    requests: BTreeMap<RequestId, DedupEntry>,
+    requests: SortedDeque<RequestId, DedupEntry>,
     /// The total size of the stored replies.
     reply_bytes: usize,
     /// The greatest request ID whose reply was evicted. No replies are stored for IDs up to this
@@ -92,8 +93,11 @@ struct DedupEntry {
     index: LogIndex,
     /// `None` if the entry was loaded from a snapshot that stores no fingerprints.
     fingerprint: Option<Fingerprint>,
-    reply: Option<Box<[u8]>>,
+    reply: Option<StoredReply>,
 }
+
+/// A reply that is kept for retries. Most are short enough to need no allocation.
+pub(super) type StoredReply = SmallVec<[u8; 16]>;
 
 impl DedupEntry {
     fn reply_len(&self) -> usize {
@@ -134,7 +138,7 @@ impl DedupTable {
         if let Some(horizon) = self.horizon.filter(|horizon| id <= *horizon) {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
-        let Some(entry) = self.requests.get(&id) else {
+        let Some(entry) = self.requests.get(id) else {
             let has_no_room =
                 self.has_time_limits && self.future_ids >= max_requests() / 4 && self.is_future(id);
             return has_no_room.then(|| CommandResult::Rejected(self.future_id_error(id)));
@@ -178,7 +182,9 @@ impl DedupTable {
         let old_first_future_id = self.first_future_id();
         self.time = self.time.max(time);
         if self.future_ids > 0 {
-            for (_, entry) in self.requests.range(old_first_future_id..self.first_future_id()) {
+            let first_future_id = self.first_future_id();
+            let entries = self.requests.iter_mut_from(old_first_future_id);
+            for (_, entry) in entries.take_while(|(id, _)| *id < first_future_id) {
                 self.future_ids -= 1;
                 self.future_reply_bytes -= entry.reply_len();
             }
@@ -194,8 +200,7 @@ impl DedupTable {
 
     /// Returns the time at which the oldest ID expires.
     pub(super) fn next_expiry(&self) -> Option<GroupTime> {
-        let (oldest, _) = self.requests.first_key_value().filter(|_| self.has_time_limits)?;
-        Some(expiry(*oldest))
+        self.requests.first_key().filter(|_| self.has_time_limits).map(expiry)
     }
 
     fn first_future_id(&self) -> RequestId {
@@ -217,8 +222,8 @@ impl DedupTable {
         if is_evicted || !has_room || reply.len() > MAX_REPLY_LEN {
             return;
         }
-        let Some(entry) = self.requests.get_mut(&id) else { return };
-        entry.reply = Some(reply.into());
+        let Some(entry) = self.requests.get_mut(id) else { return };
+        entry.reply = Some(StoredReply::from_slice(reply));
         self.reply_bytes += reply.len();
         self.future_reply_bytes += future_bytes;
         if self.reply_bytes > max_reply_bytes() {
@@ -228,13 +233,14 @@ impl DedupTable {
 
     /// Evicts the oldest replies until the rest fit.
     fn evict_replies(&mut self) {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let start = self.last_evicted_reply.map_or(Unbounded, Excluded);
-        for (id, entry) in self.requests.range_mut((start, Unbounded)) {
+        let Some(start) = self.last_evicted_reply.or_else(|| self.requests.first_key()) else {
+            return;
+        };
+        for (id, entry) in self.requests.iter_mut_from(start) {
             if self.reply_bytes <= max_reply_bytes() {
                 return;
             }
-            self.last_evicted_reply = Some(*id);
+            self.last_evicted_reply = Some(id);
             self.reply_bytes -= entry.reply.take().map_or(0, |reply| reply.len());
         }
     }
@@ -250,7 +256,7 @@ impl DedupTable {
         const MAX_ENTRY_HEADER_LEN: usize = 16 + 8 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
-        for (id, DedupEntry { index, fingerprint, reply }) in &self.requests {
+        for (id, DedupEntry { index, fingerprint, reply }) in self.requests.iter() {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&index.0.to_be_bytes());
             if with_replies && self.has_time_limits {
@@ -259,7 +265,7 @@ impl DedupTable {
             let reply = reply.as_ref().filter(|_| with_replies);
             let len = reply.map_or(u32::MAX, |reply| reply.len() as u32);
             bytes.extend_from_slice(&len.to_be_bytes());
-            bytes.extend_from_slice(reply.map(Box::as_ref).unwrap_or_default());
+            bytes.extend_from_slice(reply.map(SmallVec::as_slice).unwrap_or_default());
         }
     }
 
@@ -276,7 +282,7 @@ impl DedupTable {
         let mut dedup = Self { horizon, time, has_time_limits, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
-            if dedup.requests.last_key_value().is_some_and(|(last, _)| id <= *last) {
+            if dedup.requests.last_key() >= Some(id) {
                 return None;
             }
             let index = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
@@ -383,7 +389,7 @@ mod tests {
             dedup.advance_time(GroupTime(7));
             (dedup.horizon, dedup.has_time_limits) = (Some(id(2)), has_time_limits);
             if !has_time_limits {
-                dedup.requests.values_mut().for_each(|entry| entry.fingerprint = None);
+                dedup.requests.iter_mut_from(id(0)).for_each(|(_, entry)| entry.fingerprint = None);
             }
             let mut bytes = Vec::new();
             dedup.encode(&mut bytes, /* with_replies */ true);

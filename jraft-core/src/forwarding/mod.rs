@@ -55,6 +55,7 @@ mod read;
 mod request_id;
 mod sender;
 mod sessions;
+mod sorted_deque;
 #[cfg(feature = "sim")]
 mod standalone;
 mod start;

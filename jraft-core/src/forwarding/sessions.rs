@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::command_result::CommandResult;
-use super::dedup::{MAX_REPLY_LEN, expiry, max_reply_bytes, max_requests};
+use super::dedup::{MAX_REPLY_LEN, StoredReply, expiry, max_reply_bytes, max_requests};
 use super::envelope::SessionCall;
 use super::request_id::RequestId;
 use super::wire::{get_bytes, put_bytes};
@@ -50,7 +50,7 @@ struct Session {
 struct AppliedCall {
     sequence: u64,
     index: LogIndex,
-    reply: Option<Box<[u8]>>,
+    reply: Option<StoredReply>,
 }
 
 impl AppliedCall {
@@ -127,7 +127,7 @@ impl SessionTable {
             && let Some(session) = self.sessions.get_mut(&call.session)
             && let Ok(position) = session.find(call.sequence)
         {
-            session.calls[position].reply = Some(reply.into());
+            session.calls[position].reply = Some(StoredReply::from_slice(reply));
             self.reply_bytes += reply.len();
         }
         if self.reply_bytes > max_reply_bytes() {

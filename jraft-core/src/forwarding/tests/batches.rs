@@ -59,7 +59,8 @@ fn lost_and_rejected_batches_are_resent_in_order() {
     in_virtual_time(async {
         // Each command is a batch of its own.
         let group = Group::start(|options| options.raft.max_body_size = 1).await;
-        let mut faults = [Fault::DeliverLate(500), Fault::NotSent, Fault::DeliverLate(500)].into_iter();
+        let mut faults =
+            [Fault::DeliverLate(500), Fault::NotSent, Fault::DeliverLate(500)].into_iter();
         group.inject(move |_| faults.next().unwrap_or(Fault::None));
         let results = join_all((0..6).map(|number| group.follower().propose(number))).await;
         assert!(results.into_iter().map(Result::unwrap).eq(1..=6));

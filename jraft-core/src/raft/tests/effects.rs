@@ -12,6 +12,7 @@ use super::support::{Group, LogRead};
 use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply};
 use crate::raft::state::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
 use crate::raft::state::log::EntrySlice;
+use crate::raft::state::replication::batch::BatchOutcome;
 
 impl Group {
     pub(super) fn execute(&mut self, i: usize, effect: Effect) {
@@ -38,8 +39,9 @@ impl Group {
             Effect::Commit { from_disk, slices, upto } => self.apply(i, from_disk, &slices, upto),
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
-            Effect::BatchAppended(_) | Effect::BatchRejected { .. } => {
-                unreachable!("these tests propose tasks, not batches")
+            Effect::BatchAppended(_) => {}
+            Effect::BatchRejected { responder, reason, .. } => {
+                responder.send(BatchOutcome::Rejected(reason.status()));
             }
             Effect::Rejected { task, reason } => {
                 complete_task(task.done, Outcome::Rejected(Rejection::Busy(reason.status())));

@@ -5,6 +5,7 @@
 //! and so on in `tests/sim/INVARIANTS.md`). The `random` module runs random event schedules; set
 //! `JRAFT_RANDOM_SCHEDULES` to change how many.
 
+mod batches;
 mod cluster_version;
 mod convergence;
 mod data_loss;

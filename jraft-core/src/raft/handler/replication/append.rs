@@ -139,7 +139,7 @@ impl NodeState {
     /// Makes this node a follower of `server`, the sender of a request in `term`, and returns
     /// `true`. If this node already knows a different leader in that term, returns `false` and
     /// moves to the next term instead, which makes both leaders step down.
-    pub(in crate::raft::handler) fn check_step_down(
+    pub(in crate::raft) fn check_step_down(
         &mut self,
         term: Term,
         server: &PeerId,
