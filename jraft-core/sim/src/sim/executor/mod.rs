@@ -469,7 +469,8 @@ impl Executor {
             self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
         }
         let is_finished = result.unwrap_or_else(|_| {
-            self.fail(format!("task {name:?} of {pid:?} panicked"));
+            let message = panics::take().map(|message| format!(": {message}")).unwrap_or_default();
+            self.fail(format!("task {name:?} of {pid:?} panicked{message}"));
             true
         });
         self.now.fetch_add(POLL_NANOS, Ordering::Relaxed);
