@@ -124,6 +124,18 @@ counters! {
     rejected,
     /// Proposals whose callback reported an unknown outcome.
     unknown,
+    /// Consecutive calls on one member that were pending together and committed in different terms.
+    calls_pipelined_across_terms,
+    /// Batches that a leader did not support, so that the sender fell back to single commands.
+    unbatched_fallbacks,
+    /// Commands that a remote client retried at another member.
+    remote_retries_at_other_member,
+    /// Commands that a remote client reported as rejected.
+    remote_rejections,
+    /// Retries of applied commands that the session table answered with the stored reply.
+    session_duplicates,
+    /// Commands of remote clients whose session the group had evicted.
+    calls_of_evicted_sessions,
 }
 
 /// A term that has no leader yet.

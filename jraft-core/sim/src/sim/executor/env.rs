@@ -55,6 +55,48 @@ impl Spawner for ProcessEnv {
     }
 }
 
+/// Creates the environment of a client outside the group. Its clocks run at `rate_percent` of the
+/// simulated time, and its wall clock starts about `wall_start` after the Unix epoch.
+pub fn client_env(
+    executor: &Arc<Executor>,
+    seed: u64,
+    rate_percent: u64,
+    wall_start: Duration,
+) -> Env {
+    let client = Arc::new(ClientEnv { executor: Arc::clone(executor), rate_percent, wall_start });
+    let log = slog::Logger::root(slog::Discard, slog::o!());
+    Env::new(Arc::clone(&client) as _, Arc::new(SeededRng::new(seed)), client, log)
+}
+
+struct ClientEnv {
+    executor: Arc<Executor>,
+    rate_percent: u64,
+    wall_start: Duration,
+}
+
+impl Clock for ClientEnv {
+    fn now(&self) -> MonoTime {
+        let global =
+            self.executor.with_clock(/* node */ None, |clock, now| clock.local_time(now));
+        MonoTime::from_nanos(global * self.rate_percent / 100)
+    }
+
+    fn wall(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.wall_start + Duration::from_nanos(self.now().as_nanos())
+    }
+
+    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+        let global = at.as_nanos().saturating_mul(100).div_ceil(self.rate_percent);
+        Box::pin(Sleep::new(&self.executor, /* node */ None, global))
+    }
+}
+
+impl Spawner for ClientEnv {
+    fn spawn(&self, name: &'static str, _: &SpawnTarget, task: BoxFuture<'static, ()>) {
+        self.executor.spawn(/* pid */ None, name, task);
+    }
+}
+
 /// A future that completes when a simulated clock reaches `deadline`, in nanoseconds.
 pub struct Sleep {
     executor: Arc<Executor>,

@@ -34,7 +34,8 @@ struct Rpc {
     request: Request,
     /// The size on the wire.
     bytes: u64,
-    caller: ProcessId,
+    /// `None` for a remote client, which never crashes.
+    caller: Option<ProcessId>,
     reply: ReplySlot,
 }
 
@@ -131,6 +132,11 @@ impl MessageNet {
     /// Returns the transport of process `pid`.
     pub fn factory(self: &Arc<Self>, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
         Arc::new(Factory { net: Arc::clone(self), pid, env: env.clone() })
+    }
+
+    /// Returns the transport of a remote client that shares the links of the node `host`.
+    pub fn remote_client(self: &Arc<Self>, host: usize, env: &Env) -> Arc<dyn RaftClientService> {
+        Arc::new(Client { net: Arc::clone(self), host, pid: None, env: env.clone() })
     }
 
     /// Returns whether a connection from node `from` to node `to` would be refused: the host of
@@ -272,7 +278,7 @@ impl MessageNet {
     }
 
     fn complete(&self, rpc: &Rpc, response: RpcResult) {
-        if self.executor.is_alive(rpc.caller)
+        if rpc.caller.is_none_or(|caller| self.executor.is_alive(caller))
             && let Some(reply) = rpc.reply.lock().take()
         {
             // The caller may have timed out.
@@ -306,7 +312,8 @@ struct Factory {
 
 impl RaftRpcFactory for Factory {
     fn client(&self) -> Arc<dyn RaftClientService> {
-        Arc::new(Client { net: Arc::clone(&self.net), pid: self.pid, env: self.env.clone() })
+        let (host, pid) = (self.pid.node, Some(self.pid));
+        Arc::new(Client { net: Arc::clone(&self.net), host, pid, env: self.env.clone() })
     }
 
     fn listen(
@@ -338,7 +345,10 @@ impl RpcListener for OpenPort {
 
 struct Client {
     net: Arc<MessageNet>,
-    pid: ProcessId,
+    /// The node whose links carry the requests.
+    host: usize,
+    /// `None` for a remote client.
+    pid: Option<ProcessId>,
     env: Env,
 }
 
@@ -349,17 +359,20 @@ impl Client {
         request: Request,
         timeout: Duration,
     ) -> BoxFuture<'static, RpcResult> {
-        let Some(node) = self.net.node_at(to).filter(|_| self.net.executor.is_alive(self.pid))
-        else {
+        let can_connect = |node: &usize| match self.pid {
+            Some(pid) => self.net.executor.is_alive(pid),
+            None => !self.net.refuses_connections(self.host, *node),
+        };
+        let Some(node) = self.net.node_at(to).filter(can_connect) else {
             let reason = "no such node".to_owned();
             return ready(Err(RpcError::NotConnected { to: to.clone(), reason }));
         };
         let (sender, response) = oneshot::channel();
-        let header = request.header(self.pid.node, node);
+        let header = request.header(self.host, node);
         let reply = Arc::new(Mutex::new(Some(sender)));
         let bytes = request.wire_size();
         self.net.enqueue(Rpc { header, request, bytes, caller: self.pid, reply });
-        let deadline = self.net.executor.sleep(Some(self.pid.node), timeout);
+        let deadline = self.env.clock.sleep_until(self.env.clock.now() + timeout);
         let to = to.clone();
         Box::pin(async move {
             let timed_out = RpcError::TimedOut { to, after: timeout };
@@ -408,7 +421,7 @@ impl RaftClientService for Client {
     fn probe_port_closed(&self, to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         let probed_at = self.env.clock.now();
         let is_refused =
-            self.net.node_at(to).is_some_and(|to| self.net.refuses_connections(self.pid.node, to));
+            self.net.node_at(to).is_some_and(|to| self.net.refuses_connections(self.host, to));
         let round_trip = self.env.sleep(Duration::from_millis(1));
         Box::pin(async move {
             round_trip.await;

@@ -8,3 +8,4 @@ pub mod message;
 pub mod observed;
 mod payload;
 pub mod sofajraft;
+mod unbatched;

@@ -13,6 +13,7 @@ pub mod swarm;
 pub(crate) mod text;
 mod wall_clocks;
 
+use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::net::links::NetProfile;
 use crate::sim::storage::log::DiskLatency;
@@ -211,6 +212,13 @@ pub struct Plan {
     /// Whether a client floods the group with request IDs from a fast clock, and reuses IDs. Has an
     /// effect only with `forwarding`.
     pub id_abuse: bool,
+    /// Whether a client proposes commands on one member without awaiting the earlier ones. Has an
+    /// effect only with `forwarding`.
+    pub pipelining: bool,
+    /// The number of remote clients. Requires `forwarding`, and no `real_transport`.
+    pub remote_clients: usize,
+    /// The nodes that reject batches of forwarded commands, like an older version of the library.
+    pub unbatched: Vec<usize>,
     /// Whether messages pass through the real codec and transport.
     pub real_transport: bool,
     /// The task scheduling policy.
@@ -264,6 +272,9 @@ impl Default for Plan {
             forwarding: false,
             watchers: false,
             id_abuse: false,
+            pipelining: false,
+            remote_clients: 0,
+            unbatched: Vec::new(),
             real_transport: false,
             policy: Policy::Fair,
             net: NetProfile::default(),
@@ -304,6 +315,21 @@ impl Plan {
             _ => true,
         };
         self.events.iter().all(keeps_unsynced_data)
+    }
+
+    /// Returns whether no clock of a node jumps or drifts noticeably.
+    pub(crate) fn has_accurate_clocks(&self) -> bool {
+        let changes_clock = |event: &Event| {
+            matches!(
+                event.action,
+                Action::Drift(..)
+                    | Action::ClockJump(..)
+                    | Action::SkewWallClock(..)
+                    | Action::AdvanceToWakeup
+            )
+        };
+        self.drifts.iter().all(|ppm| ppm.abs() <= MAX_ACCURATE_DRIFT)
+            && !self.events.iter().any(changes_clock)
     }
 
     /// Returns whether the plan corrupts a disk, after which a node may fail to start.

@@ -36,6 +36,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     add_file_corruptions(plan);
     enable_id_abuse(plan);
     enable_watchers(plan);
+    add_forwarding_clients(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -428,6 +429,22 @@ fn enable_watchers(plan: &mut Plan) {
     plan.events.push(Event { at, action });
     plan.events.sort_by_key(|event| event.at);
     plan.fault_ms += OUTAGE_MS;
+}
+
+/// Adds a pipelining client, remote clients, and members without support for batches to some
+/// forwarding groups. The extra clients would saturate a slow uplink.
+fn add_forwarding_clients(plan: &mut Plan) {
+    let mut rng = SimRng::new(plan.seed, "forwarding clients");
+    if !plan.forwarding || plan.net.uplink > 0 {
+        return;
+    }
+    plan.pipelining = rng.chance(600);
+    if rng.chance(600) && !plan.real_transport {
+        plan.remote_clients = rng.choose(&[1, 2]);
+    }
+    if rng.chance(150) {
+        plan.unbatched = (0..plan.nodes).filter(|_| rng.chance(600)).collect();
+    }
 }
 
 /// The maximum clock drift with lease reads, in parts per million. A leader uses only 90% of the

@@ -260,14 +260,7 @@ impl fmt::Display for Plan {
         if !self.sofajraft.is_empty() {
             writeln!(f, "sofajraft{}", format_numbers(&self.sofajraft))?;
         }
-        let flags = [
-            (self.forwarding, "forwarding"),
-            (self.watchers, "watchers"),
-            (self.id_abuse, "id-abuse"),
-        ];
-        for (_, name) in flags.iter().filter(|(is_set, _)| *is_set) {
-            writeln!(f, "{name}")?;
-        }
+        self.fmt_forwarding(f)?;
         if self.real_transport {
             writeln!(f, "wire")?;
         }
@@ -360,6 +353,26 @@ impl FromStr for Plan {
 }
 
 impl Plan {
+    /// Writes the settings of a forwarding group.
+    fn fmt_forwarding(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let flags = [
+            (self.forwarding, "forwarding"),
+            (self.watchers, "watchers"),
+            (self.id_abuse, "id-abuse"),
+            (self.pipelining, "pipelining"),
+        ];
+        for (_, name) in flags.iter().filter(|(is_set, _)| *is_set) {
+            writeln!(f, "{name}")?;
+        }
+        if self.remote_clients > 0 {
+            writeln!(f, "remote-clients {}", self.remote_clients)?;
+        }
+        if !self.unbatched.is_empty() {
+            writeln!(f, "unbatched{}", format_numbers(&self.unbatched))?;
+        }
+        Ok(())
+    }
+
     fn parse_line(&mut self, line: &str) -> Result<(), String> {
         if let Some(comment) = line.strip_prefix('#') {
             self.comments.push(comment.trim().to_owned());
@@ -377,6 +390,9 @@ impl Plan {
             "forwarding" => self.forwarding = true,
             "watchers" => self.watchers = true,
             "id-abuse" => self.id_abuse = true,
+            "pipelining" => self.pipelining = true,
+            "remote-clients" => self.remote_clients = words.value()?,
+            "unbatched" => self.unbatched = words.values()?,
             "wire" => self.real_transport = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net_profile()?,
@@ -443,6 +459,9 @@ impl Plan {
         }
         if self.forwarding && !self.sofajraft.is_empty() {
             return Err("a forwarding group cannot have SOFAJRaft members".to_owned());
+        }
+        if self.remote_clients > 0 && (!self.forwarding || self.real_transport) {
+            return Err("remote clients need `forwarding`, and cannot use `wire`".to_owned());
         }
         // SOFAJRaft counts a member that has lost its data towards the quorum, so data loss in a
         // group with SOFAJRaft members would violate the invariants. `Backup` counts as data loss

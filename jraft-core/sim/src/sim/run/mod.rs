@@ -30,8 +30,8 @@ use super::plan::Plan;
 use super::trace::Trace;
 use super::workload::history::OperationCounts;
 use super::workload::requests::RequestTracker;
-use super::workload::{client, id_abuse};
-use super::world::World;
+use super::workload::{client, id_abuse, pipeline, remote};
+use super::world::{GROUP, World};
 use crate::checks::coverage::Coverage;
 use crate::checks::disk_log::DiskLog;
 use crate::checks::progress::check_converged;
@@ -146,6 +146,7 @@ fn report(world: &World) -> Report {
     let operations = world.history.counts();
     let mut coverage = world.observer.checker.lock().coverage_tracker.coverage.clone();
     let callback_outcomes = world.history.callback_outcomes();
+    world.observer.request_tracker.iter().for_each(|requests| coverage.add(&requests.coverage()));
     coverage.committed += operations.succeeded;
     coverage.unknown += callback_outcomes.unknown;
     coverage.rejected += callback_outcomes.rejected;
@@ -213,6 +214,11 @@ fn fault_phase(world: &Arc<World>, plan: &Plan) {
     if plan.id_abuse {
         id_abuse::start(&world.observer, plan);
     }
+    if plan.pipelining {
+        pipeline::start(&world.observer, &world.history, plan);
+    }
+    let addresses: Vec<_> = world.peers().iter().map(|peer| peer.endpoint().to_string()).collect();
+    remote::start(&world.observer, &world.history, &world.net, plan, (GROUP, &addresses.join(",")));
     let end = plan.fault_ms * 1_000_000;
     world.run_until(end, |_| false);
     world.history.throttle_clients();

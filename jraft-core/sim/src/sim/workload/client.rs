@@ -30,7 +30,7 @@ pub fn start(observer: &Arc<Observer>, history: &Arc<History>, load: Workload) {
     // If the application under test has its own clients (`app/sessions.rs`), start only one client
     // here. That client only reads.
     let clients = if app_has_own_clients(observer) { 1 } else { load.clients };
-    history.set_client_count(clients);
+    history.add_running_clients(clients);
     for number in 0..clients {
         let client = Client {
             observer: Arc::clone(observer),

@@ -1,9 +1,10 @@
 //! Client operations on registers and counters, their outputs, and the encoding of both.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
 
 /// An operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     /// Writes a register. Each value is unique within a run.
     Write(u64),
@@ -21,7 +22,7 @@ pub enum Call {
 }
 
 /// The output of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Output {
     /// The register was written.
     Written,
@@ -51,6 +52,11 @@ impl Output {
             Self::AppliedIndex(last) => (6, last),
         };
         [number, kind, value].iter().flat_map(|word| word.to_le_bytes()).collect()
+    }
+
+    /// Like [`Self::encode`], but as MessagePack, for a remote client.
+    pub(crate) fn encode_remote(self, number: u64) -> Bytes {
+        rmp_serde::to_vec_named(&(number, self)).expect("an output must be encodable").into()
     }
 
     /// Returns the application's own reply: the part of `bytes` after the encoded [`Output`].
@@ -91,7 +97,7 @@ pub(crate) fn decode_words<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
 pub(crate) const COMMAND_BYTES: usize = 40;
 
 /// An operation as it is stored in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The sequence number that identifies the operation.
     pub number: u64,
@@ -127,7 +133,16 @@ impl Command {
         [&self.encode(0), app_command].concat().into()
     }
 
+    /// Returns whether `bytes` is the command of a remote client, which is MessagePack: a map of
+    /// three fields that starts with `number`. No operation number encodes to these bytes.
+    pub(crate) fn is_remote(bytes: &[u8]) -> bool {
+        bytes.starts_with(b"\x83\xa6number")
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        if Self::is_remote(bytes) {
+            return rmp_serde::from_slice(bytes).ok();
+        }
         let [number, key, kind, first, second] = decode_words(bytes)?;
         let call = match kind {
             0 => Call::Write(first),

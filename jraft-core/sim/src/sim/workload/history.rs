@@ -118,9 +118,11 @@ impl History {
     /// Handles a rejection that arrives after the client has timed out: changes the recorded
     /// outcome from unknown to failed.
     pub(crate) fn record_late_rejection(&self, number: u64) {
-        let completion = &mut self.ops.lock()[number as usize].completion;
-        if completion.as_ref().is_some_and(|completion| *completion == Completion::Unknown) {
-            *completion = Some(Completion::Failed);
+        // The commands of the pipelining client are not in the history.
+        if let Some(op) = self.ops.lock().get_mut(number as usize)
+            && op.completion == Some(Completion::Unknown)
+        {
+            op.completion = Some(Completion::Failed);
         }
     }
 
@@ -170,9 +172,9 @@ impl History {
         self.is_paused.load(Ordering::Relaxed)
     }
 
-    /// Sets the number of running clients.
-    pub(crate) fn set_client_count(&self, clients: u64) {
-        *self.running_clients.lock() = clients;
+    /// Records that `clients` more clients have started.
+    pub(crate) fn add_running_clients(&self, clients: u64) {
+        *self.running_clients.lock() += clients;
     }
 
     /// Records that one client has finished.

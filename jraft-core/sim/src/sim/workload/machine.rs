@@ -368,7 +368,11 @@ impl StateMachine for SimStateMachine {
             if matches!(command.call, Call::Add(1..)) {
                 self.machine_state.alarm.set(entry.time());
             }
-            entry.reply(self.reply(command.number, output, app_reply));
+            let reply = match Command::is_remote(entry.data()) {
+                true => output.encode_remote(command.number),
+                false => self.reply(command.number, output, app_reply),
+            };
+            entry.reply(reply);
         }
         self.published_state.lock().clone_from(&self.machine_state);
         Ok(())

@@ -7,5 +7,7 @@ pub(crate) mod forwarding;
 pub mod history;
 pub(crate) mod id_abuse;
 pub mod machine;
+pub(crate) mod pipeline;
+pub(crate) mod remote;
 pub mod requests;
 pub(crate) mod watcher;

@@ -1,6 +1,7 @@
 //! Tracks the requests of a group whose members forward proposals. Each request must be applied at
 //! most once (I-24), must not be applied if it was rejected (I-26), and must return the same reply
-//! to every attempt (I-39). An unknown outcome must have a documented reason (I-40).
+//! to every attempt (I-39). An unknown outcome must have a documented reason (I-40). The commands
+//! of one process must be applied in the order of the calls (I-57).
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
@@ -12,9 +13,10 @@ use jraft_core::{GroupTime, RaftError, RequestId, Status};
 use parking_lot::Mutex;
 
 use super::command::Output;
+use crate::checks::coverage::Coverage;
 use crate::sim::executor::ProcessId;
 
-/// The capacity of the library's deduplication table in a simulation.
+/// The capacity of the library's deduplication table and of its session table in a simulation.
 const DEDUP_CAPACITY: usize = 200;
 /// The age at which the deduplication table may evict an ID even if the table is not full.
 const DEDUP_RETENTION: Duration = Duration::from_secs(600);
@@ -42,6 +44,20 @@ struct TrackerState {
     healthy_since: Option<u64>,
     /// The highest group time that a state machine has received.
     max_group_time: GroupTime,
+    /// The last applied call of each process.
+    last_applied: BTreeMap<ProcessId, AppliedCall>,
+    /// The number of commands that remote clients have proposed in sessions.
+    session_commands: usize,
+    /// The counters that concern forwarding and remote clients.
+    coverage: Coverage,
+}
+
+/// An attempt that is known to have caused the application of its request.
+#[derive(Clone, Copy)]
+struct AppliedCall {
+    attempt: Attempt,
+    entry: LogId,
+    applied_at: u64,
 }
 
 /// One client operation, over all of its attempts.
@@ -52,6 +68,12 @@ struct Request {
     sent_at: Option<u64>,
     attempts: u32,
     rejections: u32,
+    /// The attempts on members that have not been rejected.
+    candidates: Vec<Attempt>,
+    /// The node that last received the request from a remote client.
+    received_by: Option<usize>,
+    /// Whether a node received the request from a remote client after it had been applied.
+    is_duplicated: bool,
     /// The ID of the log entry at which the request was applied.
     applied_entry: Option<LogId>,
     /// The output of the state machine, and the time at which the request was first applied.
@@ -78,17 +100,15 @@ impl RequestTracker {
         *self.0.lock().by_id.entry(id).or_insert_with(assign_number)
     }
 
-    /// Records the start of an attempt.
+    /// Records the start of an attempt. The command must be proposed before the next attempt
+    /// begins, because the attempt numbers define the order of the calls.
     pub fn begin(&self, request: u64, id: Option<RequestId>, pid: ProcessId, now: u64) -> Attempt {
         let state = &mut *self.0.lock();
-        let tracked = state.by_number.entry(request).or_default();
-        tracked.attempts += 1;
-        tracked.sent_at.get_or_insert(now);
-        state.id_count += usize::from(id.is_some() && tracked.id.is_none());
-        tracked.id = id;
         state.last_attempt_number += 1;
         state.attempts_in_flight.insert(state.last_attempt_number, (pid, request));
-        Attempt { request, number: state.last_attempt_number, pid, started_at: now }
+        let attempt = Attempt { request, number: state.last_attempt_number, pid, started_at: now };
+        state.begin(request, id, now).candidates.push(attempt);
+        attempt
     }
 
     /// Records the end of an attempt.
@@ -109,17 +129,25 @@ impl RequestTracker {
     /// Records that a state machine applied a request.
     ///
     /// # Errors
-    /// Returns a violation if the request was already applied at another entry (I-24), or was
-    /// rejected (I-26).
+    /// Returns a violation if the request was already applied at another entry (I-24), was rejected
+    /// (I-26), or is applied after a later call of the same process (I-57).
     pub fn record_apply(&self, request: u64, at: LogId, output: Output, now: u64) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
+        let is_first_apply = tracked.applied_entry.is_none();
         tracked.output.get_or_insert((output, now));
         let first = *tracked.applied_entry.get_or_insert(at);
         if first != at {
             return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
         }
-        tracked.check_not_applied_if_rejected(request)
+        tracked.check_not_applied_if_rejected(request)?;
+        match tracked.candidates[..] {
+            // With several candidates, it is not known which call was applied.
+            [attempt] if is_first_apply => {
+                state.check_call_order(AppliedCall { attempt, entry: at, applied_at: now })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the output of a request and the time at which it was first applied, or `None` if it
@@ -146,6 +174,7 @@ impl RequestTracker {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(attempt.request).or_default();
         tracked.rejections += 1;
+        tracked.candidates.retain(|candidate| candidate.number != attempt.number);
         tracked.check_not_applied_if_rejected(attempt.request)?;
         Ok(tracked.rejections == tracked.attempts)
     }
@@ -192,11 +221,8 @@ impl RequestTracker {
     ) -> CheckResult {
         let (request, state) = (attempt.request, self.0.lock());
         let id = state.by_number.get(&request).and_then(|tracked| tracked.id);
-        let may_be_evicted = |id: RequestId| {
-            state.id_count > DEDUP_CAPACITY
-                || state.max_group_time - id.created_at() >= DEDUP_RETENTION
-        };
-        let is_evicted = status.is(RaftError::ESTALE) && id.is_some_and(may_be_evicted);
+        let is_evicted =
+            status.is(RaftError::ESTALE) && id.is_some_and(|id| state.may_be_evicted(id));
         let snapshot_loaded_at = state.snapshot_loaded_at.get(&attempt.pid.node);
         let has_waited = now - attempt.started_at >= min_wait;
         let is_healthy = state.healthy_since.is_some_and(|since| attempt.started_at >= since);
@@ -233,6 +259,113 @@ impl RequestTracker {
     /// Records that the group is healthy from `now` on.
     pub fn mark_healthy(&self, now: u64) {
         self.0.lock().healthy_since = Some(now);
+    }
+
+    /// Records that a leader without support for batches has received one. The sender falls back to
+    /// a protocol that does not preserve the order of calls, so I-57 is no longer checked.
+    pub fn record_unsupported_batch(&self) {
+        self.0.lock().coverage.unbatched_fallbacks += 1;
+    }
+
+    /// Returns the coverage counters that concern forwarding and remote clients.
+    pub fn coverage(&self) -> Coverage {
+        self.0.lock().coverage.clone()
+    }
+}
+
+/// The methods for the commands of remote clients. The library's client retries internally, so each
+/// of these requests counts as one attempt.
+impl RequestTracker {
+    /// Records that a remote client proposes a command.
+    pub fn begin_remote(&self, request: u64, id: Option<RequestId>, now: u64) {
+        let state = &mut *self.0.lock();
+        state.session_commands += usize::from(id.is_none());
+        state.begin(request, id, now);
+    }
+
+    /// Records that `node` has received the command from the client.
+    pub fn record_arrival(&self, request: u64, node: usize) {
+        let state = &mut *self.0.lock();
+        let tracked = state.by_number.entry(request).or_default();
+        tracked.is_duplicated |= tracked.applied_entry.is_some();
+        let is_at_other_member = tracked.received_by.replace(node).is_some_and(|last| last != node);
+        state.coverage.remote_retries_at_other_member += u64::from(is_at_other_member);
+    }
+
+    /// Records the reply that the client has returned.
+    ///
+    /// # Errors
+    /// Returns a violation unless the command was applied with this output (I-39).
+    pub fn record_remote_reply(&self, request: u64, output: Output) -> CheckResult {
+        let state = &mut *self.0.lock();
+        let tracked = state.by_number.entry(request).or_default();
+        let actual = tracked.output.map(|(actual, _)| actual);
+        if actual != Some(output) {
+            return Err(format!(
+                "I-39: request {request} returned {output:?}, but its applied output is {actual:?}"
+            ));
+        }
+        state.coverage.session_duplicates +=
+            u64::from(tracked.is_duplicated && tracked.id.is_none());
+        Ok(())
+    }
+
+    /// Records that the client has reported the command as rejected.
+    ///
+    /// # Errors
+    /// Returns a violation if the command was applied (I-26).
+    pub fn record_remote_rejection(&self, request: u64) -> CheckResult {
+        let state = &mut *self.0.lock();
+        let tracked = state.by_number.entry(request).or_default();
+        tracked.rejections += 1;
+        state.coverage.remote_rejections += 1;
+        tracked.check_not_applied_if_rejected(request)
+    }
+
+    /// Records that the group reports the request's ID or session as evicted. Returns whether the
+    /// table can have been full, or the ID can have expired.
+    pub fn record_eviction(&self, request: u64) -> bool {
+        let state = &mut *self.0.lock();
+        if let Some(id) = state.by_number.get(&request).and_then(|tracked| tracked.id) {
+            return state.may_be_evicted(id);
+        }
+        state.coverage.calls_of_evicted_sessions += 1;
+        state.session_commands > DEDUP_CAPACITY
+    }
+}
+
+impl TrackerState {
+    fn begin(&mut self, request: u64, id: Option<RequestId>, now: u64) -> &mut Request {
+        let tracked = self.by_number.entry(request).or_default();
+        tracked.attempts += 1;
+        tracked.sent_at.get_or_insert(now);
+        self.id_count += usize::from(id.is_some() && tracked.id.is_none());
+        tracked.id = id;
+        tracked
+    }
+
+    fn may_be_evicted(&self, id: RequestId) -> bool {
+        self.id_count > DEDUP_CAPACITY || self.max_group_time - id.created_at() >= DEDUP_RETENTION
+    }
+
+    /// Checks that no later call of the same process was applied before `call` (I-57).
+    fn check_call_order(&mut self, call: AppliedCall) -> CheckResult {
+        let AppliedCall { attempt, entry, .. } = call;
+        let previous = self.last_applied.insert(attempt.pid, call);
+        let Some(previous) = previous.filter(|_| self.coverage.unbatched_fallbacks == 0) else {
+            return Ok(());
+        };
+        if previous.attempt.number > attempt.number {
+            return Err(format!(
+                "I-57: node {} proposed request {} before {}, but they are applied at {entry} and \
+                 at {}",
+                attempt.pid.node, attempt.request, previous.attempt.request, previous.entry
+            ));
+        }
+        let was_pipelined = attempt.started_at < previous.applied_at;
+        self.coverage.calls_pipelined_across_terms +=
+            u64::from(was_pipelined && previous.entry.term < entry.term);
+        Ok(())
     }
 }
 
@@ -291,6 +424,37 @@ mod tests {
         requests.record_apply(7, log_id(3), Output::Written, 9).unwrap();
         assert_violates(requests.record_rejection(second).map(drop), "I-26");
         assert_eq!(requests.record_rejection(requests.begin(8, None, PID, 0)), Ok(true));
+        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
+    }
+
+    #[test]
+    fn detects_calls_applied_out_of_order() {
+        let requests = RequestTracker::default();
+        let apply =
+            |request, index| requests.record_apply(request, log_id(index), Output::Written, 9);
+        let restarted = ProcessId { epoch: 2, ..PID };
+        let calls = [(1, PID), (2, PID), (3, PID), (4, restarted), (5, PID), (2, restarted)];
+        let attempts = calls.map(|(request, pid)| requests.begin(request, None, pid, 0));
+        apply(4, 1).unwrap();
+        apply(3, 2).unwrap();
+        apply(2, 3).expect("the retry on another process may have been applied");
+        apply(5, 4).unwrap();
+        apply(3, 2).expect("another member applies the same entry later");
+        // A call counts even after its outcome was reported as unknown.
+        requests.end_attempt(attempts[0]);
+        assert_violates(apply(1, 5), "I-57");
+    }
+
+    #[test]
+    fn detects_wrong_results_of_remote_client() {
+        let requests = RequestTracker::default();
+        (7..=8).for_each(|request| requests.begin_remote(request, None, 0));
+        assert_violates(requests.record_remote_reply(7, Output::Total(1)), "I-39");
+        requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
+        requests.record_remote_reply(7, Output::Total(1)).unwrap();
+        assert_violates(requests.record_remote_reply(7, Output::Total(2)), "I-39");
+        assert_violates(requests.record_remote_rejection(7), "I-26");
+        requests.record_remote_rejection(8).unwrap();
         assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
     }
 

@@ -141,7 +141,8 @@ impl World {
                 // Invariants I-15 and I-42 check this.
                 self.set_corrupt(pid.node, false);
                 *sim_node.start_error.lock() = None;
-                service.attach_clients(&self.observer, &self.history, pid, &self.plan);
+                let state = &sim_node.machine_state;
+                service.attach_clients(&self.observer, &self.history, pid, &self.plan, state);
                 *sim_node.service.lock() = Some(service);
             }
             Err(error) => self.on_start_error(pid, &error.to_string()),
@@ -181,7 +182,16 @@ impl World {
         }
         let server = Arc::clone(&self.nodes[pid.node].server);
         let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
-        Arc::new(ObservedTransport { inner, observer, pid, clock, is_sofajraft, server })
+        let is_unbatched = self.plan.unbatched.contains(&pid.node);
+        Arc::new(ObservedTransport {
+            inner,
+            observer,
+            pid,
+            clock,
+            is_sofajraft,
+            is_unbatched,
+            server,
+        })
     }
 
     /// Crashes the process of a node. If one of its tasks is being polled, that poll runs to its

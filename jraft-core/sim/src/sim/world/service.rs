@@ -5,14 +5,15 @@ use std::sync::Arc;
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::task::RawHandle;
 use jraft_core::{RaftGroupBuilder, RaftGroupService, StartError};
+use parking_lot::Mutex;
 
 use crate::sim::app::sessions::{self, ClientFn};
 use crate::sim::executor::ProcessId;
 use crate::sim::observer::Observer;
 use crate::sim::plan::Plan;
 use crate::sim::workload::history::History;
-use crate::sim::workload::machine::SimStateMachine;
-use crate::sim::workload::watcher;
+use crate::sim::workload::machine::{MachineState, SimStateMachine};
+use crate::sim::workload::{remote, watcher};
 
 /// A running service.
 pub(crate) enum Service {
@@ -45,6 +46,7 @@ impl Service {
         history: &Arc<History>,
         pid: ProcessId,
         plan: &Plan,
+        machine_state: &Arc<Mutex<MachineState>>,
     ) {
         let Self::Forwarding(service, client_fn) = self else { return };
         if let Some(client_fn) = client_fn {
@@ -52,6 +54,9 @@ impl Service {
         }
         if plan.watchers {
             watcher::start(observer, history, pid, service.handle());
+        }
+        if plan.remote_clients > 0 {
+            remote::serve(service, observer, pid.node, Arc::clone(machine_state));
         }
         observer.set_forwarder(pid, service.handle().clone());
     }

@@ -1,0 +1,68 @@
+//! A client that proposes commands on one member without awaiting the earlier ones. The member then
+//! has several batches in flight when a failure occurs, and newer commands queued behind them. The
+//! request tracker checks that they are applied in the order of the calls (I-57).
+//!
+//! The commands only read, and are not part of the history.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command::{Call, Command};
+use super::forwarding::AttemptChecker;
+use super::history::History;
+use crate::sim::observer::Observer;
+use crate::sim::plan::Plan;
+use crate::sim::rng::SimRng;
+
+/// The number of this client's first command. It is above the numbers in the history.
+const FIRST_NUMBER: u64 = 1 << 41;
+/// The pauses between two commands, in microseconds. Commands without a pause share a batch.
+const PAUSES_MICROS: [u64; 6] = [0, 0, 100, 1_000, 20_000, 150_000];
+
+/// Starts the client, which runs until the fault phase ends.
+pub(crate) fn start(observer: &Arc<Observer>, history: &Arc<History>, plan: &Plan) {
+    let (executor, nodes) = (Arc::clone(&observer.executor), plan.nodes);
+    let (observer, history) = (Arc::clone(observer), Arc::clone(history));
+    let mut rng = SimRng::new(plan.seed, "pipelining client");
+    let task = async move {
+        let mut node = rng.index(nodes);
+        for number in (FIRST_NUMBER..).take_while(|_| !history.are_clients_throttled()) {
+            let has_id = rng.chance(300);
+            if !propose(&observer, &history, node, number, has_id) || rng.chance(10) {
+                node = rng.index(nodes);
+            }
+            let pause = Duration::from_micros(rng.choose(&PAUSES_MICROS));
+            observer.executor.sleep(/* node */ None, pause).await;
+        }
+    };
+    executor.spawn(/* pid */ None, "client", Box::pin(task));
+}
+
+/// Proposes a command, and spawns a task that checks its result. Returns `false` if `node` is down.
+fn propose(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    node: usize,
+    number: u64,
+    has_id: bool,
+) -> bool {
+    let (Some(requests), Some((pid, member))) =
+        (&observer.request_tracker, observer.forwarder(node))
+    else {
+        return false;
+    };
+    let id = has_id.then(|| member.new_request_id());
+    let command = Command { number, key: 0, call: Call::Read }.encode(/* padding */ 0);
+    let attempt = requests.begin(number, id, pid, observer.executor.now());
+    let proposal = member.propose_requiring_version(id, &command, /* version */ 1);
+    let (observer, history) = (Arc::clone(observer), Arc::clone(history));
+    let executor = Arc::clone(&observer.executor);
+    let checker = AttemptChecker { observer, history, attempt, pid, number, member };
+    let task = async move {
+        checker.check(proposal.with_index().await).await;
+    };
+    executor.spawn(Some(pid), "request", Box::pin(task));
+    true
+}

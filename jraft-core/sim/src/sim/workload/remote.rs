@@ -1,0 +1,247 @@
+//! Remote clients: the library's [`Client`] on the simulated network, against members that call
+//! `serve`. The client retries on other members by itself. Each command must still be applied at
+//! most once (I-24), never if it was rejected (I-26), and return its original reply (I-39).
+//! Commands and queries are part of the history, which must be linearizable (I-22).
+//!
+//! A client shares the network links of one node, but is not affected by the crashes of that node.
+//! Its clocks are wrong.
+//!
+//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jraft_core::client::{Api, Client, GroupClient, Request};
+use jraft_core::task::RawHandle;
+use jraft_core::{ProposeError, RaftError, RaftGroupService, RequestId, Runtime, Status};
+use parking_lot::Mutex;
+
+use super::command::{Call, Command, Output};
+use super::history::History;
+use super::machine::MachineState;
+use super::requests::RequestTracker;
+use crate::checks::linear::Completion;
+use crate::sim::executor::env::client_env;
+use crate::sim::net::message::MessageNet;
+use crate::sim::observer::Observer;
+use crate::sim::plan::Plan;
+use crate::sim::rng::SimRng;
+
+/// The number of concurrent callers that share one client.
+const CALLERS: u64 = 3;
+/// The ID of the first caller in the history. It is above those of the other clients.
+const FIRST_CALLER: u64 = 500;
+/// The minimum and maximum pause between the calls of one caller, in microseconds.
+const THINK_MICROS: (u64, u64) = (0, 300_000);
+/// The number of concurrent commands in a flood, which is enough to fill the session table.
+const FLOOD_LEN: u64 = 210;
+/// The number of the first command of a flood. It is above the numbers in the history.
+const FIRST_FLOOD_NUMBER: u64 = 1 << 42;
+
+/// The commands and queries of the simulated state machine.
+struct SimApi;
+
+impl Api for SimApi {
+    type Cmd = Command;
+    /// The number of the command, and its output.
+    type Out = (u64, Output);
+    /// A key and a read-only call.
+    type Query = (u64, Call);
+    type Answer = Option<Output>;
+}
+
+/// Serves remote clients on `node`.
+pub(crate) fn serve(
+    service: &RaftGroupService<RawHandle>,
+    observer: &Arc<Observer>,
+    node: usize,
+    state: Arc<Mutex<MachineState>>,
+) {
+    let observer = Arc::downgrade(observer);
+    let allow = move |_: Option<&_>, request: Request<'_, SimApi>| {
+        if let (Request::Command(command), Some(observer)) = (request, observer.upgrade()) {
+            observer.request_tracker.iter().for_each(|it| it.record_arrival(command.number, node));
+        }
+        true
+    };
+    let query = move |(key, call)| ready(Ok(state.lock().read(key, call)));
+    service.serve::<SimApi, _>(allow, query).expect("a process must call `serve` only once");
+}
+
+/// Starts the remote clients of a run. `addresses` lists the nodes.
+pub(crate) fn start(
+    observer: &Arc<Observer>,
+    history: &Arc<History>,
+    net: &Arc<MessageNet>,
+    plan: &Plan,
+    (group, addresses): (&str, &str),
+) {
+    history.add_running_clients(plan.remote_clients as u64);
+    for number in 0..plan.remote_clients as u64 {
+        let mut rng = SimRng::new(plan.seed, &format!("remote client {number}"));
+        let (seed, rate_percent) = (rng.below(u64::MAX), rng.choose(&[50, 100, 100, 200]));
+        // Any time between 1970 and 2100.
+        let wall_start = Duration::from_secs(rng.below(4_100_000_000));
+        let env = client_env(&observer.executor, seed, rate_percent, wall_start);
+        let transport = net.remote_client(rng.index(plan.nodes), &env);
+        let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
+        let timeout = Duration::from_millis(rng.choose(&[1_000, 1_000, 3_000]));
+        let group = Client::with_transport(&runtime, transport, addresses)
+            .and_then(|client| client.timeout(timeout).group(group))
+            .expect("the addresses and the group name must be valid");
+        let client = RemoteClient {
+            observer: Arc::clone(observer),
+            history: Arc::clone(history),
+            group,
+            number,
+            keys: plan.load.keys,
+            timeout_nanos: timeout.as_nanos() as u64 * 100 / rate_percent,
+            has_steady_time: plan.has_accurate_clocks(),
+        };
+        let flood_at = rng.chance(200).then(|| Duration::from_millis(rng.below(plan.fault_ms)));
+        observer.executor.spawn(/* pid */ None, "client", Box::pin(client.run(flood_at)));
+    }
+}
+
+struct RemoteClient {
+    observer: Arc<Observer>,
+    history: Arc<History>,
+    group: GroupClient<SimApi>,
+    number: u64,
+    keys: u64,
+    /// The timeout of a call, in simulated time.
+    timeout_nanos: u64,
+    /// Whether the group time cannot jump, so that no session expires or is ahead of it.
+    has_steady_time: bool,
+}
+
+impl RemoteClient {
+    /// Calls the group during the fault phase. Once all faults have ended, a command and a query
+    /// must succeed (I-27).
+    async fn run(self, flood_at: Option<Duration>) {
+        let callers = (0..CALLERS).map(|caller| FIRST_CALLER + self.number * CALLERS + caller);
+        let callers = join_all(callers.map(|caller| self.run_caller(caller as u32)));
+        tokio::join!(callers, self.flood(flood_at));
+        self.history.stopped().await;
+        let caller = (FIRST_CALLER + self.number * CALLERS) as u32;
+        for _ in 0..30 {
+            if self.propose(caller, 0, Call::Add(1), None).await
+                && self.query(caller, 0, Call::Add(0)).await
+            {
+                return self.history.client_finished();
+            }
+            self.sleep(Duration::from_millis(50)).await;
+        }
+        self.fail(format!("I-27: remote client {} received no reply", self.number));
+    }
+
+    async fn run_caller(&self, caller: u32) {
+        let mut rng = SimRng::new(self.observer.executor.seed, &format!("caller {caller}"));
+        for count in (1..).take_while(|_| !self.history.are_clients_throttled()) {
+            let (key, unique_value) = (rng.below(self.keys), u64::from(caller) << 32 | count);
+            let read = rng.choose(&[Call::Read, Call::Add(0)]);
+            let write = rng.choose(&[Call::Write(unique_value), Call::Add(1)]);
+            match rng.below(20) {
+                0..=5 => drop(self.query(caller, key, read).await),
+                6..=7 => {
+                    if let Ok(id) = self.group.new_request_id().await {
+                        self.propose(caller, key, write, Some(id)).await;
+                    }
+                }
+                // Cancel the call. Its outcome in the history stays unknown.
+                8 => tokio::select! {
+                    biased;
+                    _ = self.propose(caller, key, write, None) => {}
+                    () = self.sleep(Duration::from_micros(rng.below(5_000))) => {}
+                },
+                _ => drop(self.propose(caller, key, write, None).await),
+            }
+            self.sleep(Duration::from_micros(rng.within(THINK_MICROS.0, THINK_MICROS.1))).await;
+        }
+    }
+
+    /// Sends more concurrent commands than the session table holds, so that it evicts sessions that
+    /// are in use. The commands only read, and are not part of the history.
+    async fn flood(&self, at: Option<Duration>) {
+        let Some(at) = at else { return };
+        self.sleep(at).await;
+        let first = FIRST_FLOOD_NUMBER + self.number * FLOOD_LEN;
+        let send = |number| self.send(Command { number, key: 0, call: Call::Read }, None);
+        join_all((first..first + FLOOD_LEN).map(send)).await;
+    }
+
+    /// Runs a query as an operation of the history, and returns whether it succeeded.
+    async fn query(&self, caller: u32, key: u64, call: Call) -> bool {
+        let number = self.history.begin(caller, key, call, self.now());
+        let answer = self.group.query((key, call)).await.ok().flatten();
+        let returned = |response| Completion::Returned { at: self.now(), response };
+        self.history.end(number, answer.map_or(Completion::Failed, returned));
+        answer.is_some()
+    }
+
+    /// Proposes a command as an operation of the history, and returns whether it succeeded.
+    async fn propose(&self, caller: u32, key: u64, call: Call, id: Option<RequestId>) -> bool {
+        let number = self.history.begin(caller, key, call, self.now());
+        let completion = self.send(Command { number, key, call }, id).await;
+        self.history.end(number, completion);
+        matches!(completion, Completion::Returned { .. })
+    }
+
+    /// Proposes a command, and checks the result.
+    async fn send(&self, command: Command, id: Option<RequestId>) -> Completion<Output> {
+        let (number, started_at, requests) = (command.number, self.now(), self.requests());
+        requests.begin_remote(number, id, started_at);
+        let result = match id {
+            Some(id) => self.group.propose_once(id, command).await,
+            None => self.group.propose(command).await,
+        };
+        let (verdict, completion) = match result {
+            Ok((reply_number, response)) if reply_number == number => (
+                requests.record_remote_reply(number, response),
+                Completion::Returned { at: self.now(), response },
+            ),
+            Err(ProposeError::Rejected(_)) => {
+                (requests.record_remote_rejection(number), Completion::Failed)
+            }
+            Err(ProposeError::Unknown { status }) => {
+                (self.check_unknown_outcome(number, &status, started_at), Completion::Unknown)
+            }
+            other => {
+                (Err(format!("I-39: request {number} returned {other:?}")), Completion::Unknown)
+            }
+        };
+        if let Err(error) = verdict {
+            self.fail(format!("{error} (remote client {})", self.number));
+        }
+        completion
+    }
+
+    /// Checks that the client has either retried until its timeout, or lost its session (I-58).
+    fn check_unknown_outcome(&self, number: u64, status: &Status, at: u64) -> Result<(), String> {
+        let elapsed = self.now() - at;
+        let is_evicted = status.is(RaftError::ESTALE) && self.requests().record_eviction(number);
+        if is_evicted || !self.has_steady_time || elapsed >= self.timeout_nanos {
+            return Ok(());
+        }
+        let millis = elapsed / 1_000_000;
+        Err(format!("I-58: request {number} is reported as unknown after {millis} ms: {status}"))
+    }
+
+    fn requests(&self) -> &RequestTracker {
+        self.observer.request_tracker.as_ref().expect("remote clients need a forwarding group")
+    }
+
+    fn now(&self) -> u64 {
+        self.observer.executor.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
+        self.observer.executor.sleep(/* node */ None, duration)
+    }
+
+    fn fail(&self, violation: String) {
+        self.observer.executor.fail(violation);
+    }
+}
