@@ -69,6 +69,22 @@ fn lost_and_rejected_batches_are_resent_in_order() {
     });
 }
 
+/// Further fences would compete with the entries that the follower is waiting for.
+#[test]
+fn one_fence_covers_all_earlier_commands() {
+    in_virtual_time(async {
+        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        group.set_follower_link(Link::OnlyHeartbeats);
+        let mut faults = [Fault::DeliverLate(60_000); 3].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let proposals = join_all((0..3).map(|number| group.follower().propose(number)));
+        sleep_ms(900).await;
+        assert_eq!(group.request_count("jraft.Batch"), 3 + 1, "three batches and one fence");
+        group.set_follower_link(Link::Up);
+        assert!(proposals.await.into_iter().map(Result::unwrap).eq(1..=3));
+    });
+}
+
 #[test]
 fn follower_sends_one_batch_and_applies_it_without_waiting_for_a_timer() {
     in_virtual_time(async {
