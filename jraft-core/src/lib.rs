@@ -118,6 +118,9 @@ mod worker;
 
 #[cfg(feature = "app")]
 pub use app::{App, AppHandle};
+#[cfg(all(fuzzing, feature = "app"))]
+#[doc(hidden)]
+pub use client::fuzz::fuzz_client;
 pub use closure::{Outcome, Rejection, Task};
 pub use forwarding::RequestId;
 #[cfg(fuzzing)]

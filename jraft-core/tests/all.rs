@@ -4,6 +4,7 @@
 
 mod admin_errors;
 mod cli_service;
+mod client;
 mod conformance;
 mod corruption;
 mod flight_recorder;

@@ -8,6 +8,7 @@ use std::future::ready;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use jraft_core::client::{Api, Client, Request};
 use jraft_core::env::{BoxFuture, Env};
 use jraft_core::members::Endpoint;
 use jraft_core::memory::Network;
@@ -16,7 +17,9 @@ use jraft_core::rpc::{
     Access, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener,
     UserMessage, UserProcessors,
 };
-use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Rejection, Runtime, Task, TlsFiles};
+use jraft_core::{
+    App, AppHandle, RaftError, RaftGroupService, Rejection, Runtime, Status, Task, TlsFiles,
+};
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
 use jraft_rpc::io::tls::TlsNet;
@@ -32,7 +35,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[test]
 fn access_control_matches_security_md() {
     run(|world| async move {
-        let (_node, transport) = world.start_member(/* index */ 0, /* group size */ 1).await;
+        let (node, transport) = world.start_member(/* index */ 0, /* group size */ 1).await;
+        node.serve::<Counter>(|_, _| true, |counter, ()| counter.0).unwrap();
         let classes = Class::ALL.iter().filter(|class| class.name().ends_with("Request"));
         let mut requests: BTreeMap<_, _> =
             classes.map(|class| (class.short_name().to_owned(), class.name().to_owned())).collect();
@@ -124,6 +128,45 @@ fn client_certificate_cannot_forward_commands() {
         let member = world.transport(world.certificate(&[NAMES[1]])).client();
         member.invoke(&endpoint(0), add_100(), TIMEOUT).await.unwrap();
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 105);
+    });
+}
+
+#[test]
+fn access_check_of_serve_sees_client_certificate() {
+    run(|world| async move {
+        let nodes = world.start_three().await;
+        for node in &nodes {
+            // Anyone may read, and only "writer" may add, but not subtract.
+            let served = node.serve::<Counter>(
+                |identity, request| match request {
+                    Request::Query(()) => true,
+                    Request::Command(delta) => {
+                        *delta > 0 && identity.is_some_and(|it| it.names == ["writer.corp.test"])
+                    }
+                },
+                |counter, ()| counter.0,
+            );
+            served.unwrap();
+        }
+        let runtime = Runtime::builder().env(world.env.clone()).build().unwrap();
+        let connect = |files| {
+            let (transport, address) = (world.transport(files).client(), endpoint(0).to_string());
+            let client = Client::with_transport(&runtime, transport, &address).unwrap();
+            client.group::<Counter>("g").unwrap()
+        };
+        let [writer, reader] = ["writer.corp.test", "reader.corp.test"]
+            .map(|name| connect(world.certificate(&[name])));
+        let (allowed, denied) = tokio::join!(writer.propose(5), writer.propose(-100));
+        assert_eq!(allowed.unwrap(), 6);
+        for (result, name) in [(denied, "writer"), (reader.propose(100).await, "reader")] {
+            let error = result.unwrap_err();
+            assert!(error.is_rejected() && error.to_string().contains(name), "{error}");
+            assert!(Status::from(error).is(RaftError::EACCES));
+        }
+        let plaintext = connect(world.certificate(&["writer.corp.test"]).connect_plain(true));
+        assert!(plaintext.propose(100).await.unwrap_err().is_rejected());
+        plaintext.query(()).await.unwrap_err();
+        assert_eq!(reader.query(()).await.unwrap(), 6);
     });
 }
 
@@ -221,6 +264,13 @@ impl App for Counter {
         self.0 += delta;
         self.0
     }
+}
+
+impl Api for Counter {
+    type Cmd = i64;
+    type Out = i64;
+    type Query = ();
+    type Answer = i64;
 }
 
 type Member = RaftGroupService<AppHandle<Counter>>;

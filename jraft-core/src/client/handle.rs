@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::Api;
-use super::route::endpoints;
+use super::route::{Route, endpoints};
 use super::sender::{Kind, PendingCall, Sender};
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::closure::Rejection;
@@ -36,6 +36,7 @@ pub struct Client {
     runtime: Runtime,
     transport: Arc<dyn RaftClientService>,
     seeds: Vec<Endpoint>,
+    has_discovery: bool,
     timeout: Duration,
 }
 
@@ -79,16 +80,29 @@ impl Client {
             // An empty list is a valid configuration, but not a valid address.
             seeds.push(addresses.parse()?);
         }
-        Ok(Self { runtime: runtime.clone(), transport, seeds, timeout: DEFAULT_TIMEOUT })
+        let runtime = runtime.clone();
+        Ok(Self { runtime, transport, seeds, has_discovery: true, timeout: DEFAULT_TIMEOUT })
     }
 
     /// Sets how long a call may take, including all retries, for the groups that are opened
     /// afterwards. Default: 10 s.
     ///
-    /// The client waits for one member for 15 % of this time before it tries the next one.
+    /// The client waits for one member for 15 % of this time, or for as long as the call has
+    /// already taken if that is longer, before it tries the next one.
     #[must_use = "this returns the modified client"]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Sets whether the client uses the addresses that it learns from members, for the groups that
+    /// are opened afterwards. Default: `true`.
+    ///
+    /// Without discovery, it contacts only its initial addresses and does not move to the leader.
+    /// Use this behind a proxy or NAT, or to call one particular member.
+    #[must_use = "this returns the modified client"]
+    pub const fn discovery(mut self, enabled: bool) -> Self {
+        self.has_discovery = enabled;
         self
     }
 
@@ -103,9 +117,9 @@ impl Client {
     pub fn group<P: Api>(&self, name: &str) -> Result<GroupClient<P>, ParseError> {
         let (env, group): (_, GroupId) = (self.runtime.env(), name.parse()?);
         let (calls, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let (transport, attempt_timeout) = (Arc::clone(&self.transport), self.timeout / 20 * 3);
-        let target = (group.clone(), self.seeds.clone());
-        let sender = Sender::new(env.clone(), transport, target, attempt_timeout);
+        let transport = Arc::clone(&self.transport);
+        let route = Route::new(self.seeds.clone(), self.has_discovery);
+        let sender = Sender::new(env.clone(), transport, group.clone(), route, self.timeout);
         env.spawn_on_loop("client", sender.run(receiver));
         let (timeout, _runtime) = (self.timeout, self.runtime.clone());
         let max_call_bytes = RpcOptions::default().max_frame_bytes as usize / 2;
@@ -125,8 +139,9 @@ impl fmt::Debug for Client {
 /// Cloning is cheap. Concurrent calls are sent in batches, and may be applied in any order. If
 /// thousands of calls are pending, further calls wait for room.
 ///
-/// The handle learns the members from each response, and asks for them every 2 s while it is idle.
-/// It loses the group only if all members and all initial addresses are gone within that time.
+/// The handle learns the members from each response. After its first call, it also asks for them
+/// every 2 s while it is idle. It loses the group only if all members and all initial addresses are
+/// gone within that time.
 pub struct GroupClient<P> {
     shared: Arc<Shared>,
     api: PhantomData<fn() -> P>,
@@ -154,8 +169,9 @@ impl<P: Api> GroupClient<P> {
     ///   timeout (`ETIMEDOUT`, with the reason in the message).
     /// - [`ProposeError::Unknown`]: the command may have been applied. A member received it, but no
     ///   result arrived before the timeout.
-    /// - [`ProposeError::ReplyEvicted`]: the command was applied, but its response was lost and the
-    ///   group no longer stores the reply. Replies of more than 64 KiB are not stored.
+    /// - [`ProposeError::ReplyEvicted`]: the command was applied, but its reply was lost or did not
+    ///   fit into the response, and the group does not store it. The replies in one response may
+    ///   fill half of `max_frame_bytes`. Replies of more than 64 KiB are not stored.
     /// - [`ProposeError::InvalidReply`]: the command was applied, but its reply could not be
     ///   encoded or decoded.
     ///

@@ -43,9 +43,12 @@
 //!
 //! The client finds the leader, follows membership changes, and sends concurrent calls in batches.
 //! After a failure it retries on another member, and the group applies the command only once
-//! (sessions, Raft thesis 6.3). The client never reads its wall clock.
+//! (sessions, Raft thesis 6.3). The client never reads its wall clock. The
+//! [guide](crate::guide::clients) covers errors, limits and access control.
 
 mod api;
+#[cfg(fuzzing)]
+pub(crate) mod fuzz;
 mod handle;
 mod protocol;
 mod route;

@@ -9,6 +9,8 @@ use super::protocol::GroupInfo;
 pub(super) struct Route {
     /// The addresses that the client was created with.
     seeds: Vec<Endpoint>,
+    /// Whether to use the addresses in responses.
+    has_discovery: bool,
     /// The members in the latest response, followed by the other seeds.
     addresses: Vec<Endpoint>,
     pub(super) target: Endpoint,
@@ -20,9 +22,9 @@ pub(super) struct Route {
 
 impl Route {
     /// Creates a route that starts at the first of `seeds`, which must not be empty.
-    pub(super) fn new(seeds: Vec<Endpoint>) -> Self {
+    pub(super) fn new(seeds: Vec<Endpoint>, has_discovery: bool) -> Self {
         let (target, addresses) = (seeds[0].clone(), seeds.clone());
-        Self { seeds, addresses, target, leader: None, info: GroupInfo::default() }
+        Self { seeds, has_discovery, addresses, target, leader: None, info: GroupInfo::default() }
     }
 
     /// Moves to the next address if the current one has failed, and returns whether it did.
@@ -42,7 +44,7 @@ impl Route {
     /// forward commands, so a leader that this client cannot reach delays no call.
     pub(super) fn on_response(&mut self, from: &Endpoint, info: GroupInfo) {
         // A member without a leader may have been removed long ago.
-        if info.leader.is_empty() {
+        if !self.has_discovery || info.leader.is_empty() {
             return;
         }
         if info.leader != self.info.leader {

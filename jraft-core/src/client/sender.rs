@@ -97,7 +97,8 @@ pub(super) struct Sender {
     env: Env,
     transport: Arc<dyn RaftClientService>,
     group: GroupId,
-    attempt_timeout: Duration,
+    /// The timeout of each call.
+    timeout: Duration,
     route: Route,
     /// Calls that are not in flight, ordered by deadline.
     waiting: VecDeque<PendingCall>,
@@ -123,8 +124,9 @@ impl Sender {
     pub(super) fn new(
         env: Env,
         transport: Arc<dyn RaftClientService>,
-        (group, seeds): (GroupId, Vec<Endpoint>),
-        attempt_timeout: Duration,
+        group: GroupId,
+        route: Route,
+        timeout: Duration,
     ) -> Self {
         let purpose = format!("client of {group} at {}", env.clock.now().as_nanos());
         Self {
@@ -132,8 +134,8 @@ impl Sender {
             env,
             transport,
             group,
-            attempt_timeout,
-            route: Route::new(seeds),
+            timeout,
+            route,
             waiting: VecDeque::new(),
             attempts: BTreeMap::new(),
             last_attempt_number: 0,
@@ -271,9 +273,8 @@ impl Sender {
         let first_sequence = calls.iter().filter_map(PendingCall::sequence).min();
         let first_pending = self.first_pending().min(first_sequence.unwrap_or(u64::MAX));
         let body = protocol::encode_request(calls.iter().map(|call| call.to_call(first_pending)));
-        let remaining = calls.first().map_or(Duration::MAX, |call| call.deadline.since(now));
         let request = UserMessage::new(protocol::request_name(&self.group), body);
-        let response = self.transport.invoke(&to, request, self.attempt_timeout.min(remaining));
+        let response = self.transport.invoke(&to, request, self.attempt_timeout(&calls, now));
         self.last_attempt_number += 1;
         let number = self.last_attempt_number;
         self.responses.push(response.map(move |response| (number, response)).boxed());
@@ -283,6 +284,16 @@ impl Sender {
             self.last_probe_at = Some(now);
         }
         self.attempts.insert(number, Attempt { to, sent_at: now, calls, first_sequence });
+    }
+
+    /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
+    /// that a group that is merely slow still completes calls.
+    fn attempt_timeout(&self, calls: &[PendingCall], now: MonoTime) -> Duration {
+        let minimum = self.timeout / 20 * 3;
+        let Some(oldest) = calls.first().or_else(|| self.waiting.front()) else { return minimum };
+        let remaining = oldest.deadline.since(now);
+        let timeout = minimum.max(self.timeout.saturating_sub(remaining));
+        if calls.is_empty() { timeout } else { timeout.min(remaining) }
     }
 
     fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
@@ -295,13 +306,16 @@ impl Sender {
         });
         let (mut failure, results) = match decoded {
             Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
-            Err(result) => (retry_reason(&result).cloned(), vec![result; calls.len()]),
+            Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
-        let has_retries = results.iter().any(|it| retry_reason(it).is_some());
+        let retries = results.iter().filter_map(retry_reason).count();
+        // A member that has room for only a part of the batch has not failed.
+        let has_progress = retries < results.len();
         for (call, result) in calls.into_iter().zip(results) {
-            failure = self.on_result(call, result).or(failure);
+            let reason = self.on_result(call, result);
+            failure = reason.filter(|it| !(has_progress && it.is(RaftError::EBUSY))).or(failure);
         }
-        if has_retries {
+        if retries > 0 {
             self.waiting.make_contiguous().sort_by_key(|call| call.deadline);
         }
         match failure {
@@ -332,7 +346,7 @@ impl Sender {
     fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
         let Some(status) = retry_reason(&result).cloned() else {
             // The group may have evicted the session, or its time may have changed in a restore.
-            if matches!(result, CommandResult::Unknown(_) | CommandResult::Rejected(_))
+            if error_of(&result).is_some()
                 && let Kind::SessionCommand { session, .. } = call.kind
             {
                 self.session.take_if(|(current, _)| *current == session);
@@ -398,11 +412,13 @@ impl Sender {
 
 /// Returns the error in `result` if another attempt may succeed.
 fn retry_reason(result: &CommandResult) -> Option<&Status> {
+    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
+    error_of(result).filter(|status| !is_final.contains(&status.error()))
+}
+
+const fn error_of(result: &CommandResult) -> Option<&Status> {
     match result {
-        CommandResult::Rejected(status) | CommandResult::Unknown(status) => {
-            let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
-            Some(status).filter(|status| !is_final.contains(&status.error()))
-        }
+        CommandResult::Rejected(status) | CommandResult::Unknown(status) => Some(status),
         _ => None,
     }
 }

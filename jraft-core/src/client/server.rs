@@ -1,9 +1,11 @@
 //! Serves the requests of remote clients on a member.
 
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogIndex, RaftError, Status};
@@ -25,8 +27,9 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
     ///   TLS, and the decoded request. If it returns `false`, the client gets `EACCES`.
     /// - `query` answers a query from the state. The read is linearizable.
     ///
-    /// Both closures run on the node's event loop, so they must be short and must not block. Any
-    /// client that can connect learns the addresses of the members and the group time.
+    /// Both closures run on the node's event loop, so they must be short and must not block. If one
+    /// panics, only that call fails, with `EINVAL`. Any client that can connect learns the
+    /// addresses of the members and the group time.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -38,7 +41,9 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
         let (app, query) = (self.handle().clone(), Arc::new(query));
         let answer = move |request| {
             let (app, query) = (app.clone(), Arc::clone(&query));
-            async move { app.read_local(move |state| query(state, request)).await }
+            // The read may run on the state machine's worker. Move a panic back to the caller.
+            let read = move |state: &A| catch_unwind(AssertUnwindSafe(|| query(state, request)));
+            async move { Ok(app.read_local(read).await?.unwrap_or_else(|panic| resume_unwind(panic))) }
         };
         self.add_processor(processor::<P, _>(self.handle().raw().clone(), allow, answer))
     }
@@ -110,8 +115,6 @@ where
         Access::Anyone
     }
 
-    /// Serves the request in a task of its own, so that a panic in application code fails only this
-    /// request.
     fn handle(&self, request: UserRequest, reply: Replier) {
         let server = Arc::clone(&self.0);
         let task = async move { reply.send(server.respond(request).await) };
@@ -127,7 +130,8 @@ where
         let calls = protocol::decode_request(&request.body)
             .map_err(|error| self.decode_error("request", &error))?;
         let start = |call| {
-            let started = self.start(call, request.identity.as_deref());
+            let start = AssertUnwindSafe(|| self.start(call, request.identity.as_deref()));
+            let started = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
             started.unwrap_or_else(|status| Started::Done(CommandResult::Rejected(status)))
         };
         let started: Vec<_> = calls.into_iter().map(start).collect();
@@ -136,25 +140,50 @@ where
         let barrier =
             if has_queries { self.member.read_barrier().await } else { Ok(LogIndex::ZERO) };
         let mut space = ResponseSpace::new(self.member.node().options().rpc.max_frame_bytes);
-        let (mut results, mut buffer) = (Vec::with_capacity(started.len()), BytesMut::new());
+        let (mut results, mut queries) = (Vec::with_capacity(started.len()), Vec::new());
         // Commands complete in order, so waiting for the last one first takes only one wake-up.
-        for call in started.into_iter().rev() {
-            results.push(match (call, &barrier) {
-                (Started::Done(result), _) => result,
-                (Started::Command(reply), _) => match reply.await {
-                    Ok(applied) => space.fit_reply(applied.index, applied.reply),
+        for (position, call) in started.into_iter().enumerate().rev() {
+            results.push(match call {
+                Started::Done(result) => result,
+                Started::Command(reply) => match reply.await {
+                    Ok(applied) => CommandResult::Committed(applied.index, applied.reply),
                     Err(error) => to_result(error),
                 },
-                (Started::Query(_), Err(error)) => CommandResult::Rejected(error.clone().into()),
-                (Started::Query(_), Ok(_)) if space.is_full => CommandResult::Rejected(no_space()),
-                (Started::Query(query), Ok(index)) => match (self.query)(query).await {
-                    Ok(answer) => space.fit_answer(*index, encode_reply(&mut buffer, &answer)),
-                    Err(error) => CommandResult::Rejected(error.into()),
-                },
+                Started::Query(query) => {
+                    queries.push((position, query));
+                    CommandResult::Rejected(no_space())
+                }
             });
         }
         results.reverse();
+        // Replies get space before answers, because a query can always be repeated. Older calls get
+        // it before newer ones, so that none starves.
+        results.iter_mut().for_each(|result| space.fit_reply(result));
+        let mut buffer = BytesMut::new();
+        while let Some((position, query)) = queries.pop().filter(|_| !space.is_full) {
+            let answer = match &barrier {
+                Ok(index) => self.answer(query, &mut buffer).await.map(|answer| (*index, answer)),
+                Err(error) => Err(error.clone().into()),
+            };
+            results[position] = match answer {
+                Ok((index, answer)) => space.fit_answer(index, answer),
+                Err(status) => CommandResult::Rejected(status),
+            };
+        }
         Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
+    }
+
+    async fn answer(&self, query: P::Query, buffer: &mut BytesMut) -> Result<Bytes, Status> {
+        let answer = async { Ok(encode_reply(buffer, &(self.query)(query).await?)) };
+        AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|_| Err(self.panic_error()))
+    }
+
+    /// Returns the result of a call on which application code has panicked. It is final, because a
+    /// retry would panic again. The panic message is not for clients.
+    fn panic_error(&self) -> Status {
+        let message =
+            format!("the application on {} panicked on this call", self.member.node().id());
+        Status::new(RaftError::EINVAL, message)
     }
 
     /// Decodes and authorizes a call, and submits it if it is a command.
@@ -231,13 +260,12 @@ impl ResponseSpace {
         Self { limit: max_frame_bytes as usize / 2, used: 0, is_full: false }
     }
 
-    fn fit_reply(&mut self, index: LogIndex, reply: Bytes) -> CommandResult {
+    fn fit_reply(&mut self, result: &mut CommandResult) {
+        let CommandResult::Committed(index, reply) = result else { return };
         if reply.len() > self.limit {
-            CommandResult::ReplyEvicted(index)
-        } else if self.try_reserve(reply.len()) {
-            CommandResult::Committed(index, reply)
-        } else {
-            CommandResult::Unknown(no_space())
+            *result = CommandResult::ReplyEvicted(*index);
+        } else if !self.try_reserve(reply.len()) {
+            *result = CommandResult::Unknown(no_space());
         }
     }
 

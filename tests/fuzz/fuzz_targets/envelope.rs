@@ -1,9 +1,13 @@
-//! Fuzzes the decoders used by proposal forwarding: those for envelopes (the headers of commands),
-//! forwarded requests and the deduplication table.
+//! Fuzzes the decoders used by proposal forwarding and remote clients: those for envelopes (the
+//! headers of commands), requests, responses and the deduplication tables.
 //!
-//! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs`.
+//! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs` and
+//! `jraft-core/src/client/fuzz.rs`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|input: &[u8]| jraft_core::fuzz_forwarding(input));
+fuzz_target!(|input: &[u8]| {
+    jraft_core::fuzz_forwarding(input);
+    jraft_core::fuzz_client(input);
+});

@@ -1,0 +1,30 @@
+//! The client's checks in the `envelope` fuzz target in `tests/fuzz`. They are in this crate
+//! because they use its private types.
+
+use bytes::Bytes;
+use jraft_spi::Endpoint;
+
+use super::protocol::{decode_request, decode_response, encode_request, encode_response};
+use super::route::Route;
+
+/// Decodes `input` as the request of a client, and as the response to up to three calls.
+///
+/// # Panics
+///
+/// Panics if a decoded value does not survive a round trip through its encoder.
+pub fn fuzz_client(input: &[u8]) {
+    if let Ok(calls) = decode_request(input) {
+        assert_eq!(encode_request(calls.into_iter()), input);
+    }
+    let (body, seed) = (Bytes::copy_from_slice(input), Endpoint::new("a", 1));
+    for calls in 0..=3 {
+        let Ok((info, results)) = decode_response(&body, calls) else { break };
+        // The results may differ, because the encoder truncates error messages.
+        let decoded = decode_response(&encode_response(&info, &results).into(), calls);
+        assert_eq!(decoded.ok().map(|(info, _)| info).as_ref(), Some(&info));
+        // The route parses the addresses.
+        let mut route = Route::new(vec![seed.clone()], /* has_discovery */ true);
+        route.on_response(&seed, info);
+        assert!(route.on_failure(&seed));
+    }
+}

@@ -1,0 +1,271 @@
+//! A group that serves remote clients over in-memory pipes, and a client transport with faults.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jraft_core::client::{Api, Client, GroupClient, Request};
+use jraft_core::env::{BoxFuture, ready};
+use jraft_core::members::Endpoint;
+use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
+use jraft_core::option::RpcOptions;
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
+use jraft_core::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
+use jraft_core::storage::SharedLogEngine;
+use jraft_core::{App, AppHandle, ProposeError, RaftGroupBuilder, RaftGroupService};
+use jraft_core::{Runtime, Status};
+use jraft_rpc::BoltRpcFactory;
+use jraft_rpc::io::PipeNet;
+use serde::{Deserialize, Serialize};
+
+use crate::support::{runtime, sleep_ms, wait_until};
+
+pub(super) const MAX_FRAME_BYTES: usize = 1 << 20;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Counter(i64);
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Command {
+    Add(i64),
+    /// Adds 1, and replies with a text of this length.
+    Text(usize),
+    Ignore(String),
+    PanicInAccessCheck,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Query {
+    /// Answers with the total and a text of this length.
+    Text(usize),
+    Panic,
+}
+
+impl App for Counter {
+    type Cmd = Command;
+    type Out = (i64, String);
+
+    fn apply(&mut self, command: Command) -> Self::Out {
+        let (amount, len) = match command {
+            Command::Add(amount) => (amount, 0),
+            Command::Text(len) => (1, len),
+            Command::Ignore(_) | Command::PanicInAccessCheck => (0, 0),
+        };
+        self.0 += amount;
+        (self.0, "x".repeat(len))
+    }
+}
+
+impl Api for Counter {
+    type Cmd = Command;
+    type Out = (i64, String);
+    type Query = Query;
+    type Answer = (i64, String);
+}
+
+pub(super) async fn add(client: &GroupClient<Counter>, amount: i64) -> Result<i64, ProposeError> {
+    client.propose(Command::Add(amount)).await.map(|(total, _)| total)
+}
+
+pub(super) async fn total(client: &GroupClient<Counter>) -> i64 {
+    client.query(Query::Text(0)).await.unwrap().0
+}
+
+/// The members, whose storage outlives their restarts, and the client's transport.
+pub(super) struct Group {
+    pipes: PipeNet,
+    storage: BTreeMap<String, (SharedLogEngine, MemoryMetaStorage, MemorySnapshotStorage)>,
+    pub(super) members: BTreeMap<String, RaftGroupService<AppHandle<Counter>>>,
+    pub(super) transport: Arc<Transport>,
+}
+
+impl Group {
+    /// Starts all members of `conf`, which may be empty, and waits until they are ready.
+    pub(super) async fn start(conf: &str) -> Self {
+        let pipes = PipeNet::new();
+        let inner = bolt(&runtime(), &pipes).client();
+        let faults = Mutex::new(Box::new(|_: &Sent| Fault::None) as ChooseFault);
+        let transport = Arc::new(Transport { inner, faults, sent: Mutex::default() });
+        let mut group =
+            Self { pipes, storage: BTreeMap::new(), members: BTreeMap::new(), transport };
+        for address in conf.split_terminator(',') {
+            group.start_member(address, conf).await;
+        }
+        wait_until(|| group.members.values().all(|member| member.node().report().is_ready())).await;
+        group
+    }
+
+    pub(super) async fn start_three() -> Self {
+        Self::start("a:1,b:1,c:1").await
+    }
+
+    pub(super) fn builder(&mut self, address: &str, conf: &str) -> RaftGroupBuilder {
+        let (log, meta, snapshots) = self.storage.entry(address.to_owned()).or_insert_with(|| {
+            let log = SharedLogEngine::new(MemoryLogEngine::default());
+            (log, MemoryMetaStorage::new(), MemorySnapshotStorage::default())
+        });
+        let runtime = runtime();
+        RaftGroupService::builder("g", address)
+            .initial_conf(conf)
+            .runtime(&runtime)
+            .in_memory(&Network::new())
+            .rpc(Arc::new(bolt(&runtime, &self.pipes)))
+            .log_engine(log)
+            .meta_storage(meta.clone())
+            .snapshot_storage(snapshots.clone())
+            .configure(|options| {
+                options.rpc.max_frame_bytes = MAX_FRAME_BYTES as u32;
+                (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) =
+                    (0, 0);
+            })
+    }
+
+    pub(super) async fn start_member(&mut self, address: &str, conf: &str) {
+        let service = self.builder(address, conf).start_app(Counter::default()).await.unwrap();
+        let query = |counter: &Counter, query| match query {
+            Query::Text(len) => (counter.0, "x".repeat(len)),
+            Query::Panic => panic!("injected panic"),
+        };
+        let served = service.serve::<Counter>(
+            |_, request| {
+                assert!(!matches!(request, Request::Command(Command::PanicInAccessCheck)));
+                true
+            },
+            query,
+        );
+        served.unwrap();
+        self.members.insert(address.to_owned(), service);
+    }
+
+    pub(super) async fn stop(&mut self, address: &str) {
+        self.members.remove(address).unwrap().shutdown().await;
+    }
+
+    pub(super) fn leader(&self) -> String {
+        self.members.iter().find(|(_, member)| member.node().is_leader()).unwrap().0.clone()
+    }
+
+    pub(super) fn follower(&self) -> String {
+        self.members.iter().find(|(_, member)| !member.node().is_leader()).unwrap().0.clone()
+    }
+
+    /// Reads the total without the client.
+    pub(super) async fn total(&self) -> i64 {
+        self.members[&self.leader()].handle().read(|counter| counter.0).await.unwrap()
+    }
+
+    pub(super) fn connect(&self, addresses: &str) -> Client {
+        Client::with_transport(&runtime(), Arc::clone(&self.transport) as _, addresses).unwrap()
+    }
+
+    pub(super) fn client(&self, addresses: &str) -> GroupClient<Counter> {
+        self.connect(addresses).group("g").unwrap()
+    }
+}
+
+fn bolt(runtime: &Runtime, pipes: &PipeNet) -> BoltRpcFactory {
+    let mut options = RpcOptions::default();
+    options.max_frame_bytes = MAX_FRAME_BYTES as u32;
+    BoltRpcFactory::new(runtime.env(), Arc::new(pipes.clone()), options)
+}
+
+/// A request of the client.
+pub(super) struct Sent {
+    pub(super) to: String,
+    /// Whether it has no calls, and only asks for the members and a session.
+    pub(super) is_probe: bool,
+}
+
+/// What happens to a request.
+#[derive(Clone)]
+pub(super) enum Fault {
+    None,
+    Refuse,
+    LoseRequest,
+    LoseResponse,
+    DelayResponseMs(u64),
+    /// The member responds with this error, without handling the request.
+    Fail(Status),
+}
+
+type ChooseFault = Box<dyn FnMut(&Sent) -> Fault + Send>;
+
+/// Records the requests of a client, and injects faults.
+pub(super) struct Transport {
+    inner: Arc<dyn RaftClientService>,
+    faults: Mutex<ChooseFault>,
+    sent: Mutex<Vec<Sent>>,
+}
+
+impl Transport {
+    pub(super) fn set_faults(&self, faults: impl FnMut(&Sent) -> Fault + Send + 'static) {
+        *self.faults.lock().unwrap() = Box::new(faults);
+    }
+
+    /// Applies `first` to the next request with calls, and `later` to all requests after it.
+    pub(super) fn fail_next_call(&self, first: Fault, later: Fault) {
+        let mut first = Some(first);
+        self.set_faults(move |sent| match first {
+            Some(_) if sent.is_probe => Fault::None,
+            _ => first.take().unwrap_or_else(|| later.clone()),
+        });
+    }
+
+    /// Lets requests reach only `address`.
+    pub(super) fn allow_only(&self, address: &str) {
+        let address = address.to_owned();
+        self.set_faults(move |sent| if sent.to == address { Fault::None } else { Fault::Refuse });
+    }
+
+    /// Returns the requests since the last call of this method.
+    pub(super) fn take_requests(&self) -> Vec<Sent> {
+        std::mem::take(&mut self.sent.lock().unwrap())
+    }
+
+    /// Like `take_requests`, but returns only the targets of the requests with calls.
+    pub(super) fn take_targets(&self) -> Vec<String> {
+        self.take_requests().into_iter().filter(|sent| !sent.is_probe).map(|sent| sent.to).collect()
+    }
+}
+
+impl RaftClientService for Transport {
+    fn call(
+        &self,
+        _: &Endpoint,
+        _: RaftRequest,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
+        unreachable!("a client must send no Raft requests")
+    }
+
+    fn invoke(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
+        let sent = Sent { to: to.to_string(), is_probe: request.body.len() == 1 };
+        let fault = (self.faults.lock().unwrap())(&sent);
+        let mut history = self.sent.lock().unwrap();
+        history.push(sent);
+        // A client without backoff would keep the virtual time from advancing.
+        assert!(history.len() < 10_000, "too many requests");
+        let (to, timeout_ms) = (to.clone(), timeout.as_millis() as u64);
+        let (response, delay_ms) = match fault {
+            Fault::None => return self.inner.invoke(&to, request, timeout),
+            Fault::Refuse => {
+                return ready(Err(RpcError::NotConnected { to, reason: "refused".into() }));
+            }
+            Fault::Fail(status) => return ready(Err(RpcError::Remote(status))),
+            Fault::LoseRequest => (None, u64::MAX),
+            Fault::LoseResponse => (Some(self.inner.invoke(&to, request, timeout)), u64::MAX),
+            Fault::DelayResponseMs(ms) => (Some(self.inner.invoke(&to, request, timeout)), ms),
+        };
+        Box::pin(async move {
+            let response = async { Some(response?.await) };
+            let (response, ()) = tokio::join!(response, sleep_ms(delay_ms.min(timeout_ms)));
+            let timed_out = Err(RpcError::TimedOut { to, after: timeout });
+            response.filter(|_| delay_ms < timeout_ms).unwrap_or(timed_out)
+        })
+    }
+}

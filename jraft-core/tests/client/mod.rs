@@ -1,0 +1,7 @@
+//! The remote client against real members, in virtual time. `tests/suites/access.rs` covers TLS.
+#![cfg(all(feature = "app", feature = "bolt"))]
+#![allow(clippy::disallowed_methods, reason = "the tests use tokio's virtual clock")]
+
+mod failover;
+mod fixture;
+mod requests;
