@@ -1,10 +1,12 @@
-//! The counter's state machine and client protocol.
+//! The counter's state machine, and the requests that its clients send.
 
-use jraft_core::members::GroupId;
-use jraft_core::rpc::{UserMessage, UserRequest};
-use jraft_core::{App, AppHandle, ProposeError, RaftError, Rejection, RequestId, Status};
+use std::time::Duration;
+
+use jraft_core::client::Api;
+use jraft_core::members::{Endpoint, GroupId};
+use jraft_core::rpc::{RpcError, UserClient, UserMessage};
+use jraft_core::{App, AppHandle, Status};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// The replicated state.
 ///
@@ -35,33 +37,12 @@ impl App for Counter {
     }
 }
 
-/// The message name of all requests. The request body is a JSON [`Request`]; the response body is a
-/// JSON `Result` with [`NotAcked`] as its error.
-pub const NAME: &str = "jraft.example.Counter";
-
-/// A client request.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Request {
-    /// The target group.
-    pub group: GroupId,
-    /// The requested operation.
-    pub operation: Operation,
-}
-
-/// An operation on the counter.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Operation {
-    /// Adds to the counter at most once per `id`. Responds with the result of [`Counter::apply`].
-    Add {
-        /// The idempotency key.
-        id: RequestId,
-        /// Amount to add.
-        delta: i64,
-    },
-    /// Reads the value with a linearizable read.
-    Get,
-    /// Returns the member's [`Stats`].
-    Stats,
+/// The API for remote clients. Its only query returns the value.
+impl Api for Counter {
+    type Cmd = Add;
+    type Out = Option<i64>;
+    type Query = ();
+    type Answer = i64;
 }
 
 /// The local state of one member. Not linearizable.
@@ -83,75 +64,46 @@ pub struct Stats {
     pub fsyncs: u64,
 }
 
-/// The error of a request that was not acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum NotAcked {
-    /// The request was not applied and never will be.
-    #[error("rejected: {0}")]
-    Rejected(String),
-    /// The request may have been applied, or may be applied later.
-    #[error("outcome unknown: {0}")]
-    Unknown(String),
-}
-
-impl From<Rejection> for NotAcked {
-    fn from(reason: Rejection) -> Self {
-        Self::Rejected(reason.to_string())
+/// Statistics describe one member and need no leader, so they are a custom request and not a query.
+impl Stats {
+    /// Returns the name of the request. It has no body, and the response is JSON.
+    pub fn request_name(group: &GroupId) -> String {
+        format!("jraft.example.Stats/{group}")
     }
-}
 
-impl From<ProposeError> for NotAcked {
-    fn from(error: ProposeError) -> Self {
-        match error {
-            ProposeError::Rejected(reason) => reason.into(),
-            ProposeError::Unknown { status } => Self::Unknown(status.to_string()),
-            other => Self::Unknown(other.to_string()),
-        }
+    /// Fetches the state of the member at `to`. Does not retry.
+    ///
+    /// # Errors
+    /// Returns an error if the member does not respond within `timeout`, or rejects the request.
+    pub async fn fetch(
+        client: &UserClient,
+        group: &GroupId,
+        to: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Self, RpcError> {
+        let request = UserMessage::new(Self::request_name(group), "");
+        let response = client.invoke(to, request, timeout).await?;
+        serde_json::from_slice(&response.body)
+            .map_err(|error| RpcError::Unexpected { to: to.clone(), response: error.to_string() })
     }
-}
 
-/// Handles a client request. Works on any member.
-///
-/// # Errors
-/// Returns `EINVAL` if the request is malformed or for another group. Retrying does not help.
-pub async fn handle_request(
-    counter: &AppHandle<Counter>,
-    request: UserRequest,
-) -> Result<UserMessage, Status> {
-    let invalid_request = |reason: String| Status::new(RaftError::EINVAL, reason);
-    let Request { group, operation } = serde_json::from_slice(&request.body)
-        .map_err(|error| invalid_request(format!("invalid counter request: {error}")))?;
-    let node = counter.node();
-    if group != *node.group() {
-        return Err(invalid_request(format!(
-            "{} belongs to group {}, not {group}",
-            node.id(),
-            node.group()
-        )));
+    /// Responds to the request.
+    ///
+    /// # Errors
+    /// Returns an error if the state machine has halted or the node has stopped.
+    pub async fn respond(counter: &AppHandle<Counter>) -> Result<UserMessage, Status> {
+        // Read the status first, so that the value is at least as recent as the applied index.
+        let status = counter.node().status();
+        let stats = Self {
+            role: status.role.to_string(),
+            term: status.term.0,
+            committed: status.committed.0,
+            applied: status.applied.0,
+            snapshot: status.snapshot.index.0,
+            value: counter.read_local(|counter| counter.value).await?,
+            fsyncs: counter.node().fsyncs(),
+        };
+        let name = Self::request_name(counter.node().group());
+        Ok(UserMessage::new(name, serde_json::json!(stats).to_string()))
     }
-    let response = execute(counter, operation).await;
-    Ok(UserMessage::new(NAME, json!(response).to_string()))
-}
-
-async fn execute(counter: &AppHandle<Counter>, operation: Operation) -> Result<Value, NotAcked> {
-    Ok(match operation {
-        Operation::Add { id, delta } => json!(counter.propose_once(id, Add { delta }).await?),
-        Operation::Get => json!(counter.read(|counter| counter.value).await?),
-        Operation::Stats => json!(stats(counter).await?),
-    })
-}
-
-async fn stats(counter: &AppHandle<Counter>) -> Result<Stats, Rejection> {
-    // Read the status first, so that the value is at least as recent as the applied index.
-    let status = counter.node().status();
-    let value = counter.read_local(|counter| counter.value).await?;
-    Ok(Stats {
-        role: status.role.to_string(),
-        term: status.term.0,
-        committed: status.committed.0,
-        applied: status.applied.0,
-        snapshot: status.snapshot.index.0,
-        value,
-        fsyncs: counter.node().fsyncs(),
-    })
 }

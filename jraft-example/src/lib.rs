@@ -3,11 +3,11 @@
 //! To learn `jraft_core`, start with the single-file programs in `examples`. To write a service,
 //! copy from these modules:
 //!
-//! - [`counter`]: the state machine and request handler, with idempotent writes.
+//! - [`counter`]: the state machine, its API for remote clients, and a custom request.
 //! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
 //!   and [`logging`] for its log.
 //! - [`certificates`]: command-line arguments for TLS.
-//! - [`client`]: a client that retries requests across members.
+//! - [`client`]: a command-line program on top of `jraft_core::client`.
 //!
 //! The demo (`cargo run --release`) uses [`cluster`] and [`load`] to kill servers under load and
 //! verify that no write is lost. You can copy them to test your own service. Benchmarks are in

@@ -17,7 +17,7 @@ use slog::Level;
 use tokio::sync::{SetOnce, oneshot};
 
 use crate::certificates::{AccessArgs, Certificates};
-use crate::counter::{self, Counter};
+use crate::counter::{Counter, Stats};
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{logging, real_time};
 
@@ -108,7 +108,7 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
         Some(endpoint) => Some(runtime.serve_status(&endpoint.to_string()).await?),
         None => None,
     };
-    let service = start(builder(&args, options, &runtime)).await?;
+    let service = start(builder(&args, options, &runtime), &args.group).await?;
     if let Some(status_port) = &status_port {
         writeln!(out, "status {}", status_port.url())?;
     }
@@ -130,17 +130,20 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
 /// Starts a member that serves client requests on its Raft port.
 async fn start(
     builder: RaftGroupBuilder,
+    group: &GroupId,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
     // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
     // between waits until the handle is set.
     let handle = Arc::new(SetOnce::new());
     let handle_slot = Arc::clone(&handle);
-    let builder = builder.on_request(counter::NAME, Access::Anyone, move |_, request| {
+    let builder = builder.on_request(Stats::request_name(group), Access::Anyone, move |_, _| {
         let handle = Arc::clone(&handle);
-        async move { counter::handle_request(handle.wait().await, request).await }
+        async move { Stats::respond(handle.wait().await).await }
     });
     let service = builder.start_app(Counter::default()).await?;
     handle_slot.set(service.handle().clone()).expect("the handle is set only once");
+    // With TLS, only clients with a certificate from a trusted CA reach this access check.
+    service.serve::<Counter>(|_identity, _request| true, |counter, ()| counter.value)?;
     Ok(service)
 }
 

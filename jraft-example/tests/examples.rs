@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use jraft_core::{GroupTime, RequestId};
-use jraft_example::{cluster::reserve_ports, real_time};
+use jraft_core::{GroupTime, RequestId, Runtime};
+use jraft_example::cluster::{Cluster, reserve_ports};
+use jraft_example::{real_time, settings::Settings};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -21,6 +22,26 @@ fn counter_example_fits_in_35_lines() {
     let source = include_str!("../examples/counter.rs");
     assert!(source.lines().count() <= 35, "{} lines", source.lines().count());
     assert!(source.lines().all(|line| line.len() <= 100));
+}
+
+#[test]
+fn client_example_is_short_and_matches_guide() {
+    let (_header, source) = include_str!("../examples/client.rs").split_once("\n\n").unwrap();
+    assert!(include_str!("../../jraft-core/src/guide/clients.md").contains(source));
+    assert!(source.lines().skip_while(|line| !line.contains("fn main")).count() <= 10);
+}
+
+#[tokio::test]
+async fn client_example_calls_counter_cluster() {
+    let (runtime, program) = (Runtime::new().unwrap(), env!("CARGO_BIN_EXE_counter-cluster"));
+    let settings = Settings { options: None, set: vec!["wal_segment_bytes=1048576".to_owned()] };
+    let mut cluster = Cluster::new(program.into(), /* data */ None, &settings, &runtime).unwrap();
+    cluster.start().await.unwrap();
+    for (member, total) in cluster.endpoints().iter().zip([5, 10, 15]) {
+        let output = run_example("client", &[&member.to_string()]).await;
+        assert_eq!(output, format!("wrote {total}, read {total}\n"));
+    }
+    cluster.stop().await.unwrap();
 }
 
 /// Returns the path of an example binary, and fails if it is stale. `cargo test` does not rebuild

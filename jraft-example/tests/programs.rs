@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use crate::support::processes::{self, CLIENT, CLUSTER, SERVER, run, stderr, stdout, wait_until};
 use jraft_core::Runtime;
-use jraft_example::client::new_request_id;
 use jraft_example::cluster::{Cluster, find_leader, reserve_ports};
-use jraft_example::counter::Stats;
+use jraft_example::counter::{Add, Stats};
 use jraft_example::real_time;
 use jraft_example::settings::Settings;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -58,6 +57,9 @@ async fn usage_error_exits_with_2() {
     for (program, arguments) in [
         (CLIENT, &["counter", "a:1", "add"][..]),
         (CLIENT, &["counter", "a:0", "get"]),
+        (CLIENT, &["counter", "a:1", "--to", "b", "get"]),
+        (CLIENT, &["counter", "a:1", "load", "--concurrency", "0"]),
+        (CLIENT, &["9", "a:1", "get"]),
         (SERVER, &["/tmp/x", "counter", "a:65536", "-"]),
         (SERVER, &["/tmp/x", "counter", "a:1", "-", "--listen", "a:0"]),
         (SERVER, &["/tmp/x", "counter", "a:1"]),
@@ -92,15 +94,12 @@ async fn help_has_examples() {
 #[tokio::test]
 async fn unreachable_group_exits_as_rejected() {
     let arguments = ["counter", "127.0.0.1:1", "add", "5", "--timeout-ms", "700"];
-    let mut output = run(CLIENT, &arguments).await;
-    // On a busy machine, the client can time out before it even tries to connect, which gives a
-    // different error. Run it again in that case.
-    for _ in 0..10 {
-        if stderr(&output).contains("did not respond within") {
-            output = run(CLIENT, &arguments).await;
-        }
-    }
+    let output = run(CLIENT, &arguments).await;
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
+    assert!(stderr(&output).starts_with("rejected, nothing was changed: "));
+    let hint =
+        "run `jraft-admin counter 127.0.0.1:1 why` to check whether the group has a leader\n";
+    assert!(stderr(&output).ends_with(hint), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
     assert_eq!(run_watch_until("127.0.0.1:1", |_| true).await, Some(1));
 }
@@ -133,6 +132,9 @@ async fn file_errors_include_path() {
     }
 }
 
+const LOAD_KEYS: &str =
+    "acked failed longest_gap_ms ops_per_s p50_us p99_us read_p50_us reads_per_s unknown";
+
 #[tokio::test]
 async fn three_servers_serve_all_client_commands() {
     let runtime = Runtime::new().unwrap();
@@ -151,16 +153,13 @@ async fn three_servers_serve_all_client_commands() {
         assert_eq!(client(&["--to", member, "get", "--local"]).await.1, "-1\n");
         assert_eq!(client(&["--to", member, "add", "-1"]).await.1, "-2\n");
     }
-    // A request that is retried with the same ID on other members is applied only once.
-    let id = new_request_id();
-    for member in 0..3 {
-        let mut client = cluster.client(Duration::from_secs(20)).starting_at_member(member);
-        assert_eq!(client.add_once(id, 2).await, Ok(0));
-    }
+    let (status, _, err) = client(&["add", &i64::MIN.to_string()]).await;
+    assert!(status == 1 && err.contains("would overflow"), "{status}: {err}");
+    assert_eq!(client(&["add", "2"]).await.1, "0\n");
 
-    let output = run(CLIENT, &["other", &peers, "get"]).await;
+    let output = run(CLIENT, &["other", &peers, "get", "--timeout-ms", "2000"]).await;
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("to group counter, not other"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("no clients of group other"), "{}", stderr(&output));
 
     // Repeat until a read completes, because an election can last for the whole one-second run.
     let (mut total, mut reads) = (0, 0);
@@ -170,6 +169,8 @@ async fn three_servers_serve_all_client_commands() {
             client(&["load", "--concurrency", "4", "--seconds", "1", "--reads", "50"]).await;
         assert_eq!(status, 0, "{out}{err}");
         let line: serde_json::Value = serde_json::from_str(&out).unwrap();
+        let keys = Vec::from_iter(line.as_object().unwrap().keys().map(String::as_str)).join(" ");
+        assert_eq!(keys, LOAD_KEYS);
         total += line["acked"].as_i64().unwrap();
         reads = line["reads_per_s"].as_u64().unwrap();
         if reads > 0 {
@@ -200,15 +201,17 @@ async fn servers_recover_from_local_and_installed_snapshots() {
     let runtime = Runtime::new().unwrap();
     let options = ["snapshot_interval_secs=1", "log_retention_bytes=0"];
     let (mut cluster, leader) = start_cluster(&runtime, &options).await;
-    let mut client = cluster.client(Duration::from_secs(20));
-    let [first, second, third] = [(); 3].map(|()| new_request_id());
-    assert_eq!(client.add_once(first, 5).await, Ok(5));
+    let client = cluster.client(Duration::from_secs(20));
+    let new_id = async || client.new_request_id().await.unwrap();
+    let [first, second, third] = [new_id().await, new_id().await, new_id().await];
+    let add_once = async |id, delta| client.propose_once(id, Add { delta }).await.unwrap();
+    assert_eq!(add_once(first, 5).await, Some(5));
 
     // Kill a follower. The others then snapshot and compact the entries that it lacks, so it has to
     // install a snapshot when it restarts.
     let victim = (leader + 1) % 3;
     cluster.kill(victim).await.unwrap();
-    assert_eq!(client.add_once(second, 10).await, Ok(15));
+    assert_eq!(add_once(second, 10).await, Some(15));
     let have_saved = |states: &[Option<Stats>]| {
         let mut others = states.iter().flatten();
         others.all(|stats| stats.snapshot > 0 && stats.snapshot == stats.applied)
@@ -222,9 +225,9 @@ async fn servers_recover_from_local_and_installed_snapshots() {
 
     cluster.kill_all().await.unwrap();
     cluster.start().await.unwrap();
-    assert_eq!(client.add_once(first, 5).await, Ok(5));
-    assert_eq!(client.add_once(second, 10).await, Ok(15));
-    assert_eq!(client.add_once(third, 100).await, Ok(115));
+    assert_eq!(add_once(first, 5).await, Some(5));
+    assert_eq!(add_once(second, 10).await, Some(15));
+    assert_eq!(add_once(third, 100).await, Some(115));
     wait_for_states(&mut cluster, "equal values", |states| {
         states.iter().flatten().all(|s| s.value == 115)
     })

@@ -2,10 +2,9 @@
 
 use std::io;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 use clap::Parser;
-use jraft_example::client::commands::{self, ClientArgs};
+use jraft_example::client::{self, ClientArgs};
 use jraft_example::logging::print_error;
 
 #[tokio::main]
@@ -15,18 +14,17 @@ async fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => {
             print_error(error);
-            return ExitCode::from(commands::REJECTED);
+            return ExitCode::from(client::REJECTED);
         }
     };
-    let transport = Arc::new(runtime.user_client());
     let mut out = io::stdout();
     let mut err = io::LineWriter::new(io::stderr());
-    match commands::run(args, transport, &mut out, &mut err).await {
+    match client::run(args, &runtime, &mut out, &mut err).await {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
             // The request may have succeeded, but its result could not be printed.
             print_error(format_args!("failed to write output: {error}"));
-            ExitCode::from(commands::UNKNOWN)
+            ExitCode::from(client::UNKNOWN)
         }
     }
 }

@@ -11,10 +11,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Parser;
-use jraft_example::client::CounterClient;
+use jraft_core::client::GroupClient;
 use jraft_example::cluster::{
     self, ClusterArgs, Harness, INITIAL_CLUSTER_SIZE, Verdict, format_count, format_duration,
 };
+use jraft_example::counter::Counter;
 use jraft_example::load::WorkloadOptions;
 use jraft_example::logging::print_error;
 use jraft_example::real_time;
@@ -73,8 +74,8 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.report(&format!("dashboard: http://{}", status_port.address()));
     let leader = harness.start().await?;
 
-    let mut client = harness.client();
-    let initial_value = client.get().await.map_err(io::Error::other)?;
+    let client = harness.client();
+    let initial_value = client.query(()).await.map_err(io::Error::other)?;
     harness.report(&format!(
         "starting {} clients that increment the counter in a loop",
         args.concurrency
@@ -97,7 +98,7 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
 
     let victim = current_leader(harness, new_leader).await?;
     let failover = kill_leader(harness, victim).await?;
-    check_linearizable_read(harness, &mut client, initial_value).await?;
+    check_linearizable_read(harness, &client, initial_value).await?;
     harness.run_until(started + duration.mul_f64(0.5)).await?;
 
     let name = harness.address(victim);
@@ -110,14 +111,13 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     harness.run_until(started + duration).await?;
 
     let elapsed = started.elapsed();
-    // Writes whose outcome is unknown may or may not have been applied.
-    let unresolved_writes = workload.stop().await;
+    workload.stop().await;
     harness.report("workload finished; verifying the counter against the acknowledged writes");
-    let verdict = harness.verify(initial_value, &unresolved_writes).await?;
+    let verdict = harness.verify(initial_value).await?;
     harness.report("killing all three servers (SIGKILL), then restarting and verifying again");
     harness.cluster.kill_all().await?;
     harness.start().await?;
-    let verdict_after_restart = harness.verify(initial_value, &unresolved_writes).await?;
+    let verdict_after_restart = harness.verify(initial_value).await?;
     harness.close_display();
     report_stats(harness, elapsed, [write_pause, failover, catch_up_time]).await;
     Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
@@ -164,11 +164,11 @@ async fn replace_follower(harness: &mut Harness) -> io::Result<Duration> {
 /// Checks that a linearizable read reflects every write acknowledged before it started.
 async fn check_linearizable_read(
     harness: &mut Harness,
-    client: &mut CounterClient,
+    client: &GroupClient<Counter>,
     initial_value: i64,
 ) -> io::Result<()> {
     let acked = harness.workload_stats.acked_sum.load(Ordering::Relaxed);
-    let read = client.get().await.map_err(io::Error::other)? - initial_value;
+    let read = client.query(()).await.map_err(io::Error::other)? - initial_value;
     if read < acked {
         return Err(io::Error::other(format!("stale read: expected at least {acked}, got {read}")));
     }

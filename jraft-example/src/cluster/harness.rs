@@ -6,15 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jraft_core::PeerId;
+use jraft_core::client::GroupClient;
 use tokio::task::JoinHandle;
 
 use super::screen::{Screen, View};
 use super::text::{format_count, format_duration};
-use super::verify::{Verdict, verify};
 use super::{Cluster, INITIAL_CLUSTER_SIZE, find_leader};
-use crate::client::CounterClient;
-use crate::counter::Stats;
-use crate::load::{UnresolvedWrite, Workload, WorkloadOptions, WorkloadStats};
+use crate::counter::{Counter, Stats};
+use crate::load::{Verdict, Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 
 /// Drives a cluster through a scenario and keeps the display up to date.
@@ -43,35 +42,25 @@ impl Harness {
         self.screen.close();
     }
 
-    /// Starts a workload with `clients` concurrent clients.
-    pub fn start_workload(&self, clients: u16, options: WorkloadOptions) -> Workload {
-        let client = |index: u16| self.client().starting_at_member(index.into());
-        let clients = (0..clients).map(client).collect();
-        Workload::start(clients, options, &self.workload_stats)
+    /// Starts a workload with `workers` concurrent requests.
+    pub fn start_workload(&self, workers: u16, options: WorkloadOptions) -> Workload {
+        Workload::start(&self.client(), workers, options, &self.workload_stats)
     }
 
     /// Returns a client whose timeout is longer than a failover, so that outcomes are rarely
     /// unknown.
-    pub fn client(&self) -> CounterClient {
+    pub fn client(&self) -> GroupClient<Counter> {
         self.cluster.client(REQUEST_TIMEOUT)
     }
 
     /// Compares the counter with the acknowledged writes. Call it after the workload has stopped.
-    /// `initial_value` is the value before the workload. `unresolved` are the writes whose outcome
-    /// is unknown, which are retried first.
+    /// `initial_value` is the value before the workload, and no other client may have written.
     ///
     /// # Errors
-    /// Returns an error if a request fails, or the nodes do not converge on the value that was
-    /// read.
-    pub async fn verify(
-        &mut self,
-        initial_value: i64,
-        unresolved: &[UnresolvedWrite],
-    ) -> io::Result<Verdict> {
-        let acked = self.workload_stats.acked_sum.load(Ordering::Relaxed);
-        let verdict = verify(&mut self.client(), initial_value, acked, unresolved).await;
-        let verdict = verdict.map_err(io::Error::other)?;
-        let read_value = initial_value + verdict.growth;
+    /// Returns an error if the read fails, or the nodes do not converge on the value that was read.
+    pub async fn verify(&mut self, initial_value: i64) -> io::Result<Verdict> {
+        let read_value = self.client().query(()).await.map_err(io::Error::other)?;
+        let verdict = self.workload_stats.verdict(read_value - initial_value);
         let converged_value = self.wait_for_convergence().await?;
         match read_value == converged_value {
             true => Ok(verdict),

@@ -11,21 +11,19 @@ mod process;
 mod program;
 mod screen;
 mod text;
-mod verify;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::admin::CliService;
+use jraft_core::client::{Client, GroupClient};
 use jraft_core::members::{Configuration, Endpoint, GroupId};
 use jraft_core::status::{Role, StatusPort};
 use jraft_core::{PeerId, Runtime, StartError};
 use tempfile::TempDir;
 
-use crate::client::{CounterClient, Transport};
-use crate::counter::Stats;
+use crate::counter::{Counter, Stats};
 use crate::settings::Settings;
 use screen::NodeView;
 
@@ -34,7 +32,8 @@ pub use ports::reserve_ports;
 pub use process::Server;
 pub use program::{ClusterArgs, run};
 pub use text::{format_count, format_duration};
-pub use verify::{Verdict, verify};
+
+pub use crate::load::Verdict;
 
 /// A set of server processes, initially three.
 pub struct Cluster {
@@ -44,7 +43,6 @@ pub struct Cluster {
     /// earlier processes, before its last restart.
     last_stats: Vec<(Option<Stats>, u64)>,
     runtime: Runtime,
-    transport: Arc<dyn Transport>,
     cli: CliService,
     dir: PathBuf,
     /// Owns `dir` if it is temporary.
@@ -87,7 +85,6 @@ impl Cluster {
             servers: Vec::new(),
             last_stats: vec![(None, 0); peers.len()],
             runtime: runtime.clone(),
-            transport: Arc::new(runtime.user_client()),
             cli: CliService::new(runtime),
             dir,
             temp_dir,
@@ -226,18 +223,25 @@ impl Cluster {
     }
 
     /// Returns a client that retries each request for up to `timeout`.
-    pub fn client(&self, timeout: Duration) -> CounterClient {
-        CounterClient::new(Arc::clone(&self.transport), self.group.clone(), &self.conf(), timeout)
+    ///
+    /// # Panics
+    /// Never in practice: the group name and the addresses have been parsed before.
+    pub fn client(&self, timeout: Duration) -> GroupClient<Counter> {
+        Client::new(&self.runtime, &self.conf().to_string())
+            .and_then(|client| client.timeout(timeout).group(self.group.as_str()))
+            .expect("the group name and the addresses are valid")
     }
 
     /// Polls the statistics of each server. Stopped servers yield `None`; unresponsive ones yield
     /// the statistics that they last reported.
     pub async fn poll_stats(&mut self) -> Vec<Option<Stats>> {
-        let client = self.client(STATS_TIMEOUT);
+        let client = self.runtime.user_client();
         for (server, (last_stats, _)) in self.servers.iter().zip(&mut self.last_stats) {
             *last_stats = match server.is_running() {
                 true => {
-                    client.stats(server.peer().endpoint()).await.ok().or_else(|| last_stats.take())
+                    let to = server.peer().endpoint();
+                    let stats = Stats::fetch(&client, &self.group, to, STATS_TIMEOUT).await;
+                    stats.ok().or_else(|| last_stats.take())
                 }
                 false => None,
             };

@@ -2,19 +2,21 @@
 //! sends its next request.
 
 mod histogram;
+mod verdict;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jraft_core::RequestId;
+use jraft_core::ProposeError;
+use jraft_core::client::GroupClient;
 use tokio::task::JoinHandle;
 
-use crate::client::{CounterClient, new_request_id};
-use crate::counter::NotAcked;
+use crate::counter::{Add, Counter};
 use crate::real_time::{self, Instant};
 
 pub use histogram::Histogram;
+pub use verdict::Verdict;
 
 /// Results of all workers. Can be read while they run.
 #[derive(Debug)]
@@ -25,6 +27,7 @@ pub struct WorkloadStats {
     pub acked_sum: AtomicI64,
     /// Writes with an unknown outcome.
     pub unknown: AtomicU64,
+    unknown_sum: AtomicI64,
     /// Rejected writes and failed reads.
     pub failed: AtomicU64,
     /// Latency of acknowledged writes, including retries.
@@ -40,22 +43,13 @@ pub struct WorkloadStats {
     longest_gap_us: AtomicU64,
 }
 
-/// A write with an unknown outcome. A retry with the same ID determines the outcome, and does not
-/// apply the write twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnresolvedWrite {
-    /// The idempotency key.
-    pub id: RequestId,
-    /// Amount to add.
-    pub delta: i64,
-}
-
 impl Default for WorkloadStats {
     fn default() -> Self {
         Self {
             acked: AtomicU64::new(0),
             acked_sum: AtomicI64::new(0),
             unknown: AtomicU64::new(0),
+            unknown_sum: AtomicI64::new(0),
             failed: AtomicU64::new(0),
             latency: Histogram::default(),
             read_latency: Histogram::default(),
@@ -86,6 +80,13 @@ impl WorkloadStats {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }
 
+    /// Compares the writes with `growth`, the amount by which the counter has grown.
+    pub fn verdict(&self, growth: i64) -> Verdict {
+        let [acked, unknown] =
+            [&self.acked_sum, &self.unknown_sum].map(|sum| sum.load(Ordering::Relaxed));
+        Verdict { acked, unknown, growth }
+    }
+
     fn record_ack(&self, delta: i64, started: Instant) {
         self.latency.record(started.elapsed());
         self.last_acked_write_start_us
@@ -109,7 +110,7 @@ impl WorkloadStats {
 #[derive(Debug)]
 pub struct Workload {
     stop: Arc<AtomicBool>,
-    workers: Vec<JoinHandle<Vec<UnresolvedWrite>>>,
+    workers: Vec<JoinHandle<()>>,
 }
 
 /// Options of a [`Workload`].
@@ -134,83 +135,75 @@ impl WorkloadOptions {
 }
 
 impl Workload {
-    /// Starts one worker per client.
+    /// Starts `workers` workers. They share `client`, which sends their requests in batches.
     pub fn start(
-        clients: Vec<CounterClient>,
+        client: &GroupClient<Counter>,
+        workers: u16,
         options: WorkloadOptions,
         stats: &Arc<WorkloadStats>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let workers = (clients.into_iter())
-            .map(|client| {
-                real_time::spawn(run_worker(client, options, Arc::clone(stats), Arc::clone(&stop)))
-            })
-            .collect();
+        let worker = || run_worker(client.clone(), options, Arc::clone(stats), Arc::clone(&stop));
+        let workers = (0..workers).map(|_| real_time::spawn(worker())).collect();
         Self { stop, workers }
     }
 
-    /// Stops the workers, waits for their requests in flight, and returns the writes with an
-    /// unknown outcome.
+    /// Stops the workers, and waits for their requests in flight.
     ///
     /// # Panics
     /// Panics if a worker panicked.
-    pub async fn stop(self) -> Vec<UnresolvedWrite> {
+    pub async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
-        let mut unresolved = Vec::new();
         for worker in self.workers {
-            unresolved.extend(worker.await.expect("worker panicked"));
+            worker.await.expect("worker panicked");
         }
-        unresolved
     }
 }
 
 async fn run_worker(
-    mut client: CounterClient,
+    client: GroupClient<Counter>,
     options: WorkloadOptions,
     stats: Arc<WorkloadStats>,
     stop: Arc<AtomicBool>,
-) -> Vec<UnresolvedWrite> {
-    let mut unresolved = Vec::new();
+) {
     let mut last_value = i64::MIN;
     for iteration in 0i64.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         if options.is_read(iteration) {
-            last_value = read(&mut client, last_value, &stats).await;
+            last_value = read(&client, last_value, &stats).await;
             continue;
         }
         let delta = if options.vary_deltas { 1 + iteration % 7 } else { 1 };
-        let id = new_request_id();
         let started = real_time::now();
-        match client.add_once(id, delta).await {
-            Ok(value) => {
+        match client.propose(Add { delta }).await {
+            Ok(Some(value)) => {
                 stats.record_ack(delta, started);
                 if value < last_value.saturating_add(delta) {
                     stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
                 }
                 last_value = value;
             }
-            Err(NotAcked::Rejected(_)) => {
+            Ok(None) | Err(ProposeError::Rejected(_)) => {
                 stats.failed.fetch_add(1, Ordering::Relaxed);
                 real_time::sleep(REJECTION_BACKOFF).await;
             }
-            Err(NotAcked::Unknown(_)) => {
+            Err(_) => {
                 stats.unknown.fetch_add(1, Ordering::Relaxed);
-                unresolved.push(UnresolvedWrite { id, delta });
+                stats.unknown_sum.fetch_add(delta, Ordering::Relaxed);
             }
         }
         if !options.pause.is_zero() {
             real_time::sleep(options.pause).await;
         }
     }
-    unresolved
 }
 
 /// Reads the counter. Returns `last_value` if the read fails.
-async fn read(client: &mut CounterClient, last_value: i64, stats: &WorkloadStats) -> i64 {
+async fn read(client: &GroupClient<Counter>, last_value: i64, stats: &WorkloadStats) -> i64 {
     let started = real_time::now();
-    let Ok(value) = client.get().await else {
+    let Ok(value) = client.query(()).await else {
         stats.failed.fetch_add(1, Ordering::Relaxed);
         real_time::sleep(REJECTION_BACKOFF).await;
         return last_value;
@@ -222,5 +215,5 @@ async fn read(client: &mut CounterClient, last_value: i64, stats: &WorkloadStats
     value
 }
 
-/// Rejections are immediate, so a worker would spin without a backoff.
+/// Rejections can be immediate, so a worker would spin without a backoff.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);

@@ -130,14 +130,14 @@ async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(real_time::random);
     harness.report(&format!("seed {seed}"));
     harness.start().await?;
-    let initial_value = harness.client().get().await.map_err(io::Error::other)?;
+    let initial_value = harness.client().query(()).await.map_err(io::Error::other)?;
     let workload = harness.start_workload(
         args.concurrency,
         WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
     );
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
-    let unresolved_writes = workload.stop().await;
-    let verdict = harness.verify(initial_value, &unresolved_writes).await?;
+    workload.stop().await;
+    let verdict = harness.verify(initial_value).await?;
     harness.close_display();
 
     let workload_stats = &harness.workload_stats;

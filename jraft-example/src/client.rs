@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use jraft_core::PeerId;
-use jraft_core::members::{Configuration, GroupId};
+use jraft_core::client::{Client, GroupClient};
+use jraft_core::members::{Configuration, Endpoint, GroupId};
+use jraft_core::rpc::RpcError;
+use jraft_core::{PeerId, ProposeError, Runtime};
 use serde::Serialize;
 
-use super::{CounterClient, Transport};
 use crate::certificates::Certificates;
-use crate::counter::{NotAcked, Stats};
+use crate::counter::{Add, Counter, Stats};
 use crate::load::{Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 use crate::settings::{parse_member, parse_members};
@@ -111,37 +112,73 @@ Examples, for the three nodes of `counter-server --help`:
 /// Returns an error if writing the output or installing a signal handler fails.
 pub async fn run(
     args: ClientArgs,
-    transport: Arc<dyn Transport>,
-    out: &mut (dyn Write + Send),
-    err: &mut (dyn Write + Send),
+    runtime: &Runtime,
+    out: &mut dyn Write,
+    err: &mut dyn Write,
 ) -> io::Result<u8> {
+    let (group, has_discovery) = (&args.group, args.to.is_none());
     let peers = args.to.map_or(args.peers, |to| Configuration::new(vec![to], Vec::new()));
     let timeout = Duration::from_millis(args.timeout_ms);
     let hint = Hint {
         text: format!(
-            "run `jraft-admin {} {peers} why` to check whether the group has a leader",
-            args.group
+            "run `jraft-admin {group} {peers} why` to check whether the group has a leader"
         ),
         print_after: real_time::now() + timeout / 2,
     };
-    let new_client =
-        || CounterClient::new(Arc::clone(&transport), args.group.clone(), &peers, timeout);
-    match args.action {
+    let counter = Client::new(runtime, &peers.to_string())
+        .and_then(|client| client.timeout(timeout).discovery(has_discovery).group(group.as_str()));
+    let counter: GroupClient<Counter> = match counter {
+        Ok(counter) => counter,
+        Err(error) => return writeln!(err, "invalid peers: {error}").map(|()| USAGE),
+    };
+    let members: Vec<_> =
+        peers.peers().iter().chain(peers.learners()).map(PeerId::endpoint).collect();
+    let fetch_stats = async |to: &Endpoint| {
+        Stats::fetch(&runtime.user_client(), group, to, timeout.min(STATS_TIMEOUT)).await
+    };
+    let result = match args.action {
         Action::Get { local: true } => {
-            print_result(new_client().get_local().await, &hint, out, err)
+            fetch_stats(members[0]).await.map(|stats| stats.value).map_err(Failure::rejected)
         }
-        Action::Get { local: false } => print_result(new_client().get().await, &hint, out, err),
-        Action::Add { delta } => print_result(new_client().add(delta).await, &hint, out, err),
+        Action::Get { local: false } => counter.query(()).await.map_err(Failure::rejected),
+        Action::Add { delta } => add(&counter, delta).await,
         Action::Load(load) => {
-            let client = |index: u16| new_client().starting_at_member(index.into());
-            let clients = (0..load.concurrency).map(client).collect();
-            let report = run_load(clients, Duration::from_secs(load.seconds), load.reads).await;
+            let report = run_load(&counter, &load).await;
             writeln!(out, "{}", serde_json::to_string(&report)?)?;
-            Ok(report.exit_status())
+            return Ok(report.exit_status());
         }
         Action::Watch { every_ms } => {
-            watch(&new_client(), Duration::from_millis(every_ms), out).await
+            return watch(&members, fetch_stats, Duration::from_millis(every_ms), out).await;
         }
+    };
+    print_result(result, &hint, out, err)
+}
+
+/// The longest wait for the statistics of one member.
+const STATS_TIMEOUT: Duration = Duration::from_secs(2);
+
+async fn add(counter: &GroupClient<Counter>, delta: i64) -> Result<i64, Failure> {
+    let overflow = || Failure::rejected(format!("adding {delta} would overflow the counter"));
+    counter.propose(Add { delta }).await?.ok_or_else(overflow)
+}
+
+/// The exit status and message for a request that was not acknowledged.
+struct Failure(u8, String);
+
+impl Failure {
+    fn rejected(reason: impl std::fmt::Display) -> Self {
+        Self(REJECTED, format!("rejected, nothing was changed: {reason}"))
+    }
+}
+
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Self {
+        let reason = match error {
+            ProposeError::Rejected(reason) => return Self::rejected(reason),
+            ProposeError::Unknown { status } => status.to_string(),
+            other => other.to_string(),
+        };
+        Self(UNKNOWN, format!("outcome unknown, may have been applied: {reason}"))
     }
 }
 
@@ -153,25 +190,16 @@ struct Hint {
 }
 
 fn print_result(
-    response: Result<i64, NotAcked>,
+    result: Result<i64, Failure>,
     hint: &Hint,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
-    let status = match response {
-        Ok(value) => {
-            writeln!(out, "{value}")?;
-            return Ok(ACKED);
-        }
-        Err(NotAcked::Rejected(reason)) => {
-            writeln!(err, "rejected, nothing was changed: {reason}")?;
-            REJECTED
-        }
-        Err(NotAcked::Unknown(reason)) => {
-            writeln!(err, "outcome unknown, may have been applied: {reason}")?;
-            UNKNOWN
-        }
+    let Failure(status, message) = match result {
+        Ok(value) => return writeln!(out, "{value}").map(|()| ACKED),
+        Err(failure) => failure,
     };
+    writeln!(err, "{message}")?;
     if real_time::now() >= hint.print_after {
         writeln!(err, "{}", hint.text)?;
     }
@@ -211,15 +239,12 @@ impl LoadReport {
     }
 }
 
-async fn run_load(clients: Vec<CounterClient>, duration: Duration, read_percent: u8) -> LoadReport {
+async fn run_load(counter: &GroupClient<Counter>, args: &LoadArgs) -> LoadReport {
     let stats = Arc::new(WorkloadStats::default());
     let started = real_time::now();
-    let workload = Workload::start(
-        clients,
-        WorkloadOptions { read_percent, ..WorkloadOptions::default() },
-        &stats,
-    );
-    real_time::sleep(duration).await;
+    let options = WorkloadOptions { read_percent: args.reads, ..WorkloadOptions::default() };
+    let workload = Workload::start(counter, args.concurrency, options, &stats);
+    real_time::sleep(Duration::from_secs(args.seconds)).await;
     let acked_before_stop = stats.acked.load(Ordering::Relaxed);
     let reads_before_stop = stats.read_latency.count();
     let seconds = started.elapsed().as_secs_f64();
@@ -240,9 +265,10 @@ async fn run_load(clients: Vec<CounterClient>, duration: Duration, read_percent:
 /// Prints the state of all members periodically, until `out` is closed or a signal arrives. The
 /// exit status indicates whether any member responded to the last poll.
 async fn watch(
-    client: &CounterClient,
+    members: &[&Endpoint],
+    fetch_stats: impl AsyncFn(&Endpoint) -> Result<Stats, RpcError>,
     interval: Duration,
-    out: &mut (dyn Write + Send),
+    out: &mut dyn Write,
 ) -> io::Result<u8> {
     let mut signal = pin!(real_time::shutdown_signal()?);
     let started = real_time::now();
@@ -251,7 +277,7 @@ async fn watch(
         let (states, has_response) = tokio::select! {
             biased;
             _ = &mut signal => return Ok(status),
-            result = poll_members(client) => result,
+            result = poll_members(members, &fetch_stats) => result,
         };
         status = if has_response { ACKED } else { REJECTED };
         let seconds = started.elapsed().as_secs_f64();
@@ -266,11 +292,14 @@ async fn watch(
 }
 
 /// Returns the states of all members as one line, and whether any member responded.
-async fn poll_members(client: &CounterClient) -> (String, bool) {
+async fn poll_members(
+    members: &[&Endpoint],
+    fetch_stats: impl AsyncFn(&Endpoint) -> Result<Stats, RpcError>,
+) -> (String, bool) {
     let mut line = String::new();
     let mut has_response = false;
-    for member in client.members() {
-        let stats = client.stats(member).await;
+    for member in members {
+        let stats = fetch_stats(member).await;
         has_response |= stats.is_ok();
         let state = stats.map_or_else(|reason| format!("({reason})"), |stats| format_stats(&stats));
         line.push_str(&format!(" | {member} {state}"));
@@ -284,4 +313,19 @@ pub fn format_stats(stats: &Stats) -> String {
     format!(
         "{role} of term {term}, applied {applied}/{committed}, snapshot {snapshot}, counter {value}, {fsyncs} fsyncs"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::{RaftError, Status};
+
+    use super::*;
+
+    #[test]
+    fn unknown_outcome_is_not_reported_as_rejected() {
+        let status = Status::new(RaftError::ETIMEDOUT, "no response");
+        let Failure(exit_status, message) = ProposeError::Unknown { status }.into();
+        assert_eq!(exit_status, UNKNOWN);
+        assert!(message.starts_with("outcome unknown, may have been applied: no response"));
+    }
 }
