@@ -70,7 +70,9 @@ options! {
         /// Enables metrics collection (SOFAJRaft: false).
         enable_metrics: bool = false, Any, no_effect "metrics are always collected";
         /// How backpressure works when the proposal queue is full: `non_blocking` rejects the task,
-        /// and `blocking` waits for capacity (SOFAJRaft: NonBlocking).
+        /// and `blocking` waits for capacity. In a forwarding group, this applies to each member's
+        /// pending commands, and `blocking` makes the future wait, not the thread (SOFAJRaft:
+        /// NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
         /// Where the state machine runs: `thread` for a dedicated worker thread, or `inline` for
         /// the node's event loop (not in SOFAJRaft).

@@ -54,8 +54,9 @@ options! {
         /// The maximum number of AppendEntries requests in flight to one peer (requests; SOFAJRaft:
         /// 256).
         max_replicator_inflight_msgs: u32 = 256, 1..=JAVA_INT_MAX;
-        /// The capacity of each of the node's queues: proposals, reads and entries to apply
-        /// (events; SOFAJRaft: 16384).
+        /// The capacity of each of the node's queues: proposals, reads and entries to apply. In a
+        /// forwarding group, also the maximum number of commands that one member has accepted and
+        /// that have no result yet (events; SOFAJRaft: 16384).
         disruptor_buffer_size: u32 = 16384, 1..=JAVA_INT_MAX;
         /// Stores a checksum with each entry, and verifies it when the entry is read or received.
         /// If disabled, corrupt entries can be applied undetected (SOFAJRaft: false).
