@@ -44,21 +44,19 @@ fn kills_neither_lose_nor_duplicate_commands() {
     check_kill_loop("--random", &rounds);
 }
 
-/// The `failover` program repeatedly kills or suspends the leader, while clients on the other
-/// members write and read continuously. The clients may see a pause, but no error or unknown
-/// outcome.
+/// The `failover` program repeatedly kills or suspends the leader, while all members and a remote
+/// client write continuously. Each command must be applied once and in call order. The client and
+/// the other members may see a pause, but no error or unknown outcome.
 ///
 /// The duration of a failover is checked by the simulator scripts, not here.
 #[test]
 #[ignore = "runs for half a minute and kills processes"]
 fn leader_failure_causes_no_client_errors() {
-    for arguments in [&["--rounds", "5"][..], &["--rounds", "2", "--stop-ms", "2500"]] {
-        let output = run("failover", arguments);
-        let (out, err) =
-            (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{out}{err}");
-        print_uncaptured(out.lines().last().unwrap());
-    }
+    let output = run("failover", &["--kills", "5", "--stops", "2"]);
+    let (out, err) =
+        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{out}{err}");
+    print_uncaptured(out.lines().last().unwrap());
 }
 
 /// Runs `counter-client` and returns its output. `peers` lists the group's members.
