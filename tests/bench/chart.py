@@ -1,61 +1,200 @@
 #!/usr/bin/env python3
-"""Draws docs/images/benchmark.svg from docs/benchmarks.csv, which peers.sh produces."""
+"""Draws docs/images/benchmark.svg and fills in the generated tables of docs/benchmarks.md.
+
+The inputs are docs/benchmarks-app.csv from app.sh, docs/benchmarks.csv from peers.sh, and
+docs/benchmarks-failover.json from the failover program.
+"""
 
 import argparse
 import csv
+import json
+import re
 import statistics
 import sys
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-LABEL_WIDTH, PANEL_WIDTH, BAR_WIDTH, ROW_HEIGHT, TOP = 120, 230, 150, 28, 84
+LABEL_WIDTH, PANEL_WIDTH, BAR_WIDTH = 130, 230, 150
+WIDTH = LABEL_WIDTH + 3 * PANEL_WIDTH
+BAR_HEIGHT, ROW_GAP = 16, 10
+BLUE, GRAY = "#0969da", "#afb8c1"
+PLACES = {
+    "leader": "on the leader",
+    "follower": "on a follower",
+    "all": "on all members",
+    "client": "remote client",
+}
+
+
+def read_medians(name, case_column):
+    """Returns the conditions of a run, and {case: {library: {column: median}}}."""
+    conditions, *lines = (DOCS / name).read_text().splitlines()
+    cases = {}
+    for row in csv.DictReader(lines):
+        cases.setdefault(row.pop(case_column), {}).setdefault(row.pop("library"), []).append(row)
+    for libraries in cases.values():
+        for library, rows in libraries.items():
+            columns = {column: [float(row[column]) for row in rows] for column in rows[0]}
+            libraries[library] = {key: statistics.median(values) for key, values in columns.items()}
+            libraries[library]["failed"] = sum(columns.get("failed", []))
+    return conditions.lstrip("# "), cases
+
+
+def best_dragonboat(libraries):
+    """Returns the results of the faster configuration, or None if the case is not supported."""
+    results = [result for name, result in libraries.items() if name.startswith("dragonboat")]
+    return max(results, key=lambda result: result["ops_per_s"], default=None)
 
 
 def text(x, y, content, attributes=""):
-    return f'<text x="{x:.0f}" y="{y}" {attributes}>{content}</text>'
+    return f'<text x="{x:.0f}" y="{y:.0f}" {attributes}>{content}</text>'
 
 
-def panel(x, in_flight, medians):
-    """Returns one bar per library, scaled to the fastest."""
-    yield text(x, TOP - 10, f"{in_flight:,} in flight", 'font-weight="bold"')
-    for row, (library, ops) in enumerate(medians.items()):
-        y = TOP + row * ROW_HEIGHT
-        width = BAR_WIDTH * ops / max(medians.values())
-        color = "#0969da" if library == "jraft" else "#afb8c1"
-        yield f'<rect x="{x}" y="{y}" width="{width:.0f}" height="20" fill="{color}"/>'
-        yield text(x + width + 6, y + 15, f"{ops:,.0f}")
+def rect(x, y, width, color):
+    return f'<rect x="{x}" y="{y}" width="{width:.0f}" height="{BAR_HEIGHT - 1}" fill="{color}"/>'
 
 
-def chart(results):
-    conditions, *lines = results.splitlines()
-    runs = {}
-    for row in csv.DictReader(lines):
-        by_library = runs.setdefault(int(row["in_flight"]), {})
-        by_library.setdefault(row["library"], []).append(float(row["ops_per_s"]))
-    libraries = next(iter(runs.values()))
-    width = LABEL_WIDTH + PANEL_WIDTH * len(runs)
-    height = TOP + ROW_HEIGHT * len(libraries) + 8
-    subtitle = "One group, three processes, fsync, 16-byte commands, "
+def section(top, title, subtitle, labels, panels):
+    """Returns the elements and the bottom edge of a row of panels.
+
+    `panels` maps a heading to one list of (color, value) bars per label. Each panel is scaled to
+    its longest bar.
+    """
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" '
+        text(12, top + 24, title, 'font-size="16" font-weight="bold"'),
+        text(12, top + 44, subtitle, 'fill="#59636e"'),
+    ]
+    bars_height = BAR_HEIGHT * max(len(bars) for rows in panels.values() for bars in rows)
+    tops = [top + 82 + row * (bars_height + ROW_GAP) for row in range(len(labels) + 1)]
+    parts += [text(12, y + bars_height / 2 + 4, label) for y, label in zip(tops, labels)]
+    for column, (heading, rows) in enumerate(panels.items()):
+        x = LABEL_WIDTH + column * PANEL_WIDTH
+        parts.append(text(x, top + 72, heading, 'font-weight="bold"'))
+        longest = max(value for bars in rows for _, value in bars)
+        for y, bars in zip(tops, rows):
+            y += (bars_height - BAR_HEIGHT * len(bars)) // 2
+            for color, value in bars:
+                width = BAR_WIDTH * value / longest
+                parts += [rect(x, y, width, color), text(x + width + 6, y + 12, f"{value:,.0f}")]
+                y += BAR_HEIGHT
+    return parts, tops[-1]
+
+
+def app_section(conditions, cases):
+    def bars(place, callers):
+        libraries = cases.get(f"propose:{place}:{callers}", {})
+        results = [(BLUE, libraries.get("jraft")), (GRAY, best_dragonboat(libraries))]
+        return [(color, result["ops_per_s"]) for color, result in results if result]
+
+    headings = {1: "1 caller", 64: "64 callers", 1024: "1,024 callers"}
+    panels = {name: [bars(place, count) for place in PLACES] for count, name in headings.items()}
+    title = "Durable writes per second, by where the callers run"
+    subtitle = f"AppHandle::propose, one group, three processes, fsync, {conditions}"
+    parts, bottom = section(0, title, subtitle, PLACES.values(), panels)
+    for x, color, name in [(WIDTH - 190, BLUE, "jraft"), (WIDTH - 125, GRAY, "dragonboat")]:
+        parts += [rect(x, 12, 15, color), text(x + 20, 24, name)]
+    return parts, bottom
+
+
+def peers_section(top, conditions, cases):
+    panels = {
+        f"{int(in_flight):,} in flight": [
+            [(BLUE if name == "jraft" else GRAY, result["ops_per_s"])]
+            for name, result in libraries.items()
+        ]
+        for in_flight, libraries in cases.items()
+    }
+    title = "Durable writes per second on the leader, by library"
+    subtitle = f"Node::apply, one group, three processes, fsync, 16-byte commands, {conditions}"
+    return section(top, title, subtitle, next(iter(cases.values())), panels)
+
+
+def chart(app, peers):
+    upper, middle = app_section(*app)
+    lower, height = peers_section(middle + 8, *peers)
+    header = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" '
         'font-family="sans-serif" font-size="13" fill="#1f2328">',
         '<rect width="100%" height="100%" fill="white"/>',
-        text(12, 24, "Durable writes per second", 'font-size="16" font-weight="bold"'),
-        text(12, 44, subtitle + conditions.lstrip("# "), 'fill="#59636e"'),
     ]
-    parts += [text(12, TOP + row * ROW_HEIGHT + 15, name) for row, name in enumerate(libraries)]
-    for column, (in_flight, by_library) in enumerate(runs.items()):
-        medians = {library: statistics.median(ops) for library, ops in by_library.items()}
-        parts += panel(LABEL_WIDTH + column * PANEL_WIDTH, in_flight, medians)
-    return "\n".join(parts + ["</svg>\n"])
+    return "\n".join(header + upper + lower + ["</svg>\n"])
+
+
+def table(header, rows, text_columns=2):
+    header = header.split(", ")
+    lines = [header, ["---"] * text_columns + ["---:"] * (len(header) - text_columns), *rows]
+    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
+
+
+def failover_tables(report):
+    if not report["exact"]:
+        sys.exit("the failover run lost, duplicated or reordered a command")
+    pauses = [
+        [f"{verb} {report[fault]['count']} times"]
+        + [
+            f"{report[fault][callers + '_pause_ms'][quantile]:,.0f} ms"
+            for callers in ["member", "client"]
+            for quantile in ["p50", "max"]
+        ]
+        for fault, verb in [("kills", "killed"), ("stops", "suspended")]
+        if report[fault]["count"]
+    ]
+    columns = ["acknowledged", "applied", "rejected", "unknown"]
+    places = {"members": "on the other members", "client": "remote", "victim": "on that leader"}
+    outcomes = [
+        [place] + [f"{report[key][column]:,}" for column in columns]
+        for key, place in places.items()
+    ]
+    header = "leader, median pause on the other members, maximum, on the client, maximum"
+    return f"{table(header, pauses, 1)}\n{table(', '.join(['callers', *columns]), outcomes, 1)}"
+
+
+def app_tables(conditions, cases):
+    """Returns the Markdown of each generated block, by name."""
+
+    def cells(result, *quantiles):
+        latencies = [f"{result[quantile + '_us'] / 1000:.1f} ms" for quantile in quantiles]
+        return [f"{result['ops_per_s']:,.0f}", *latencies]
+
+    closed_loop, open_loop = [], []
+    for case, libraries in cases.items():
+        call, place, callers = case.split(":")
+        row = [f"`{call.replace('once', 'propose_once')}`", PLACES[place]]
+        jraft, other = libraries["jraft"], best_dragonboat(libraries)
+        if "@" in callers:
+            row.append(f"{int(callers.split('@')[1]):,}")
+            open_loop.append(row + cells(jraft, "p50", "p99", "p999"))
+            continue
+        row += [f"{int(callers):,}", *cells(jraft, "p50", "p99")]
+        if other:
+            row += [*cells(other, "p99"), f"{jraft['ops_per_s'] / other['ops_per_s']:.1f}x"]
+        closed_loop.append(row if other else row + [""] * 3)
+    failed = sum(libraries["jraft"]["failed"] for libraries in cases.values())
+    summary = f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}."
+    header = "call, where, callers, calls/s, p50, p99, dragonboat calls/s, p99, ratio"
+    return {
+        "closed loop": f"{table(header, closed_loop)}\n{summary}\n",
+        "open loop": table("call, where, scheduled/s, calls/s, p50, p99, p99.9", open_loop),
+    }
+
+
+def fill_in(markdown, blocks):
+    pattern = r"(<!-- chart\.py: (.*?) -->\n).*?(<!-- end -->)"
+    return re.sub(pattern, lambda m: f"{m[1]}\n{blocks[m[2]]}\n{m[3]}", markdown, flags=re.DOTALL)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--check", action="store_true", help="fail if the chart is out of date")
+    parser.add_argument("--check", action="store_true", help="fail if a file is out of date")
     check = parser.parse_args().check
-    svg, path = chart((DOCS / "benchmarks.csv").read_text()), DOCS / "images/benchmark.svg"
-    if not check:
-        path.write_text(svg)
-    elif path.read_text() != svg:
-        sys.exit(f"{path} is out of date; run tests/bench/chart.py")
+    app = read_medians("benchmarks-app.csv", "case")
+    peers = read_medians("benchmarks.csv", "in_flight")
+    svg, markdown = DOCS / "images/benchmark.svg", DOCS / "benchmarks.md"
+    failover = json.loads((DOCS / "benchmarks-failover.json").read_text())
+    blocks = {**app_tables(*app), "failover": failover_tables(failover)}
+    outputs = {svg: chart(app, peers), markdown: fill_in(markdown.read_text(), blocks)}
+    for path, content in outputs.items():
+        if not check:
+            path.write_text(content)
+        elif path.read_text() != content:
+            sys.exit(f"{path} is out of date; run tests/bench/chart.py")

@@ -1,10 +1,12 @@
 // One process of a dragonboat group with one shard, the default Pebble log, and a state machine
-// that counts entries.
+// that counts entries. With --worker it is driven by `jraft-bench app`; otherwise the leader
+// generates load, as in peers.sh.
 package main
 
 import (
 	"encoding/binary"
 	"errors"
+	"flag"
 	"io"
 	"slices"
 	"time"
@@ -12,11 +14,20 @@ import (
 	"jraft/peers/load"
 
 	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/client"
 	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/logger"
 	sm "github.com/lni/dragonboat/v4/statemachine"
 )
 
-const shard = 1
+const (
+	shard = 1
+	// Under load, dragonboat drops some requests that a follower forwards. Their callers are idle
+	// until the timeout, so a long timeout would lower its throughput.
+	timeout = 500 * time.Millisecond
+)
+
+var errUnknown = errors.New("proposal did not complete")
 
 type counter struct{ n uint64 }
 
@@ -31,11 +42,25 @@ func (c *counter) RecoverFromSnapshot(r io.Reader, _ []sm.SnapshotFile, _ <-chan
 }
 
 func main() {
+	isWorker := flag.Bool("worker", false, "serve the requests of `jraft-bench app` on stdin")
+	isTuned := flag.Bool("tuned", false, "use one log shard and one execution shard instead of 16")
 	args := load.Parse()
+	if args.Self == "" {
+		serve(nil, nil)
+		return
+	}
+	for _, name := range []string{"dragonboat", "raft", "rsm", "transport", "logdb", "config", "settings"} {
+		logger.GetLogger(name).SetLevel(logger.ERROR)
+	}
 	// Ticks of 100 ms give the same 1 s election timeout as the other libraries.
-	host := load.Must(dragonboat.NewNodeHost(config.NodeHostConfig{
+	hostConfig := config.NodeHostConfig{
 		WALDir: args.Dir, NodeHostDir: args.Dir, RaftAddress: args.Self, RTTMillisecond: 100,
-	}))
+	}
+	if *isTuned {
+		hostConfig.Expert = config.GetDefaultExpertConfig()
+		hostConfig.Expert.LogDB.Shards, hostConfig.Expert.Engine.ExecShards = 1, 1
+	}
+	host := load.Must(dragonboat.NewNodeHost(hostConfig))
 	members := map[uint64]dragonboat.Target{}
 	for i, peer := range args.Peers {
 		members[uint64(i+1)] = peer
@@ -49,16 +74,27 @@ func main() {
 		leader, _, isKnown, err := host.GetLeaderID(shard)
 		return err == nil && isKnown && leader == id
 	}
+	if *isWorker {
+		serve(host, isLeader)
+		return
+	}
 	load.Run(args, isLeader, func(data []byte) error {
-		request, err := host.Propose(session, data, 10*time.Second)
+		err := propose(host, session, data)
 		if err != nil {
 			time.Sleep(time.Millisecond)
-			return err
 		}
-		defer request.Release()
-		if result := <-request.ResultC(); !result.Completed() {
-			return errors.New("proposal did not complete")
-		}
-		return nil
+		return err
 	})
+}
+
+func propose(host *dragonboat.NodeHost, session *client.Session, data []byte) error {
+	state, err := host.Propose(session, data, timeout)
+	if err != nil {
+		return err
+	}
+	defer state.Release()
+	if result := <-state.ResultC(); !result.Completed() {
+		return errUnknown
+	}
+	return nil
 }

@@ -21,7 +21,8 @@ type Args struct {
 	InFlight, Payload int
 }
 
-// Parse reads the command line and creates the data directory.
+// Parse reads the command line and creates the data directory. Without --self and --data, the
+// process is not a member.
 func Parse() Args {
 	var args Args
 	flag.StringVar(&args.Self, "self", "", "address of this process")
@@ -34,6 +35,9 @@ func Parse() Args {
 	flag.Parse()
 	args.Peers = strings.Split(*peers, ",")
 	args.Warmup, args.Duration = time.Duration(*warmup)*time.Second, time.Duration(*seconds)*time.Second
+	if args.Self == "" && args.Dir == "" && *peers != "" {
+		return args
+	}
 	if !slices.Contains(args.Peers, args.Self) {
 		log.Fatalf("--self %q is not in --peers %q", args.Self, *peers)
 	}
