@@ -71,6 +71,9 @@ impl<A: App> AppHandle<A> {
     /// whether a command can still commit, and retries only if it cannot, so the command is applied
     /// at most once.
     ///
+    /// The reply comes from this member's own state machine. Once the command is committed here, it
+    /// waits for that state machine without a timeout.
+    ///
     /// A member holds at most `disruptor_buffer_size` pending commands (default 16,384), and at
     /// most 64 MiB of them. Further commands are rejected immediately with
     /// [`Busy`](crate::Rejection::Busy). If `apply_task_mode` is `Blocking`, their futures wait for

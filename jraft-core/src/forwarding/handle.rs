@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 #[cfg(feature = "app")]
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{ApplyTaskMode, RaftError, Status};
 
 use super::envelope::{self, RequestKey};
 #[cfg(feature = "sim")]
@@ -61,6 +61,9 @@ impl RawHandle {
     /// `rpc_default_timeout` expires. If the leader fails, this member determines from the log
     /// whether a command can still commit, and retries only if it cannot, so the command is applied
     /// at most once.
+    ///
+    /// The reply comes from this member's own state machine. Once the command is committed here, it
+    /// waits for that state machine without a timeout.
     ///
     /// A member holds at most `disruptor_buffer_size` pending commands (default 16,384), and at
     /// most 64 MiB of them. Further commands are rejected immediately with
@@ -144,7 +147,7 @@ impl RawHandle {
         }
         // Only the simulator needs the ID.
         let _ = id;
-        ReplyFuture::start(&self.member, command, version)
+        ReplyFuture::start(&self.member, command, version, self.node().options().apply_task_mode)
     }
 
     /// Submits the encoded command of a remote client.
@@ -154,7 +157,8 @@ impl RawHandle {
             Ok(version) => {
                 let mut bytes = envelope::header(Some(key));
                 bytes.extend_from_slice(command);
-                ReplyFuture::start(&self.member, bytes, version)
+                // A client that retries could otherwise add blocked commands without limit.
+                ReplyFuture::start(&self.member, bytes, version, ApplyTaskMode::NonBlocking)
             }
             Err(error) => {
                 let message = format!("{} cannot decode the command: {error}", self.node().id());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use jraft_spi::{LogIndex, RaftError, Status};
+use jraft_spi::{ApplyTaskMode, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::command_result::AppliedReply;
@@ -65,14 +65,19 @@ impl fmt::Debug for ReplyFuture {
 impl ReplyFuture {
     /// Queues a command, which must start with an [`envelope::header`](super::envelope::header).
     /// `app_version` is the application version that the command requires.
-    pub(super) fn start(member: &Member, envelope: Vec<u8>, app_version: u32) -> Self {
+    pub(super) fn start(
+        member: &Member,
+        envelope: Vec<u8>,
+        app_version: u32,
+        mode: ApplyTaskMode,
+    ) -> Self {
         let node = member.node.inner();
         if let Err(error) = node.check_size(&envelope) {
             return Self::rejected(error);
         }
         let (sender, result) = oneshot::channel();
         let command = Command::new(envelope, app_version, node.env.clock.now(), sender);
-        match member.forwarding.queue.push(command, &node.options) {
+        match member.forwarding.queue.push(command, mode, &node.options) {
             Pushed::Queued => Self { result, blocked_in: None },
             Pushed::Blocked(number) => {
                 Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }

@@ -90,11 +90,12 @@ impl State {
 }
 
 impl CommandQueue {
-    /// Queues a command behind all earlier ones. If the queue is full, `apply_task_mode` determines
-    /// whether the command is dropped or waits.
+    /// Queues a command behind all earlier ones. If the queue is full, `mode` determines whether
+    /// the command is dropped or waits.
     pub(in crate::forwarding) fn push(
         &self,
         mut command: Command,
+        mode: ApplyTaskMode,
         options: &NodeOptions,
     ) -> Pushed {
         self.update(|state| {
@@ -105,7 +106,7 @@ impl CommandQueue {
             } else if state.has_capacity(options) {
                 state.admit(command);
                 Pushed::Queued
-            } else if options.apply_task_mode == ApplyTaskMode::Blocking {
+            } else if mode == ApplyTaskMode::Blocking {
                 state.blocked.insert(command.number, command);
                 Pushed::Blocked(state.last_number)
             } else {

@@ -29,6 +29,10 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 use crate::worker::fsm::{FsmHost, replaced_by_snapshot_status, shutdown_status};
 
+/// How long commands are sent one by one after the leader's address has rejected a batch as an
+/// unknown request. The rejection may have come from another process, through a stale DNS record.
+const UNBATCHED_PERIOD: Duration = Duration::from_secs(10);
+
 /// Spawns the sender task of a started member. It runs until the node has shut down.
 pub(in crate::forwarding) fn spawn_sender(member: Member) {
     let env = member.node.inner().env.clone();
@@ -50,8 +54,8 @@ struct Sender {
     stream: Option<Stream>,
     /// The highest epoch that a stream or a fence has used.
     last_epoch: u64,
-    /// The last term whose leader did not support batches.
-    unbatched_term: Term,
+    /// The term whose leader does not seem to support batches, and when to try them again.
+    unbatched: Option<(Term, MonoTime)>,
     backoff: Backoff,
     /// No stream is opened and no fence is sent before this time.
     retry_at: MonoTime,
@@ -77,7 +81,7 @@ impl Sender {
             has_concurrent_callers: false,
             stream: None,
             last_epoch: 0,
-            unbatched_term: Term::ZERO,
+            unbatched: None,
             backoff: Backoff::default(),
             retry_at: MonoTime::ZERO,
             last_error: None,
@@ -152,11 +156,14 @@ impl Sender {
         if let Some(progress) = self.member.forwarding.tracker.take_progress() {
             self.on_progress(progress);
         }
+        let now = self.now();
+        if self.unbatched.take_if(|(_, until)| *until <= now).is_some() {
+            self.close_stream();
+        }
         if !self.is_stream_open() {
             self.status = self.member.node.status();
             self.fail_if_unavailable();
         }
-        let now = self.now();
         let next_deadline = self.expire(now);
         if !self.is_stream_open() && self.retry_at <= now {
             self.recover(now);
@@ -215,8 +222,9 @@ impl Sender {
             (BatchResponse::Outcome(BatchOutcome::Unknown(status)), _) => (status, false),
         };
         stream.needs_fence |= !is_rejected;
+        // This stream keeps its route, because a fence invalidates only requests of its own kind.
         if status.is(RaftError::ENOENT) && stream.route == Route::Batched {
-            (self.unbatched_term, stream.route) = (stream.term(), Route::Unbatched);
+            self.unbatched = Some((stream.term(), now + UNBATCHED_PERIOD));
         }
         // The batches behind a failed one fail only because of it.
         if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
@@ -342,7 +350,9 @@ impl Sender {
             let sender = self.member.node.id().clone();
             let route = match () {
                 () if *leader == sender => Route::Local,
-                () if term == self.unbatched_term => Route::Unbatched,
+                () if self.unbatched.is_some_and(|(old_term, _)| old_term == term) => {
+                    Route::Unbatched
+                }
                 () => Route::Batched,
             };
             self.last_epoch += 1;

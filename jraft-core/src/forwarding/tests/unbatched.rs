@@ -9,6 +9,7 @@ use super::faults::{Fault, Group, lossy};
 use crate::app::tests::in_virtual_time;
 use crate::forwarding::envelope::ForwardId;
 use crate::forwarding::leader::Fences;
+use crate::harness::sleep_ms;
 
 #[test]
 fn commands_apply_once_through_leader_without_batches() {
@@ -25,7 +26,27 @@ fn commands_apply_once_through_leader_without_batches() {
         let mut applied = group.applied().await;
         applied.sort_unstable();
         assert_eq!(applied, Vec::from_iter(0..200));
-        assert_eq!(group.request_count("jraft.Batch"), 1, "the sender must remember the version");
+        assert_eq!(group.request_count("jraft.Batch"), 1, "the sender must remember the rejection");
+    });
+}
+
+/// Another process can briefly receive the requests for the leader, for example through a stale DNS
+/// record.
+#[test]
+fn spurious_rejection_of_batches_does_not_mix_fences() {
+    in_virtual_time(async {
+        let group = Group::start(|_| {}).await;
+        let mut faults = [Fault::DeliverLate(500), Fault::NoProcessor].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        assert_eq!(group.follower().propose(1).await.unwrap(), 1);
+        sleep_ms(1000).await;
+        assert_eq!(group.applied().await, [1]);
+
+        group.follower().propose(2).await.unwrap();
+        let unbatched_requests = group.request_count("jraft.Call");
+        sleep_ms(10_000).await;
+        group.follower().propose(3).await.unwrap();
+        assert_eq!(group.request_count("jraft.Call"), unbatched_requests);
     });
 }
 
