@@ -216,7 +216,8 @@ pub struct ProposalReport {
     pub rejected: BTreeMap<String, u64>,
     /// The number of proposals with an unknown outcome.
     pub unknown: u64,
-    /// The current length of the proposal queue.
+    /// The current length of the proposal queue. In a forwarding group, this counts the member's
+    /// commands until they have a result.
     pub queued: u64,
     /// Time spent in the proposal queue.
     pub queue: HistogramSnapshot,

@@ -5,6 +5,9 @@ use jraft_spi::{Configuration, Endpoint, PeerId};
 
 use super::protocol::GroupInfo;
 
+/// Limits the addresses that members without a leader can add.
+const MAX_ADDRESSES: usize = 256;
+
 /// The known addresses of a group, and the one in use.
 pub(super) struct Route {
     /// The addresses that the client was created with.
@@ -43,8 +46,15 @@ impl Route {
     /// The route moves to the leader only after the leader itself has responded. Any member can
     /// forward commands, so a leader that this client cannot reach delays no call.
     pub(super) fn on_response(&mut self, from: &Endpoint, info: GroupInfo) {
-        // A member without a leader may have been removed long ago.
-        if !self.has_discovery || info.leader.is_empty() {
+        if !self.has_discovery {
+            return;
+        }
+        // A member without a leader may have been removed long ago, so its list only adds
+        // addresses.
+        if info.leader.is_empty() {
+            let members = parse::<Configuration>(&info.members).unwrap_or_default();
+            self.add_addresses(endpoints(&members));
+            self.info.members.clear();
             return;
         }
         if info.leader != self.info.leader {
@@ -54,9 +64,7 @@ impl Route {
             && let Some(members) = parse::<Configuration>(&info.members)
         {
             self.addresses = endpoints(&members);
-            let is_new = |seed: &&Endpoint| !self.addresses.contains(seed);
-            let seeds: Vec<_> = self.seeds.iter().filter(is_new).cloned().collect();
-            self.addresses.extend(seeds);
+            self.add_addresses(self.seeds.clone());
         }
         if self.leader.as_ref() == Some(from) {
             self.target = from.clone();
@@ -65,6 +73,14 @@ impl Route {
         if (&info.leader, &info.members) != (&self.info.leader, &self.info.members) {
             self.info.leader = Bytes::copy_from_slice(&info.leader);
             self.info.members = Bytes::copy_from_slice(&info.members);
+        }
+    }
+
+    fn add_addresses(&mut self, addresses: Vec<Endpoint>) {
+        for address in addresses {
+            if self.addresses.len() < MAX_ADDRESSES && !self.addresses.contains(&address) {
+                self.addresses.push(address);
+            }
         }
     }
 

@@ -403,7 +403,7 @@ impl Sender {
     }
 
     fn timeout_status(&self) -> Status {
-        let reason = self.failures.as_ref().map(|(_, status)| status.to_string());
+        let reason = self.failures.as_ref().map(|(_, status)| status.message().to_owned());
         let reason = reason.unwrap_or_else(|| "earlier calls are still in flight".to_owned());
         let message = format!("the call to group {} timed out: {reason}", self.group);
         Status::new(RaftError::ETIMEDOUT, message)

@@ -238,11 +238,14 @@ where
     fn group_info(&self) -> GroupInfo {
         let node = self.member.node();
         let status = node.status();
-        let Some(leader) = status.leader else { return GroupInfo::default() };
+        let members = status.conf.to_string().into();
+        let Some(leader) = status.leader else {
+            return GroupInfo { members, ..GroupInfo::default() };
+        };
         GroupInfo {
             session: node.inner().group_time().map(|_| self.member.new_request_id()),
             leader: leader.to_string().into(),
-            members: status.conf.to_string().into(),
+            members,
         }
     }
 }

@@ -20,7 +20,7 @@ use super::envelope::{Content, Envelope, RequestKey};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
-use super::sender::tracker::Applied;
+use super::pending::tracker::Applied;
 use super::sessions::SessionTable;
 use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;

@@ -15,9 +15,9 @@ use jraft_spi::message::SupportedVersions;
 
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
+use super::pending::queue::CommandQueue;
+use super::pending::tracker::Tracker;
 use super::request_id::RequestId;
-use super::sender::queue::CommandQueue;
-use super::sender::tracker::Tracker;
 use crate::cli::StateHash;
 use crate::fsm::{GroupTime, SaveSnapshot};
 use crate::node::Node;

@@ -14,7 +14,7 @@ use super::command_result::AppliedReply;
 #[cfg(feature = "sim")]
 use super::interceptor::ProposalCallback;
 use super::member::{ForwardingState, Member};
-use super::sender::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
+use super::pending::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
 use crate::closure::Rejection;
 use crate::node::ProposeError;
 use crate::worker::fsm::shutdown_status;
@@ -72,26 +72,29 @@ impl ReplyFuture {
         mode: ApplyTaskMode,
     ) -> Self {
         let node = member.node.inner();
+        let reject = |rejection: Rejection| {
+            node.record_failed_command(&rejection.clone().into());
+            Self::rejected(rejection)
+        };
         if let Err(error) = node.check_size(&envelope) {
-            return Self::rejected(error);
+            return reject(error);
         }
         let (sender, result) = oneshot::channel();
         let command = Command::new(envelope, app_version, node.env.clock.now(), sender);
-        match member.forwarding.queue.push(command, mode, &node.options) {
+        match member.forwarding.queue.push(command, mode, node) {
             Pushed::Queued => Self { result, blocked_in: None },
             Pushed::Blocked(number) => {
                 Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }
             }
-            Pushed::Closed => Self::rejected(Rejection::shutting_down()),
+            Pushed::Closed => reject(Rejection::shutting_down()),
             Pushed::Full => {
-                node.record_full_queue();
                 let message = format!(
                     "{} has too many pending commands (limits: {} commands, which is option \
                      `disruptor_buffer_size`, and {MAX_PENDING_BYTES} bytes)",
                     member.node.id(),
                     node.options.raft.disruptor_buffer_size
                 );
-                Self::rejected(Rejection::Busy(Status::new(RaftError::EBUSY, message)))
+                reject(Rejection::Busy(Status::new(RaftError::EBUSY, message)))
             }
         }
     }

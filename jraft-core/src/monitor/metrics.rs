@@ -133,7 +133,7 @@ pub(super) const METRICS: &[Metric] = &[
     ),
     metric(
         "proposals_queued",
-        "Number of proposals waiting to be appended to the log",
+        "Number of proposals that count towards the limit of the proposal queue",
         Gauge(|report| report.proposals.queued as f64),
     ),
     metric(

@@ -1,8 +1,10 @@
 //! The interface between a node and the forwarding layer, which proposes commands in batches.
 
 use jraft_spi::LogId;
+use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
 
+use super::api::proposal::ProposeError;
 use super::node_impl::NodeImpl;
 use crate::closure::Rejection;
 use crate::raft::state::event::Event;
@@ -32,18 +34,30 @@ impl NodeImpl {
         receiver
     }
 
-    /// Publishes the number of commands that wait to be sent to the leader.
-    pub(crate) fn record_unsent_commands(&self, count: usize) {
-        self.metrics.iteration.unsent_commands.store(count as u64, Ordering::Relaxed);
+    /// Publishes the number of this member's commands that have no result yet.
+    pub(crate) fn record_pending_commands(&self, count: usize) {
+        self.metrics.callers.pending_commands.store(count as u64, Ordering::Relaxed);
     }
 
-    /// Returns the number of proposals that this node has queued but not yet appended or forwarded.
+    /// Returns the length of the proposal queue. In a forwarding group, a command stays in its
+    /// queue until it has a result.
     pub(super) fn queued_proposals(&self) -> u64 {
-        self.proposals.len() as u64 + self.metrics.iteration.unsent_commands.load(Ordering::Relaxed)
+        self.proposals.len() as u64 + self.metrics.callers.pending_commands.load(Ordering::Relaxed)
     }
 
-    /// Counts a proposal that was rejected because its queue was full.
-    pub(crate) fn record_full_queue(&self) {
-        self.metrics.callers.busy_rejections.add(1);
+    /// Counts `count` commands of this member that it has applied. The first one was proposed at
+    /// `queued_at`.
+    pub(crate) fn record_applied_commands(&self, count: usize, queued_at: MonoTime) {
+        self.metrics
+            .fsm
+            .record_applied_proposals(count as u64, self.env.clock.now().since(queued_at));
+    }
+
+    /// Counts a command of this member that has failed without being applied here.
+    pub(crate) fn record_failed_command(&self, error: &ProposeError) {
+        match error {
+            ProposeError::Rejected(rejection) => self.metrics.record_rejected_command(rejection),
+            _ => self.metrics.fsm.record_unknown_outcome(),
+        }
     }
 }

@@ -263,13 +263,12 @@ impl NodeDriver {
             Effect::Fsm(notice) => self.send_to_fsm(FsmCommand::Notice(notice)),
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason } => {
-                self.node.metrics.iteration.record_rejections(&reason, 1);
+                self.node.metrics.iteration.record_rejection(&reason);
                 let rejection = self.node.rejection(reason.status());
                 self.complete(task.done, task.context, Outcome::Rejected(rejection));
             }
             Effect::BatchAppended(batch) => self.accept_batch(batch),
-            Effect::BatchRejected { responder, len, reason } => {
-                self.node.metrics.iteration.record_rejections(&reason, len);
+            Effect::BatchRejected { responder, reason } => {
                 responder.send(BatchOutcome::Rejected(reason.status()));
             }
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
@@ -321,7 +320,7 @@ impl NodeDriver {
             let metrics = &self.node.metrics.iteration;
             self.proposal_tracker.record_appended(
                 last.id.index,
-                tasks.len() as u64,
+                (tasks.len() as u64, tasks.len() as u64),
                 queued_and_appended_at,
                 metrics,
             );
@@ -331,7 +330,7 @@ impl NodeDriver {
 
     fn accept_batch(&mut self, batch: AppendedBatch) {
         let (times, metrics) = ((batch.queued_at, self.last_step_at), &self.node.metrics.iteration);
-        self.proposal_tracker.record_appended(batch.last.index, batch.len, times, metrics);
+        self.proposal_tracker.record_appended(batch.last.index, (batch.len, 0), times, metrics);
         self.pending_batches.push_back(batch);
     }
 

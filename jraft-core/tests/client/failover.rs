@@ -222,6 +222,18 @@ fn idle_client_survives_replacement_of_all_members() {
     }
 }
 
+#[test]
+fn new_client_finds_group_through_removed_member() {
+    in_virtual_time(async {
+        let group = Group::start_three().await;
+        let (leader, removed) = (group.leader(), group.follower());
+        group.members[&leader].node().remove_peer(removed.parse().unwrap()).await.unwrap();
+        sleep_ms(5000).await;
+        assert_eq!(group.members[&removed].node().leader(), None);
+        assert_eq!(add(&group.client(&removed), 1).await.unwrap(), 1);
+    });
+}
+
 /// A clock whose wall-clock time is converted by a function.
 struct WrongClock(Arc<dyn Clock>, fn(SystemTime) -> SystemTime);
 

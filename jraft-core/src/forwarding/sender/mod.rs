@@ -1,8 +1,6 @@
-//! The sender's side of forwarding. A command moves from the [`queue`] to the sender [`task`],
-//! which sends it to the leader in a [`request`], and then to the [`tracker`] until it is applied.
+//! The sender's side of forwarding: the [`task`] groups a member's commands into batches, numbers
+//! them in a [`stream`], and sends each one to the leader as a [`request`].
 
-pub(super) mod queue;
 mod request;
 mod stream;
 pub(super) mod task;
-pub(super) mod tracker;

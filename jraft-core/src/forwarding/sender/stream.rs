@@ -9,10 +9,10 @@ use futures_util::{FutureExt, StreamExt};
 use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::{LogIndex, PeerId, Term};
 
-use super::queue::Command;
 use super::request::{self, Route};
 use crate::forwarding::batch::{BatchCommand, BatchResponse, COMMAND_OVERHEAD, MAX_COMMANDS};
 use crate::forwarding::member::Member;
+use crate::forwarding::pending::queue::Command;
 use crate::raft::state::replication::batch::BatchHeader;
 
 /// The maximum number of batches in flight to another member. Commands that are queued meanwhile

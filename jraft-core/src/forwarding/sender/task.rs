@@ -15,19 +15,19 @@ use jraft_spi::env::{BoxFuture, MonoTime};
 use jraft_spi::{RaftError, Status, Term};
 use tokio::sync::oneshot;
 
-use super::queue::Command;
 use super::request::{REQUEST_TIMEOUT, Route};
 use super::stream::{Sent, Stream};
-use super::tracker::Progress;
 use crate::closure::Rejection;
 use crate::forwarding::backoff::Backoff;
 use crate::forwarding::batch::BatchResponse;
 use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
+use crate::forwarding::pending::queue::Command;
+use crate::forwarding::pending::tracker::Progress;
 use crate::node::{Batching, ProposeError};
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
-use crate::worker::fsm::{FsmHost, replaced_by_snapshot_status, shutdown_status};
+use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
 
 /// How long commands are sent one by one after the leader's address has rejected a batch as an
 /// unknown request. The rejection may have come from another process, through a stale DNS record.
@@ -173,7 +173,6 @@ impl Sender {
         {
             stream.send_batch(&self.member, &mut self.unsent);
         }
-        self.member.node.inner().record_unsent_commands(self.unsent.len());
         self.set_timer(next_deadline, now);
         if self.drain_guard.is_some() && (self.status.leader.is_none() || self.is_idle()) {
             self.drain_guard = None;
@@ -402,13 +401,11 @@ impl Sender {
         let node = self.member.node.inner();
         let with_error = |command| {
             let error = to_error(&command);
-            if !error.is_rejected() {
-                node.record_unknown_outcome();
-            }
+            node.record_failed_command(&error);
             (command, Err(error))
         };
         let results = commands.into_iter().map(with_error).collect();
-        self.member.forwarding.queue.complete(results, &node.options, || self.now());
+        self.member.forwarding.queue.complete(results, node);
     }
 
     fn close_stream(&mut self) {

@@ -106,9 +106,13 @@ fn full_queue_rejects_commands_until_results_arrive() {
             (0..7).for_each(|number| drop(member.propose(number)));
             let last = member.propose(7);
             assert!(is_busy(&member.propose(8).now_or_never().unwrap()));
+            assert_eq!(member.node().report().proposals.queued, 8);
             last.await.unwrap();
             member.propose(9).await.unwrap();
-            assert_eq!(member.node().report().proposals.rejected["busy"], 1);
+        }
+        for member in [group.leader(), group.follower()] {
+            let report = member.node().report().proposals;
+            assert_eq!((report.committed, report.rejected["busy"], report.queued), (9, 1, 0));
         }
         assert_eq!(group.applied().await, [0, 1, 2, 3, 4, 5, 6, 7, 9].repeat(2));
     });
@@ -179,6 +183,8 @@ fn timeout_distinguishes_unsent_commands_from_those_in_flight() {
         sleep_ms(100).await;
         assert!(group.follower().propose(3).await.unwrap_err().is_rejected());
         assert!(matches!(in_flight.await, Err(ProposeError::Unknown { .. })));
+        let report = group.follower().node().report().proposals;
+        assert_eq!((report.rejected.values().sum::<u64>(), report.unknown), (2, 1));
         group.inject(|_| Fault::None);
         group.follower().propose(4).await.unwrap();
         sleep_ms(10_000).await;

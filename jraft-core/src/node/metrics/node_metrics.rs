@@ -4,11 +4,13 @@
 //! the node's behaviour.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
+use crate::closure::Rejection;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;
@@ -36,8 +38,6 @@ pub(in crate::node) struct IterationMetrics {
     queue_latency: Histogram,
     commit_latency: Histogram,
     rejected: Mutex<BTreeMap<&'static str, u64>>,
-    /// The commands of a forwarding group that wait to be sent to the leader.
-    pub(in crate::node) unsent_commands: AtomicU64,
     elections_won: Counter,
     elections_lost: Counter,
     step_downs: Mutex<BTreeMap<&'static str, u64>>,
@@ -67,6 +67,8 @@ pub(in crate::node) struct FsmMetrics {
 pub(in crate::node) struct CallerMetrics {
     /// Proposals rejected because the proposal queue was full.
     pub(in crate::node) busy_rejections: Counter,
+    /// In a forwarding group, the commands of this member that have no result yet.
+    pub(in crate::node) pending_commands: AtomicU64,
     pub(in crate::node) leased_reads: Counter,
     /// Reads that succeeded through ReadIndex. This counter and the next are also written by the
     /// node driver, which completes reads.
@@ -95,22 +97,25 @@ pub(in crate::node) struct ProposalTracker {
 struct ProposedBatch {
     last: LogIndex,
     count: u64,
+    /// The number of commands to count as proposed on this node.
+    local_count: u64,
     queued_at: MonoTime,
     appended_at: MonoTime,
 }
 
 impl ProposalTracker {
     /// Records that `count` commands were appended at `appended_at`, up to index `last`. The first
-    /// of them was proposed at `queued_at`.
+    /// of them was proposed at `queued_at`. `local_count` is 0 in a forwarding group, whose members
+    /// count their own commands.
     pub(in crate::node) fn record_appended(
         &mut self,
         last: LogIndex,
-        count: u64,
+        (count, local_count): (u64, u64),
         (queued_at, appended_at): (MonoTime, MonoTime),
         metrics: &IterationMetrics,
     ) {
         metrics.queue_latency.record(appended_at.since(queued_at), count);
-        self.batches.push_back(ProposedBatch { last, count, queued_at, appended_at });
+        self.batches.push_back(ProposedBatch { last, count, local_count, queued_at, appended_at });
     }
 
     /// Records that all entries up to `last_index` are committed and have been queued for the state
@@ -123,8 +128,8 @@ impl ProposalTracker {
     ) {
         let mut committed = metrics.fsm.committed_batches.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= last_index) {
-            let ProposedBatch { last, count: local_count, queued_at, appended_at } = batch;
-            metrics.iteration.commit_latency.record(now.since(appended_at), local_count);
+            let ProposedBatch { last, count, local_count, queued_at, appended_at } = batch;
+            metrics.iteration.commit_latency.record(now.since(appended_at), count);
             committed.push_back(CommittedBatch {
                 last_index: last,
                 committed_at: now,
@@ -188,11 +193,15 @@ impl FsmMetrics {
         let mut committed = self.committed_batches.lock();
         while let Some(batch) = committed.pop_front_if(|batch| batch.last_index <= index) {
             if batch.local_count > 0 {
-                self.total_latency.record(now.since(batch.queued_at), batch.local_count);
-                self.applied_proposals.add(batch.local_count);
+                self.record_applied_proposals(batch.local_count, now.since(batch.queued_at));
             }
         }
         self.publish_next_batch_end(&committed);
+    }
+
+    pub(in crate::node) fn record_applied_proposals(&self, count: u64, latency: Duration) {
+        self.total_latency.record(latency, count);
+        self.applied_proposals.add(count);
     }
 
     /// Returns the durations of `on_apply` calls.
@@ -209,8 +218,8 @@ impl FsmMetrics {
 const ON_APPLY: &str = "on_apply";
 
 impl IterationMetrics {
-    pub(in crate::node) fn record_rejections(&self, reason: &Reason, count: u64) {
-        *self.rejected.lock().entry(rejection_label(reason)).or_default() += count;
+    pub(in crate::node) fn record_rejection(&self, reason: &Reason) {
+        *self.rejected.lock().entry(rejection_label(reason)).or_default() += 1;
     }
 
     /// Updates the election, step-down and snapshot counters from a log event.
@@ -282,6 +291,17 @@ impl NodeMetrics {
         report.warnings.extend(report.state_divergence.clone());
     }
 
+    /// Counts a command of a forwarding group that is rejected after all retries.
+    pub(in crate::node) fn record_rejected_command(&self, rejection: &Rejection) {
+        let label = match rejection {
+            Rejection::Busy(_) => return self.callers.busy_rejections.add(1),
+            Rejection::NotLeader { .. } | Rejection::NotMember { .. } => "not_leader",
+            Rejection::ShuttingDown(_) => "shutting_down",
+            _ => "other",
+        };
+        *self.iteration.rejected.lock().entry(label).or_default() += 1;
+    }
+
     fn add_proposals(&self, report: &mut ProposalReport) {
         let Self { iteration, fsm, callers, .. } = self;
         report.committed = fsm.applied_proposals.get();
@@ -313,8 +333,8 @@ mod tests {
     fn times_each_stage_once_per_batch() {
         let metrics = NodeMetrics::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
-        tracker.record_appended(LogIndex(10), 10, (at_ms(1), at_ms(2)), &metrics.iteration);
-        tracker.record_appended(LogIndex(12), 2, (at_ms(3), at_ms(5)), &metrics.iteration);
+        tracker.record_appended(LogIndex(10), (10, 10), (at_ms(1), at_ms(2)), &metrics.iteration);
+        tracker.record_appended(LogIndex(12), (2, 2), (at_ms(3), at_ms(5)), &metrics.iteration);
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
         metrics.fsm.record_call_start_or_end(Some(ON_APPLY), None, at_ms(14));
         metrics.fsm.record_call_start_or_end(None, Some((ON_APPLY, at_ms(14))), at_ms(16));

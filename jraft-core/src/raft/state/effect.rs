@@ -107,8 +107,8 @@ pub(crate) enum Effect {
     Rejected { task: Task, reason: Reason },
     /// Registers a batch that was appended to the log. It gets its response when it commits.
     BatchAppended(AppendedBatch),
-    /// Rejects a batch of `len` entries.
-    BatchRejected { responder: BatchResponder, len: u64, reason: Reason },
+    /// Rejects a batch that was not appended.
+    BatchRejected { responder: BatchResponder, reason: Reason },
     /// Reports that this node has stepped down. The pending tasks that are not known to be
     /// committed become *orphans*: whether they commit now depends on the next leader.
     OrphanPendingTasks { reason: Reason },

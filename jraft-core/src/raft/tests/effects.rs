@@ -40,7 +40,7 @@ impl Group {
             Effect::Fsm(notice) => member.notices.push(notice),
             Effect::Accepted(tasks) => member.pending_tasks.extend(tasks),
             Effect::BatchAppended(_) => {}
-            Effect::BatchRejected { responder, reason, .. } => {
+            Effect::BatchRejected { responder, reason } => {
                 responder.send(BatchOutcome::Rejected(reason.status()));
             }
             Effect::Rejected { task, reason } => {

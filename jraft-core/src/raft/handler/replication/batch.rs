@@ -21,7 +21,7 @@ impl NodeState {
         let CommandBatch { header, payloads, queued_at, responder } = batch;
         let len = payloads.len() as u64;
         if let Err(reason) = self.admit_batch(&header, step) {
-            return step.push(Effect::BatchRejected { responder, len, reason });
+            return step.push(Effect::BatchRejected { responder, reason });
         }
         let limit =
             self.leadership.as_ref().expect("a leader must have leader state").batch_limit();

@@ -41,15 +41,15 @@ struct State {
 
 /// What the applied log shows about the commands that it does not contain.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Progress {
+pub(in crate::forwarding) struct Progress {
     /// The term of the last applied entry. Commands of earlier terms can no longer commit.
-    pub(super) term: Term,
+    pub(in crate::forwarding) term: Term,
     /// The epoch of this member's last applied fence. Commands of earlier epochs can no longer
     /// commit.
-    pub(super) fence_epoch: u64,
-    pub(super) snapshots_loaded: u64,
+    pub(in crate::forwarding) fence_epoch: u64,
+    pub(in crate::forwarding) snapshots_loaded: u64,
     /// Why the state machine has stopped applying entries, if it has.
-    pub(super) error: Option<Status>,
+    pub(in crate::forwarding) error: Option<Status>,
 }
 
 /// What the FSM worker has found in a batch of applied entries.
@@ -90,7 +90,10 @@ impl Tracker {
                 }
             }
         });
-        queue.complete(results, &node.options, || node.env.clock.now());
+        if let Some((first, _)) = results.first() {
+            node.record_applied_commands(results.len(), first.queued_at);
+        }
+        queue.complete(results, node);
     }
 
     /// Records that entries of `term` and this member's fence for `fence_epoch` are applied. The
@@ -132,7 +135,7 @@ impl Tracker {
 /// The methods for the sender task.
 impl Tracker {
     /// Adds commands that are about to be sent. Their numbers must exceed those in flight.
-    pub(super) fn add(&self, commands: impl Iterator<Item = Command>) {
+    pub(in crate::forwarding) fn add(&self, commands: impl Iterator<Item = Command>) {
         let in_flight = &mut self.state.lock().commands;
         for mut command in commands {
             // An unordered command would not be found when it is applied, and would be resent.
@@ -143,13 +146,13 @@ impl Tracker {
     }
 
     /// Returns the progress if it has changed since the last call.
-    pub(super) fn take_progress(&self) -> Option<Progress> {
+    pub(in crate::forwarding) fn take_progress(&self) -> Option<Progress> {
         let mut state = self.state.lock();
         std::mem::take(&mut state.has_progressed).then(|| state.progress.clone())
     }
 
     /// Removes the commands with these numbers.
-    pub(super) fn take(&self, numbers: impl RangeBounds<u64>) -> Vec<Command> {
+    pub(in crate::forwarding) fn take(&self, numbers: impl RangeBounds<u64>) -> Vec<Command> {
         let commands = &mut self.state.lock().commands;
         let is_selected = |command: &Command| numbers.contains(&command.number);
         let start = commands.iter().position(is_selected).unwrap_or(commands.len());
@@ -158,18 +161,22 @@ impl Tracker {
     }
 
     /// Returns the number and the queue time of the first command whose number exceeds `number`.
-    pub(super) fn first_after(&self, number: u64) -> Option<(u64, MonoTime)> {
+    pub(in crate::forwarding) fn first_after(&self, number: u64) -> Option<(u64, MonoTime)> {
         let commands = &self.state.lock().commands;
         let position = commands.partition_point(|command| command.number <= number);
         commands.get(position).map(|command| (command.number, command.queued_at))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::forwarding) fn is_empty(&self) -> bool {
         self.state.lock().commands.is_empty()
     }
 
     /// Waits for new progress or, if `until_empty` is set, until no command is in flight.
-    pub(super) fn poll_changed(&self, context: &Context<'_>, until_empty: bool) -> Poll<()> {
+    pub(in crate::forwarding) fn poll_changed(
+        &self,
+        context: &Context<'_>,
+        until_empty: bool,
+    ) -> Poll<()> {
         let mut state = self.state.lock();
         state.should_wake_when_empty = until_empty;
         if state.is_sender_ready() {

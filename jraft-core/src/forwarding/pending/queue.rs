@@ -11,7 +11,7 @@ use jraft_spi::{ApplyTaskMode, NodeOptions};
 use tokio::sync::oneshot;
 
 use crate::forwarding::command_result::AppliedReply;
-use crate::node::ProposeError;
+use crate::node::{NodeImpl, ProposeError};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
@@ -23,14 +23,14 @@ pub(in crate::forwarding) type ProposeResult = Result<AppliedReply, ProposeError
 /// A command whose caller has no result yet.
 pub(in crate::forwarding) struct Command {
     /// The position in the order of calls, from 1. Assigned by the queue.
-    pub(super) number: u64,
+    pub(in crate::forwarding) number: u64,
     /// The command, in an envelope without a timestamp or forward ID.
-    pub(super) envelope: Vec<u8>,
-    pub(super) app_version: u32,
-    pub(super) queued_at: MonoTime,
-    pub(super) was_sent: bool,
+    pub(in crate::forwarding) envelope: Vec<u8>,
+    pub(in crate::forwarding) app_version: u32,
+    pub(in crate::forwarding) queued_at: MonoTime,
+    pub(in crate::forwarding) was_sent: bool,
     /// Whether this member loaded a snapshot that may include the command.
-    pub(super) may_be_applied: bool,
+    pub(in crate::forwarding) may_be_applied: bool,
     result: oneshot::Sender<ProposeResult>,
 }
 
@@ -96,15 +96,16 @@ impl CommandQueue {
         &self,
         mut command: Command,
         mode: ApplyTaskMode,
-        options: &NodeOptions,
+        node: &NodeImpl,
     ) -> Pushed {
         self.update(|state| {
             state.last_number += 1;
             command.number = state.last_number;
             if state.is_closed {
                 Pushed::Closed
-            } else if state.has_capacity(options) {
+            } else if state.has_capacity(&node.options) {
                 state.admit(command);
+                node.record_pending_commands(state.pending_commands);
                 Pushed::Queued
             } else if mode == ApplyTaskMode::Blocking {
                 state.blocked.insert(command.number, command);
@@ -122,22 +123,22 @@ impl CommandQueue {
     }
 
     /// Frees the capacity of the commands, and then delivers their results, so that a caller that
-    /// proposes again finds room. The timeout of a blocked command starts at `now`.
-    pub(super) fn complete(
+    /// proposes again finds room. The timeout of a blocked command starts once it has room.
+    pub(in crate::forwarding) fn complete(
         &self,
         results: Vec<(Command, ProposeResult)>,
-        options: &NodeOptions,
-        now: impl Fn() -> MonoTime,
+        node: &NodeImpl,
     ) {
         let bytes: usize = results.iter().map(|(command, _)| command.envelope.len()).sum();
         self.update(|state| {
             state.pending_commands -= results.len();
             state.pending_bytes -= bytes;
-            while state.has_capacity(options)
+            while state.has_capacity(&node.options)
                 && let Some((_, command)) = state.blocked.pop_first()
             {
-                state.admit(Command { queued_at: now(), ..command });
+                state.admit(Command { queued_at: node.env.clock.now(), ..command });
             }
+            node.record_pending_commands(state.pending_commands);
         });
         for (command, result) in results {
             // The caller may have dropped its future.
@@ -146,7 +147,7 @@ impl CommandQueue {
     }
 
     /// Rejects further commands. The blocked ones become ready, so that they get a result.
-    pub(super) fn close(&self) {
+    pub(in crate::forwarding) fn close(&self) {
         self.update(|state| {
             state.is_closed = true;
             while let Some((_, command)) = state.blocked.pop_first() {
@@ -156,18 +157,18 @@ impl CommandQueue {
     }
 
     /// Swaps the ready commands into `out`, which must be empty.
-    pub(super) fn take(&self, out: &mut Vec<Command>) {
+    pub(in crate::forwarding) fn take(&self, out: &mut Vec<Command>) {
         if self.ready_len() > 0 {
             self.update(|state| std::mem::swap(&mut state.ready, out));
         }
     }
 
-    pub(super) fn ready_len(&self) -> usize {
+    pub(in crate::forwarding) fn ready_len(&self) -> usize {
         self.ready_len.load(Ordering::Acquire)
     }
 
     /// Waits until a command is ready.
-    pub(super) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+    pub(in crate::forwarding) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
         let mut state = self.state.lock();
         if !state.ready.is_empty() {
             return Poll::Ready(());
