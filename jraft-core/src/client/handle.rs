@@ -14,8 +14,9 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::api::Api;
+use super::call::{Kind, PendingCall};
 use super::route::{Route, endpoints};
-use super::sender::{Kind, PendingCall, Sender};
+use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::closure::Rejection;
 use crate::forwarding::{AppliedReply, CommandResult, RequestId};

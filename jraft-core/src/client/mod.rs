@@ -47,6 +47,7 @@
 //! [guide](crate::guide::clients) covers errors, limits and access control.
 
 mod api;
+mod call;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 mod handle;

@@ -1,13 +1,13 @@
 //! The RPC between a client and a member. One request carries a batch of calls.
 //!
 //! ```text
-//! request:  01, then for each call:
+//! request:  01, cluster ID u64 (zero if unknown), then for each call:
 //!           00, query string
 //!           01, request ID (16 bytes), command string
 //!           02, session ID (16 bytes), sequence u64, first pending u64, command string
 //!           03                                          asks for a new request ID
-//! response: 01, session ID (16 bytes, zero if none), leader string, members string,
-//!           then for each call: result string
+//! response: 01, cluster ID u64, size limit u32, session ID (16 bytes, zero if none),
+//!           leader string, members string, then for each call: result string
 //! ```
 //!
 //! [`wire`](crate::forwarding::wire) describes the fields. Queries and commands are MessagePack. A
@@ -22,6 +22,9 @@ use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// The maximum number of calls in a request.
 pub(super) const MAX_CALLS: usize = 1024;
+/// Upper bounds on the bytes that a request adds to a call, and on the size of a failed result.
+pub(super) const CALL_OVERHEAD: usize = 40;
+pub(super) const MAX_ERROR_BYTES: usize = 1024;
 const VERSION: u8 = 1;
 
 // The first byte of a call.
@@ -43,9 +46,13 @@ pub(super) enum Call<'a> {
     NewRequestId,
 }
 
-pub(super) fn encode_request<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<u8> {
+pub(super) fn encode_request<'a>(
+    cluster_id: u64,
+    calls: impl Iterator<Item = Call<'a>>,
+) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64 * (calls.size_hint().0 + 1));
     bytes.put_u8(VERSION);
+    bytes.put_u64(cluster_id);
     for call in calls {
         match call {
             Call::Query(_) => bytes.put_u8(QUERY),
@@ -68,8 +75,10 @@ pub(super) fn encode_request<'a>(calls: impl Iterator<Item = Call<'a>>) -> Vec<u
     bytes
 }
 
-pub(super) fn decode_request(mut bytes: &[u8]) -> Result<Vec<Call<'_>>, MalformedMessage> {
+/// Returns the cluster ID and the calls of a request.
+pub(super) fn decode_request(mut bytes: &[u8]) -> Result<(u64, Vec<Call<'_>>), MalformedMessage> {
     get_version(&mut bytes, VERSION)?;
+    let cluster_id = bytes.try_get_u64()?;
     let mut calls = Vec::new();
     while !bytes.is_empty() {
         if calls.len() == MAX_CALLS {
@@ -93,12 +102,16 @@ pub(super) fn decode_request(mut bytes: &[u8]) -> Result<Vec<Call<'_>>, Malforme
             kind => return Err(MalformedMessage::Kind(kind)),
         });
     }
-    Ok(calls)
+    Ok((cluster_id, calls))
 }
 
 /// What a member knows about its group. Every response starts with it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupInfo {
+    /// The current cluster ID, or 0 if there is none.
+    pub(super) cluster_id: u64,
+    /// The maximum size of the calls in one request.
+    pub(super) max_bytes: u32,
     /// An unused ID for the client's next session. `None` unless the member knows the leader and
     /// the group time.
     pub(super) session: Option<RequestId>,
@@ -111,6 +124,8 @@ pub(super) struct GroupInfo {
 pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128 + 24 * results.len());
     bytes.put_u8(VERSION);
+    bytes.put_u64(info.cluster_id);
+    bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
     put_bytes(&mut bytes, &info.leader);
     put_bytes(&mut bytes, &info.members);
@@ -131,6 +146,8 @@ pub(super) fn decode_response(
     let mut bytes = &body[..];
     get_version(&mut bytes, VERSION)?;
     let info = GroupInfo {
+        cluster_id: bytes.try_get_u64()?,
+        max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
         leader: body.slice_ref(get_bytes(&mut bytes)?),
         members: body.slice_ref(get_bytes(&mut bytes)?),
@@ -162,24 +179,25 @@ mod tests {
             Call::NewRequestId,
         ];
         let (id, numbers) = (id().to_bytes(), [5_u64, 4].map(u64::to_be_bytes).concat());
-        let parts = [&b"\x01\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
-        let bytes = [&parts.concat()[..], b"\0\0\0\x01b\x03"].concat();
-        assert_eq!(encode_request(calls.into_iter()), bytes);
-        assert_eq!(decode_request(&bytes).unwrap(), calls);
+        let parts = [&b"\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
+        let bytes = [&b"\x01\0\0\0\0\0\0\0\x09"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
+        assert_eq!(encode_request(9, calls.into_iter()), bytes);
+        assert_eq!(decode_request(&bytes).unwrap(), (9, calls.to_vec()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
         assert_eq!(valid_prefixes.count(), calls.len());
     }
 
     #[test]
     fn rejects_too_many_calls() {
-        let request = |count| encode_request(std::iter::repeat_n(Call::NewRequestId, count));
+        let request = |count| encode_request(0, std::iter::repeat_n(Call::NewRequestId, count));
         assert!(decode_request(&request(MAX_CALLS)).is_ok());
         assert!(decode_request(&request(MAX_CALLS + 1)).is_err());
     }
 
     #[test]
     fn responses_round_trip() {
-        let info = GroupInfo { session: Some(id()), leader: "a:1".into(), members: "a:1".into() };
+        let (session, leader, members) = (Some(id()), "a:1".into(), "a:1,b:1".into());
+        let info = GroupInfo { cluster_id: 9, max_bytes: 512, session, leader, members };
         let results = vec![
             CommandResult::Committed(LogIndex(3), "reply".into()),
             CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),

@@ -11,11 +11,13 @@ use futures_util::{FutureExt, StreamExt};
 use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
-use super::protocol::{self, Call, GroupInfo, MAX_CALLS};
+use super::call::{Kind, PendingCall, error_of, retry_reason};
+
+use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES};
 use super::route::Route;
-use crate::forwarding::{Backoff, CommandResult, RequestId, RequestKey, SessionCall};
+use crate::forwarding::{Backoff, CommandResult, RequestId};
 
 /// The maximum number of requests in flight. Calls that are made meanwhile form the next batch.
 const MAX_REQUESTS_IN_FLIGHT: usize = 4;
@@ -30,64 +32,15 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// The minimum interval between attempts to contact a leader that is not the current target.
 const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// What a caller asks for.
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Query,
-    NewRequestId,
-    CommandWithId(RequestId),
-    /// A command that has not been sent yet. It then becomes a `SessionCommand`.
-    NewCommand,
-    SessionCommand {
-        session: RequestId,
-        sequence: u64,
-    },
-}
-
-/// A call whose caller has no result yet.
-pub(super) struct PendingCall {
-    pub(super) kind: Kind,
-    pub(super) body: Vec<u8>,
-    pub(super) deadline: MonoTime,
-    /// Why an earlier attempt may have applied the command, if one may have.
-    pub(super) uncertainty: Option<Status>,
-    pub(super) result: oneshot::Sender<CommandResult>,
-}
-
-impl PendingCall {
-    const fn sequence(&self) -> Option<u64> {
-        if let Kind::SessionCommand { sequence, .. } = self.kind { Some(sequence) } else { None }
-    }
-
-    fn to_call(&self, first_pending: u64) -> Call<'_> {
-        match self.kind {
-            Kind::Query => Call::Query(&self.body),
-            Kind::NewRequestId => Call::NewRequestId,
-            Kind::CommandWithId(id) => Call::Command(RequestKey::Id(id), &self.body),
-            Kind::SessionCommand { session, sequence } => {
-                let call = SessionCall { session, sequence, first_pending };
-                Call::Command(RequestKey::Call(call), &self.body)
-            }
-            Kind::NewCommand => unreachable!("a command must have a session before it is sent"),
-        }
-    }
-
-    /// Delivers the final result. A rejection does not rule out an earlier attempt.
-    fn complete(self, result: CommandResult) {
-        let result = match (result, self.uncertainty) {
-            (CommandResult::Rejected(_), Some(status)) => CommandResult::Unknown(status),
-            (result, _) => result,
-        };
-        // The caller may have dropped its future.
-        drop(self.result.send(result));
-    }
-}
+/// How long the client stays away from a leader that has not responded to calls. Such a leader may
+/// still respond to probes.
+const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
 
 /// A request in flight. A request without calls is a *probe*.
 struct Attempt {
     to: Endpoint,
     sent_at: MonoTime,
+    cluster_id: u64,
     calls: Vec<PendingCall>,
     first_sequence: Option<u64>,
 }
@@ -102,11 +55,20 @@ pub(super) struct Sender {
     route: Route,
     /// Calls that are not in flight, ordered by deadline.
     waiting: VecDeque<PendingCall>,
+    /// Calls in the last tenth of their timeout, ordered by deadline. They are not sent, because a
+    /// command would probably end with an unknown outcome instead of a definite rejection.
+    expiring: VecDeque<PendingCall>,
     attempts: BTreeMap<u64, Attempt>,
     last_attempt_number: u64,
     responses: FuturesUnordered<BoxFuture<'static, (u64, Result<UserMessage, RpcError>)>>,
     /// The ID for new commands, and when it was requested.
     session: Option<(RequestId, MonoTime)>,
+    /// The ID of the cluster that this client calls, or 0 until a member has named it.
+    cluster_id: u64,
+    /// The maximum size of the calls in a request, once a member has named it.
+    max_bytes: Option<usize>,
+    /// The last member that did not respond to calls, and when it may be probed again.
+    unresponsive: Option<(Endpoint, MonoTime)>,
     /// Sequence numbers continue across sessions.
     next_sequence: u64,
     /// The number of consecutive failures, and the reason for the most informative one.
@@ -137,10 +99,14 @@ impl Sender {
             timeout,
             route,
             waiting: VecDeque::new(),
+            expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
             last_attempt_number: 0,
             responses: FuturesUnordered::new(),
             session: None,
+            cluster_id: 0,
+            max_bytes: None,
+            unresponsive: None,
             next_sequence: 0,
             failures: None,
             backoff: Backoff::default(),
@@ -187,11 +153,8 @@ impl Sender {
 
     fn step(&mut self) {
         let now = self.env.clock.now();
-        while let Some(call) = self.waiting.pop_front_if(|call| call.deadline <= now) {
-            call.complete(CommandResult::Rejected(self.timeout_status()));
-        }
         self.session.take_if(|(_, requested_at)| now.since(*requested_at) > SESSION_LIFETIME);
-        let mut wake_at = self.waiting.front().map(|call| call.deadline);
+        let mut wake_at = self.expire(now);
         let mut wake_by = |time| wake_at = wake_at.into_iter().chain([time]).min();
         if self.retry_at > now {
             wake_by(self.retry_at);
@@ -210,6 +173,31 @@ impl Sender {
         }
     }
 
+    /// Fails the calls that have timed out, and returns the next deadline.
+    ///
+    /// Calls time out one by one. If a request ended at the deadline of its oldest call, a backlog
+    /// would leave every request too little time, and would never clear.
+    fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
+        let send_deadline = |call: &PendingCall| call.deadline - self.timeout / 10;
+        while let Some(call) = self.waiting.pop_front_if(|call| send_deadline(call) <= now) {
+            let position = self.expiring.partition_point(|other| other.deadline <= call.deadline);
+            self.expiring.insert(position, call);
+        }
+        while let Some(call) = self.expiring.pop_front_if(|call| call.deadline <= now) {
+            call.complete(CommandResult::Rejected(self.timeout_status()));
+        }
+        let next_deadline = |attempt: &mut Attempt| {
+            let expired = attempt.calls.iter().take_while(|call| call.deadline <= now).count();
+            let pending =
+                attempt.calls[..expired].iter_mut().filter(|call| !call.result.is_closed());
+            pending.for_each(|call| call.time_out_in_flight(&attempt.to));
+            attempt.calls.get(expired).map(|call| call.deadline)
+        };
+        let in_flight = self.attempts.values_mut().filter_map(next_deadline);
+        let expiring = self.expiring.front().map(|call| call.deadline);
+        in_flight.chain(expiring).chain(self.waiting.front().map(send_deadline)).min()
+    }
+
     /// Returns when and where to send the next probe: for a session ID, to move to the leader, or
     /// to follow membership changes while idle.
     fn next_probe(&self) -> Option<(MonoTime, Endpoint)> {
@@ -226,7 +214,10 @@ impl Sender {
             && !is_probing(leader)
         {
             let at = self.last_probe_at.map_or(MonoTime::ZERO, |at| at + LEADER_PROBE_INTERVAL);
-            return Some((at, leader.clone()));
+            let avoided = self.unresponsive.as_ref().filter(|(member, _)| member == leader);
+            if avoided.is_none_or(|(_, until)| *until <= last_request_at) {
+                return Some((at, leader.clone()));
+            }
         }
         // After a failure, try the other addresses at once.
         let has_untried_address =
@@ -237,14 +228,21 @@ impl Sender {
 
     /// Sends the next batch of waiting calls. Returns `false` if no call can be sent.
     fn send_batch(&mut self, now: MonoTime) -> bool {
+        let Some(max_bytes) = self.max_bytes else { return false };
+        // The response must also fit into a frame if every call fails.
+        let max_calls = (max_bytes / MAX_ERROR_BYTES).clamp(1, MAX_CALLS);
         let (first_pending, mut calls, mut bytes) = (self.first_pending(), Vec::new(), 0);
-        while let Some(call) = self.waiting.front_mut().filter(|_| calls.len() < MAX_CALLS) {
+        while let Some(call) = self.waiting.front_mut().filter(|_| calls.len() < max_calls) {
             if call.result.is_closed() {
                 self.waiting.pop_front();
                 continue;
             }
-            bytes += call.body.len();
-            if bytes > MAX_REQUEST_BYTES && !calls.is_empty() {
+            if call.body.len() > max_bytes {
+                self.waiting.pop_front().into_iter().for_each(|call| call.reject_size(max_bytes));
+                continue;
+            }
+            bytes += CALL_OVERHEAD + call.body.len();
+            if bytes > MAX_REQUEST_BYTES.min(max_bytes) && !calls.is_empty() {
                 break;
             }
             if matches!(call.kind, Kind::NewCommand) {
@@ -272,7 +270,9 @@ impl Sender {
     fn send(&mut self, to: Endpoint, calls: Vec<PendingCall>, now: MonoTime) {
         let first_sequence = calls.iter().filter_map(PendingCall::sequence).min();
         let first_pending = self.first_pending().min(first_sequence.unwrap_or(u64::MAX));
-        let body = protocol::encode_request(calls.iter().map(|call| call.to_call(first_pending)));
+        let (cluster_id, encoded) =
+            (self.cluster_id, calls.iter().map(|call| call.to_call(first_pending)));
+        let body = protocol::encode_request(cluster_id, encoded);
         let request = UserMessage::new(protocol::request_name(&self.group), body);
         let response = self.transport.invoke(&to, request, self.attempt_timeout(&calls, now));
         self.last_attempt_number += 1;
@@ -283,7 +283,8 @@ impl Sender {
         } else {
             self.last_probe_at = Some(now);
         }
-        self.attempts.insert(number, Attempt { to, sent_at: now, calls, first_sequence });
+        self.attempts
+            .insert(number, Attempt { to, sent_at: now, cluster_id, calls, first_sequence });
     }
 
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
@@ -292,12 +293,14 @@ impl Sender {
         let minimum = self.timeout / 20 * 3;
         let Some(oldest) = calls.first().or_else(|| self.waiting.front()) else { return minimum };
         let remaining = oldest.deadline.since(now);
-        let timeout = minimum.max(self.timeout.saturating_sub(remaining));
-        if calls.is_empty() { timeout } else { timeout.min(remaining) }
+        minimum.max(self.timeout.saturating_sub(remaining))
     }
 
     fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
-        let Attempt { to, sent_at, calls, .. } = attempt;
+        let Attempt { to, sent_at, cluster_id, calls, .. } = attempt;
+        if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
+            self.unresponsive = Some((to.clone(), self.env.clock.now() + AVOID_LEADER_FOR));
+        }
         let decoded = response.map_err(|error| self.classify(&to, error)).and_then(|response| {
             protocol::decode_response(&response.body, calls.len()).map_err(|error| {
                 let message = format!("malformed response from {to}: {error}");
@@ -305,6 +308,8 @@ impl Sender {
             })
         });
         let (mut failure, results) = match decoded {
+            // The member has not been checked against the current cluster ID.
+            Ok((_, results)) if cluster_id != self.cluster_id => (None, results),
             Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
@@ -315,7 +320,7 @@ impl Sender {
             let reason = self.on_result(call, result);
             failure = reason.filter(|it| !(has_progress && it.is(RaftError::EBUSY))).or(failure);
         }
-        if retries > 0 {
+        if retries > 0 || failure.is_some() {
             self.waiting.make_contiguous().sort_by_key(|call| call.deadline);
         }
         match failure {
@@ -330,6 +335,10 @@ impl Sender {
     /// Returns an error if the member cannot serve commands.
     fn on_group_info(&mut self, from: &Endpoint, info: GroupInfo, at: MonoTime) -> Option<Status> {
         let session = info.session;
+        self.max_bytes = Some(info.max_bytes as usize);
+        if session.is_some() && info.cluster_id != 0 {
+            self.cluster_id = info.cluster_id;
+        }
         self.route.on_response(from, info);
         let Some(session) = session else {
             let message = format!("{from} knows no leader of group {}", self.group);
@@ -350,12 +359,18 @@ impl Sender {
                 && let Kind::SessionCommand { session, .. } = call.kind
             {
                 self.session.take_if(|(current, _)| *current == session);
+                // If no attempt has applied the command, it can move to a new session.
+                if let (CommandResult::Rejected(status), None) = (&result, &call.uncertainty)
+                    && status.is(RaftError::ESTALE)
+                {
+                    self.waiting.push_front(PendingCall { kind: Kind::NewCommand, ..call });
+                    return Some(status.clone());
+                }
             }
             call.complete(result);
             return None;
         };
-        let is_command = !matches!(call.kind, Kind::Query | Kind::NewRequestId);
-        if is_command && matches!(result, CommandResult::Unknown(_)) {
+        if call.is_command() && matches!(result, CommandResult::Unknown(_)) {
             call.uncertainty = Some(status.clone());
         }
         self.waiting.push_back(call);
@@ -393,7 +408,7 @@ impl Sender {
                     CommandResult::Rejected(Status::new(RaftError::ENOENT, message))
                 }
                 // With these errors, the member has not started any call of the request.
-                RaftError::EBUSY | RaftError::EACCES | RaftError::EINVAL => {
+                RaftError::EBUSY | RaftError::EACCES | RaftError::EINVAL | RaftError::EPERM => {
                     CommandResult::Rejected(remote.clone())
                 }
                 _ => CommandResult::Unknown(remote.clone()),
@@ -407,18 +422,5 @@ impl Sender {
         let reason = reason.unwrap_or_else(|| "earlier calls are still in flight".to_owned());
         let message = format!("the call to group {} timed out: {reason}", self.group);
         Status::new(RaftError::ETIMEDOUT, message)
-    }
-}
-
-/// Returns the error in `result` if another attempt may succeed.
-fn retry_reason(result: &CommandResult) -> Option<&Status> {
-    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
-    error_of(result).filter(|status| !is_final.contains(&status.error()))
-}
-
-const fn error_of(result: &CommandResult) -> Option<&Status> {
-    match result {
-        CommandResult::Rejected(status) | CommandResult::Unknown(status) => Some(status),
-        _ => None,
     }
 }

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
@@ -15,9 +16,12 @@ use super::protocol::{self, Call, GroupInfo};
 use crate::app::codec::{decode, encode_reply};
 use crate::app::{App, AppHandle};
 use crate::closure::Rejection;
-use crate::forwarding::{CommandResult, RawHandle, ReplyFuture};
+use crate::forwarding::{CommandResult, RawHandle, ReplyFuture, RequestId};
 use crate::node::ProposeError;
 use crate::service::{RaftGroupService, StartError};
+
+/// How long a request waits for this member to learn the leader.
+const MAX_LEADER_WAIT: Duration = Duration::from_millis(100);
 
 impl<A: App> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
@@ -127,8 +131,12 @@ where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
     async fn respond(&self, request: UserRequest) -> Result<UserMessage, Status> {
-        let calls = protocol::decode_request(&request.body)
+        let (cluster_id, calls) = protocol::decode_request(&request.body)
             .map_err(|error| self.decode_error("request", &error))?;
+        if !calls.is_empty() {
+            self.wait_for_leader().await?;
+        }
+        self.check_cluster_id(cluster_id)?;
         let start = |call| {
             let start = AssertUnwindSafe(|| self.start(call, request.identity.as_deref()));
             let started = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
@@ -186,6 +194,39 @@ where
         Status::new(RaftError::EINVAL, message)
     }
 
+    /// Waits out a short election. A longer wait would outlast the client's attempt, and turn a
+    /// rejection that names the reason into an unknown outcome.
+    async fn wait_for_leader(&self) -> Result<(), Status> {
+        let node = self.member.node();
+        if node.leader().is_none() && node.wait_for_leader(MAX_LEADER_WAIT).await.is_err() {
+            let rejection = node.inner().rejection(Status::new(RaftError::EPERM, "no leader"));
+            return Err(rejection_status(&rejection));
+        }
+        Ok(())
+    }
+
+    /// Rejects a client of another group with the same name. A client follows one recovery at a
+    /// time, which gives the group a new cluster ID.
+    fn check_cluster_id(&self, expected: u64) -> Result<(), Status> {
+        let node = self.member.node();
+        let own = node.status().cluster_id;
+        if expected == 0 || own.latest() == 0 || [own.current, own.parent].contains(&expected) {
+            return Ok(());
+        }
+        let message = format!(
+            "{} belongs to another cluster named {} than the one that this client has called; to \
+             call it, open the group again",
+            node.id(),
+            node.group()
+        );
+        Err(Status::new(RaftError::EPERM, message))
+    }
+
+    /// Returns a new request ID if this member knows the group time.
+    fn new_request_id(&self) -> Option<RequestId> {
+        self.member.node().inner().group_time().map(|_| self.member.new_request_id())
+    }
+
     /// Decodes and authorizes a call, and submits it if it is a command.
     fn start(
         &self,
@@ -207,7 +248,7 @@ where
             Call::NewRequestId => {
                 let message =
                     || format!("{} does not know the group time", self.member.node().id());
-                let id = self.group_info().session;
+                let id = self.new_request_id();
                 let id = id.ok_or_else(|| Status::new(RaftError::EBUSY, message()))?;
                 let reply = Bytes::copy_from_slice(&id.to_bytes());
                 Ok(Started::Done(CommandResult::Committed(LogIndex::ZERO, reply)))
@@ -238,14 +279,12 @@ where
     fn group_info(&self) -> GroupInfo {
         let node = self.member.node();
         let status = node.status();
-        let members = status.conf.to_string().into();
-        let Some(leader) = status.leader else {
-            return GroupInfo { members, ..GroupInfo::default() };
-        };
         GroupInfo {
-            session: node.inner().group_time().map(|_| self.member.new_request_id()),
-            leader: leader.to_string().into(),
-            members,
+            cluster_id: status.cluster_id.current,
+            max_bytes: node.options().rpc.max_frame_bytes / 2,
+            session: status.leader.as_ref().and_then(|_| self.new_request_id()),
+            leader: status.leader.map(|leader| leader.to_string().into()).unwrap_or_default(),
+            members: status.conf.to_string().into(),
         }
     }
 }
@@ -299,16 +338,17 @@ fn no_space() -> Status {
     Status::new(RaftError::EBUSY, "the results of the batch do not fit into one response")
 }
 
+/// Returns the status of a rejection with its most specific message.
+fn rejection_status(rejection: &Rejection) -> Status {
+    match rejection {
+        Rejection::NotLeader { message, status, .. } => Status::new(status.error(), &**message),
+        other => other.status().clone(),
+    }
+}
+
 fn to_result(error: ProposeError) -> CommandResult {
     match error {
-        ProposeError::Rejected(rejection) => {
-            // The message of a rejection can be more specific than that of its status.
-            let message = match &rejection {
-                Rejection::NotLeader { message, .. } => message,
-                other => other.status().message(),
-            };
-            CommandResult::Rejected(Status::new(rejection.status().error(), message))
-        }
+        ProposeError::Rejected(rejection) => CommandResult::Rejected(rejection_status(&rejection)),
         ProposeError::Unknown { status } => CommandResult::Unknown(status),
         ProposeError::ReplyEvicted { at } => CommandResult::ReplyEvicted(at),
         ProposeError::RequestIdReused { at } => CommandResult::IdReused(at),

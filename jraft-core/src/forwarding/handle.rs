@@ -176,6 +176,16 @@ impl RawHandle {
     }
 }
 
+#[cfg(any(test, feature = "sim"))]
+impl RawHandle {
+    /// Lets this member fall back to unbatched requests, whichever version the log records.
+    #[doc(hidden)]
+    pub fn emulate_old_leaders(&self) {
+        let flag = &self.member.forwarding.emulates_old_leaders;
+        flag.store(true, crate::sync::atomic::Ordering::Relaxed);
+    }
+}
+
 /// Hooks for the simulator.
 #[cfg(feature = "sim")]
 impl RawHandle {

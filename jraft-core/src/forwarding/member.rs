@@ -13,6 +13,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::SupportedVersions;
 
+use super::batch::BATCHES_VERSION;
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::pending::queue::CommandQueue;
@@ -53,6 +54,8 @@ pub(crate) struct ForwardingState {
     /// Whether startup replay has ended: this member has either applied the log that it had at
     /// startup, or stopped with an error.
     has_startup_replay_ended: AtomicBool,
+    /// Set by tests that emulate a leader without batches.
+    pub(super) emulates_old_leaders: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
@@ -73,6 +76,7 @@ impl ForwardingState {
             recorded_app_version: AtomicU32::new(1),
             recorded_protocol_version: AtomicU32::new(1),
             has_startup_replay_ended: AtomicBool::new(false),
+            emulates_old_leaders: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
@@ -102,6 +106,12 @@ impl ForwardingState {
     pub(super) fn recorded_versions(&self) -> SupportedVersions {
         let protocol_version = self.recorded_protocol_version.load(Ordering::Relaxed);
         SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
+    }
+
+    /// Returns whether the leader may run a version without batches.
+    pub(super) fn may_have_old_leader(&self) -> bool {
+        self.recorded_versions().protocol_version < BATCHES_VERSION
+            || self.emulates_old_leaders.load(Ordering::Relaxed)
     }
 
     pub(super) fn raise_recorded_protocol_version(&self, version: u32) {

@@ -10,7 +10,6 @@ use jraft_spi::{PeerId, RaftError, Status, Term};
 
 use super::envelope::{self, Envelope, RequestKey};
 use super::member::Member;
-use super::request_id::RequestId;
 use super::sessions::SESSIONS_VERSION;
 use crate::fsm::GroupTime;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
@@ -30,27 +29,24 @@ const MAX_SESSION_CLOCK_SKEW: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Requirements {
     versions: SupportedVersions,
-    /// The ID of the request or session, and how far it may be ahead of the group time.
-    id: Option<(RequestId, Duration)>,
+    key: Option<RequestKey>,
 }
 
 impl Requirements {
     pub(super) const fn for_command(envelope: &Envelope, app_version: u32) -> Self {
-        let (protocol_version, id) = match envelope.key {
-            None => (1, None),
-            Some(RequestKey::Id(id)) => (envelope::PROTOCOL_VERSION, Some((id, MAX_ID_CLOCK_SKEW))),
-            Some(RequestKey::Call(call)) => {
-                (SESSIONS_VERSION, Some((call.session, MAX_SESSION_CLOCK_SKEW)))
-            }
+        let protocol_version = match envelope.key {
+            None => 1,
+            Some(RequestKey::Id(_)) => envelope::PROTOCOL_VERSION,
+            Some(RequestKey::Call(_)) => SESSIONS_VERSION,
         };
-        Self { versions: SupportedVersions { protocol_version, app_version }, id }
+        Self { versions: SupportedVersions { protocol_version, app_version }, key: envelope.key }
     }
 
     /// Returns the requirements of a control entry: one that the library itself proposes, such as a
     /// state hash check.
     pub(super) const fn for_control_entry() -> Self {
         let protocol_version = envelope::PROTOCOL_VERSION;
-        Self { versions: SupportedVersions { protocol_version, app_version: 1 }, id: None }
+        Self { versions: SupportedVersions { protocol_version, app_version: 1 }, key: None }
     }
 }
 
@@ -87,15 +83,20 @@ impl<'a> Admission<'a> {
     /// # Errors
     /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
     ///   or the request ID's timestamp is too far in the future.
+    /// - `ESTALE`: the session is from before a recovery that set the group time back.
     /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
     /// - `EBUSY`: the leader does not know the group time yet. The command would be applied with a
     ///   stale time, so an application-level lease that it grants would expire early.
     pub(super) fn check(&mut self, requirements: Requirements) -> Result<(), Refusal> {
-        let Requirements { versions, id } = requirements;
-        if let (Some((id, max_skew)), Some(now)) = (id, self.time)
-            && id.created_at() - now > max_skew
-        {
-            return Err(Refusal::Final(Status::new(RaftError::EINVAL, id.describe_lead(now))));
+        let Requirements { versions, key } = requirements;
+        if let (Some(key), Some(now)) = (key, self.time) {
+            let (id, max_skew, error) = match key {
+                RequestKey::Id(id) => (id, MAX_ID_CLOCK_SKEW, RaftError::EINVAL),
+                RequestKey::Call(call) => (call.session, MAX_SESSION_CLOCK_SKEW, RaftError::ESTALE),
+            };
+            if id.created_at() - now > max_skew {
+                return Err(Refusal::Final(Status::new(error, id.describe_lead(now))));
+            }
         }
         if self.admitted != Some(versions) {
             self.check_versions(versions)?;

@@ -7,11 +7,9 @@ use std::time::Duration;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
 use jraft_core::option::RpcOptions;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
-use jraft_core::storage::SharedLogEngine;
 use jraft_core::{App, AppHandle, ProposeError, RaftGroupBuilder, RaftGroupService};
 use jraft_core::{Runtime, Status};
 use jraft_rpc::BoltRpcFactory;
@@ -73,8 +71,9 @@ pub(super) async fn total(client: &GroupClient<Counter>) -> i64 {
 
 /// The members, whose storage outlives their restarts, and the client's transport.
 pub(super) struct Group {
-    pipes: PipeNet,
-    storage: BTreeMap<String, (SharedLogEngine, MemoryMetaStorage, MemorySnapshotStorage)>,
+    pub(super) pipes: PipeNet,
+    /// Holds the data directories. Unlike memory storage, they give a group a cluster ID.
+    pub(super) dirs: tempfile::TempDir,
     pub(super) members: BTreeMap<String, RaftGroupService<AppHandle<Counter>>>,
     pub(super) transport: Arc<Transport>,
 }
@@ -87,7 +86,7 @@ impl Group {
         let faults = Mutex::new(Box::new(|_: &Sent| Fault::None) as ChooseFault);
         let transport = Arc::new(Transport { inner, faults, sent: Mutex::default() });
         let mut group =
-            Self { pipes, storage: BTreeMap::new(), members: BTreeMap::new(), transport };
+            Self { pipes, dirs: tempfile::tempdir().unwrap(), members: BTreeMap::new(), transport };
         for address in conf.split_terminator(',') {
             group.start_member(address, conf).await;
         }
@@ -99,22 +98,16 @@ impl Group {
         Self::start("a:1,b:1,c:1").await
     }
 
-    pub(super) fn builder(&mut self, address: &str, conf: &str) -> RaftGroupBuilder {
-        let (log, meta, snapshots) = self.storage.entry(address.to_owned()).or_insert_with(|| {
-            let log = SharedLogEngine::new(MemoryLogEngine::default());
-            (log, MemoryMetaStorage::new(), MemorySnapshotStorage::default())
-        });
+    pub(super) fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let runtime = runtime();
         RaftGroupService::builder("g", address)
             .initial_conf(conf)
             .runtime(&runtime)
-            .in_memory(&Network::new())
             .rpc(Arc::new(bolt(&runtime, &self.pipes)))
-            .log_engine(log)
-            .meta_storage(meta.clone())
-            .snapshot_storage(snapshots.clone())
+            .data_dir(self.dirs.path().join(address))
             .configure(|options| {
                 options.rpc.max_frame_bytes = MAX_FRAME_BYTES as u32;
+                (options.raft.wal_segment_bytes, options.raft.sync) = (1 << 16, false);
                 (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) =
                     (0, 0);
             })
@@ -244,7 +237,7 @@ impl RaftClientService for Transport {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let sent = Sent { to: to.to_string(), is_probe: request.body.len() == 1 };
+        let sent = Sent { to: to.to_string(), is_probe: request.body.len() == 9 };
         let fault = (self.faults.lock().unwrap())(&sent);
         let mut history = self.sent.lock().unwrap();
         history.push(sent);

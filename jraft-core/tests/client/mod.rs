@@ -1,7 +1,8 @@
 //! The remote client against real members, in virtual time. `tests/suites/access.rs` covers TLS.
-#![cfg(all(feature = "app", feature = "bolt"))]
+#![cfg(all(feature = "app", feature = "bolt", feature = "wal"))]
 #![allow(clippy::disallowed_methods, reason = "the tests use tokio's virtual clock")]
 
 mod failover;
 mod fixture;
 mod requests;
+mod second_faults;

@@ -40,7 +40,7 @@ fn concurrent_calls_are_batched() {
 #[test]
 fn error_names_group_that_is_not_served() {
     in_virtual_time(async {
-        let mut group = Group::start("a:1").await;
+        let group = Group::start("a:1").await;
         let _not_serving = group.builder("b:1", "b:1").start_app(Counter::default()).await.unwrap();
         for (address, name) in [("a:1", "other"), ("b:1", "g")] {
             let client = group.connect(&format!("{address},down:1")).group(name).unwrap();
@@ -64,8 +64,8 @@ fn malformed_request_is_rejected_as_a_whole() {
     in_virtual_time(async {
         let group = Group::start("a:1").await;
         let id = u128::from(group.members["a:1"].handle().new_request_id()).to_be_bytes();
-        // The encoding version, and the command `Add(5)` with a request ID.
-        let valid = [&b"\x01\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
+        // The encoding version, no cluster ID, and the command `Add(5)` with a request ID.
+        let valid = [&b"\x01\0\0\0\0\0\0\0\0\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
         let send = |body: Vec<u8>| {
             let request = UserMessage::new("jraft.Client/g", body);
             group.transport.invoke(&"a:1".parse().unwrap(), request, Duration::from_secs(1))
@@ -197,7 +197,7 @@ impl ForwardingStateMachine for Sum {}
 #[test]
 fn forwarding_state_machine_serves_clients() {
     in_virtual_time(async {
-        let (mut group, mut services) = (Group::start("").await, Vec::new());
+        let (group, mut services) = (Group::start("").await, Vec::new());
         for address in ["a:1", "b:1", "c:1"] {
             let (sum, builder) = (Arc::default(), group.builder(address, "a:1,b:1,c:1"));
             let service = builder.start_forwarding(Sum(Arc::clone(&sum))).await.unwrap();

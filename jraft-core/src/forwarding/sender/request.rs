@@ -95,7 +95,7 @@ fn prepare_unbatched(
     invoke(member, leader, request, move |body| {
         Ok(match CommandResult::decode(body).map_err(|error| error.to_string())? {
             CommandResult::Rejected(status) => match number {
-                Some(number) if status.is(RaftError::EINVAL) => {
+                Some(number) if matches!(status.error(), RaftError::EINVAL | RaftError::ESTALE) => {
                     BatchResponse::Invalid(vec![(number, status)])
                 }
                 _ => BatchResponse::rejected(status),

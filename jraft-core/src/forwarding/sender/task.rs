@@ -29,10 +29,6 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
 
-/// How long commands are sent one by one after the leader's address has rejected a batch as an
-/// unknown request. The rejection may have come from another process, through a stale DNS record.
-const UNBATCHED_PERIOD: Duration = Duration::from_secs(10);
-
 /// Spawns the sender task of a started member. It runs until the node has shut down.
 pub(in crate::forwarding) fn spawn_sender(member: Member) {
     let env = member.node.inner().env.clone();
@@ -54,8 +50,8 @@ struct Sender {
     stream: Option<Stream>,
     /// The highest epoch that a stream or a fence has used.
     last_epoch: u64,
-    /// The term whose leader does not seem to support batches, and when to try them again.
-    unbatched: Option<(Term, MonoTime)>,
+    /// The term whose leader does not seem to support batches.
+    unbatched_term: Option<Term>,
     backoff: Backoff,
     /// No stream is opened and no fence is sent before this time.
     retry_at: MonoTime,
@@ -81,7 +77,7 @@ impl Sender {
             has_concurrent_callers: false,
             stream: None,
             last_epoch: 0,
-            unbatched: None,
+            unbatched_term: None,
             backoff: Backoff::default(),
             retry_at: MonoTime::ZERO,
             last_error: None,
@@ -157,7 +153,9 @@ impl Sender {
             self.on_progress(progress);
         }
         let now = self.now();
-        if self.unbatched.take_if(|(_, until)| *until <= now).is_some() {
+        // Another process may have rejected the batch, for example through a stale DNS record.
+        if self.unbatched_term.take_if(|_| !self.member.forwarding.may_have_old_leader()).is_some()
+        {
             self.close_stream();
         }
         if !self.is_stream_open() {
@@ -223,7 +221,7 @@ impl Sender {
         stream.needs_fence |= !is_rejected;
         // This stream keeps its route, because a fence invalidates only requests of its own kind.
         if status.is(RaftError::ENOENT) && stream.route == Route::Batched {
-            self.unbatched = Some((stream.term(), now + UNBATCHED_PERIOD));
+            self.unbatched_term = Some(stream.term());
         }
         // The batches behind a failed one fail only because of it.
         if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
@@ -349,9 +347,7 @@ impl Sender {
             let sender = self.member.node.id().clone();
             let route = match () {
                 () if *leader == sender => Route::Local,
-                () if self.unbatched.is_some_and(|(old_term, _)| old_term == term) => {
-                    Route::Unbatched
-                }
+                () if self.unbatched_term == Some(term) => Route::Unbatched,
                 () => Route::Batched,
             };
             self.last_epoch += 1;

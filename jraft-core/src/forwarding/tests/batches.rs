@@ -110,9 +110,13 @@ fn full_queue_rejects_commands_until_results_arrive() {
             last.await.unwrap();
             member.propose(9).await.unwrap();
         }
-        for member in [group.leader(), group.follower()] {
+        // The leader has also proposed the entry that records the protocol version.
+        for (member, committed) in [(group.leader(), 10), (group.follower(), 9)] {
             let report = member.node().report().proposals;
-            assert_eq!((report.committed, report.rejected["busy"], report.queued), (9, 1, 0));
+            assert_eq!(
+                (report.committed, report.rejected["busy"], report.queued),
+                (committed, 1, 0)
+            );
         }
         assert_eq!(group.applied().await, [0, 1, 2, 3, 4, 5, 6, 7, 9].repeat(2));
     });

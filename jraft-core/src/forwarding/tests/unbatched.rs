@@ -15,6 +15,7 @@ use crate::harness::sleep_ms;
 fn commands_apply_once_through_leader_without_batches() {
     in_virtual_time(async {
         let group = Group::start(|_| {}).await;
+        group.follower().raw().emulate_old_leaders();
         let mut lossy = lossy();
         group.inject(
             move |name| if name == "jraft.Batch" { Fault::NoProcessor } else { lossy(name) },
@@ -36,17 +37,12 @@ fn commands_apply_once_through_leader_without_batches() {
 fn spurious_rejection_of_batches_does_not_mix_fences() {
     in_virtual_time(async {
         let group = Group::start(|_| {}).await;
+        group.follower().raw().emulate_old_leaders();
         let mut faults = [Fault::DeliverLate(500), Fault::NoProcessor].into_iter();
         group.inject(move |_| faults.next().unwrap_or(Fault::None));
         assert_eq!(group.follower().propose(1).await.unwrap(), 1);
         sleep_ms(1000).await;
         assert_eq!(group.applied().await, [1]);
-
-        group.follower().propose(2).await.unwrap();
-        let unbatched_requests = group.request_count("jraft.Call");
-        sleep_ms(10_000).await;
-        group.follower().propose(3).await.unwrap();
-        assert_eq!(group.request_count("jraft.Call"), unbatched_requests);
     });
 }
 
@@ -83,4 +79,18 @@ fn no_command_is_admitted_after_its_fence() {
         is_admitted(2, sender(7, 0)) && !is_admitted(1, sender(8, 0)),
         "a new term must discard the fences and reject earlier terms"
     );
+}
+
+#[test]
+fn spurious_rejection_keeps_call_order_once_version_4_is_recorded() {
+    in_virtual_time(async {
+        let group = Group::start(|_| {}).await;
+        let mut faults = [Fault::NoProcessor, Fault::NotSent].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let proposals: Vec<_> = (0..4).map(|number| group.follower().propose(number)).collect();
+        for proposal in proposals {
+            proposal.await.unwrap();
+        }
+        assert_eq!(group.applied().await, [0, 1, 2, 3]);
+    });
 }

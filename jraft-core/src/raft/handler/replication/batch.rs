@@ -63,7 +63,9 @@ impl NodeState {
         let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
         match leadership.replicators.get(&header.sender).filter(|_| is_same_group) {
             None => Err(BatchError::NotMember(header.sender.clone())),
-            Some(replicator) if replicator.is_catching_up(self.log.first_in_memory()) => {
+            Some(replicator)
+                if replicator.is_catching_up(self.log.first_in_memory(), self.log.last().index) =>
+            {
                 Err(BatchError::CatchingUp(header.sender.clone()))
             }
             Some(_) => Ok(()),

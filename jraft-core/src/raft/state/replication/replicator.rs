@@ -366,10 +366,12 @@ impl Replicator {
         self.commit_sent = self.commit_sent.max(committed);
     }
 
-    /// Returns whether the peer needs a snapshot, or entries that are no longer in memory.
-    pub(crate) fn is_catching_up(&self, first_in_memory: LogIndex) -> bool {
+    /// Returns whether the peer needs a snapshot or entries that are no longer in memory, or has
+    /// failed to accept the entries up to `last`.
+    pub(crate) fn is_catching_up(&self, first_in_memory: LogIndex, last: LogIndex) -> bool {
         matches!(self.state, ReplicatorState::NeedsSnapshot | ReplicatorState::Installing(_))
             || self.next_index < first_in_memory
+            || (self.errors > 0 && self.matched < last)
     }
 
     fn is_paused(&self, now: MonoTime) -> bool {

@@ -1,0 +1,101 @@
+//! A call of a client, from when it is made until its caller has a result.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Endpoint, RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::protocol::Call;
+use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
+
+/// What a caller asks for.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Query,
+    NewRequestId,
+    CommandWithId(RequestId),
+    /// A command that has not been sent yet. It then becomes a `SessionCommand`.
+    NewCommand,
+    SessionCommand {
+        session: RequestId,
+        sequence: u64,
+    },
+}
+
+/// A call whose caller has no result yet.
+pub(super) struct PendingCall {
+    pub(super) kind: Kind,
+    pub(super) body: Vec<u8>,
+    pub(super) deadline: MonoTime,
+    /// Why an earlier attempt may have applied the command, if one may have.
+    pub(super) uncertainty: Option<Status>,
+    pub(super) result: oneshot::Sender<CommandResult>,
+}
+
+impl PendingCall {
+    pub(super) const fn sequence(&self) -> Option<u64> {
+        if let Kind::SessionCommand { sequence, .. } = self.kind { Some(sequence) } else { None }
+    }
+
+    pub(super) fn to_call(&self, first_pending: u64) -> Call<'_> {
+        match self.kind {
+            Kind::Query => Call::Query(&self.body),
+            Kind::NewRequestId => Call::NewRequestId,
+            Kind::CommandWithId(id) => Call::Command(RequestKey::Id(id), &self.body),
+            Kind::SessionCommand { session, sequence } => {
+                let call = SessionCall { session, sequence, first_pending };
+                Call::Command(RequestKey::Call(call), &self.body)
+            }
+            Kind::NewCommand => unreachable!("a command must have a session before it is sent"),
+        }
+    }
+
+    pub(super) const fn is_command(&self) -> bool {
+        !matches!(self.kind, Kind::Query | Kind::NewRequestId)
+    }
+
+    /// Fails a call that is in flight to `member` at its deadline. The request continues for the
+    /// other calls of its batch.
+    pub(super) fn time_out_in_flight(&mut self, member: &Endpoint) {
+        let status = Status::new(RaftError::ETIMEDOUT, format!("{member} did not respond in time"));
+        let result = match self.is_command() {
+            true => CommandResult::Unknown(status),
+            false => CommandResult::Rejected(status),
+        };
+        let (closed, _) = oneshot::channel();
+        drop(std::mem::replace(&mut self.result, closed).send(result));
+    }
+
+    /// Fails a call that does not fit into a request.
+    pub(super) fn reject_size(self, limit: usize) {
+        let len = self.body.len();
+        let message =
+            format!("request is too large: {len} bytes, limit {limit} (half of `max_frame_bytes`)");
+        self.complete(CommandResult::Rejected(Status::new(RaftError::EINVAL, message)));
+    }
+
+    /// Delivers the final result. A rejection does not rule out an earlier attempt.
+    pub(super) fn complete(self, result: CommandResult) {
+        let result = match (result, self.uncertainty) {
+            (CommandResult::Rejected(last), Some(status)) => {
+                let message = format!("{}; then {}", status.message(), last.message());
+                CommandResult::Unknown(Status::new(status.error(), message))
+            }
+            (result, _) => result,
+        };
+        // The caller may have dropped its future.
+        drop(self.result.send(result));
+    }
+}
+
+/// Returns the error in `result` if another attempt may succeed.
+pub(super) fn retry_reason(result: &CommandResult) -> Option<&Status> {
+    let is_final = [RaftError::EINVAL, RaftError::EACCES, RaftError::ESTALE];
+    error_of(result).filter(|status| !is_final.contains(&status.error()))
+}
+
+pub(super) const fn error_of(result: &CommandResult) -> Option<&Status> {
+    match result {
+        CommandResult::Rejected(status) | CommandResult::Unknown(status) => Some(status),
+        _ => None,
+    }
+}

@@ -1,0 +1,174 @@
+//! The client together with a second fault.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use jraft_core::Runtime;
+use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use tokio::time::Instant;
+
+use super::fixture::{Command, Counter, Fault, Group, add};
+use crate::support::{in_virtual_time, runtime, sleep_ms};
+
+/// Makes calls at a fixed rate, and returns how many of those that start after an outage fail.
+async fn failures_after_outage() -> usize {
+    let (timeout_ms, gap_ms, rtt_ms, outage_ms) = (1000, 2, 5, 1500);
+    let group = Group::start("a:1").await;
+    let client = group.connect("a:1").timeout(Duration::from_millis(timeout_ms));
+    let client = client.group::<Counter>("g").unwrap();
+    let start = Instant::now();
+    let end = 1000 + outage_ms;
+    group.transport.set_faults(move |_| match start.elapsed().as_millis() as u64 {
+        ms if (1000..end).contains(&ms) => Fault::Refuse,
+        _ => Fault::DelayResponseMs(rtt_ms),
+    });
+    let call = async |number: u64| {
+        sleep_ms(number * gap_ms).await;
+        group.transport.take_requests();
+        (number * gap_ms, add(&client, 1).await.is_ok())
+    };
+    let results = join_all((0..(end + 6 * timeout_ms) / gap_ms).map(call)).await;
+    results.iter().filter(|(made_at, is_ok)| *made_at > end && !is_ok).count()
+}
+
+#[test]
+fn steady_client_recovers_after_outage_longer_than_timeout() {
+    assert_eq!(in_virtual_time(failures_after_outage()), 0);
+}
+
+#[test]
+fn call_without_quorum_names_the_reason() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let client = group.client("a:1,b:1,c:1");
+        add(&client, 1).await.unwrap();
+        for _ in 0..2 {
+            group.stop(&group.follower()).await;
+        }
+        sleep_ms(3000).await;
+        let error = add(&client, 1).await.unwrap_err();
+        assert!(error.is_rejected() && error.to_string().contains("leader"), "{error}");
+    });
+}
+
+#[test]
+fn small_commands_pass_small_frames() {
+    in_virtual_time(async {
+        let group = Group::start("").await;
+        let builder = group.builder("a:1", "a:1").configure(|options| {
+            (options.raft.max_body_size, options.raft.max_byte_count_per_rpc) = (32768, 32768);
+            options.rpc.max_frame_bytes = 131_072;
+        });
+        let mut options = jraft_core::option::RpcOptions::default();
+        options.max_frame_bytes = 131_072;
+        let rpc =
+            jraft_rpc::BoltRpcFactory::new(runtime().env(), Arc::new(group.pipes.clone()), options);
+        let service = builder.rpc(Arc::new(rpc)).start_app(Counter::default()).await.unwrap();
+        service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();
+        let client = group.client("a:1");
+        add(&client, 1).await.unwrap();
+        let results =
+            join_all((0..200).map(|_| client.propose(Command::Ignore("x".repeat(1000))))).await;
+        let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+        assert!(errors.is_empty(), "{} errors: {}", errors.len(), errors[0]);
+        let error = client.propose(Command::Ignore("x".repeat(200_000))).await.unwrap_err();
+        assert!(error.is_rejected() && error.to_string().contains("too large"), "{error}");
+    });
+}
+
+/// A clock whose wall-clock time is an hour behind.
+struct Behind(Arc<dyn Clock>);
+
+impl Clock for Behind {
+    fn now(&self) -> MonoTime {
+        self.0.now()
+    }
+    fn wall(&self) -> SystemTime {
+        self.0.wall() - Duration::from_secs(3600)
+    }
+    fn sleep_until(&self, at: MonoTime) -> BoxFuture<'static, ()> {
+        self.0.sleep_until(at)
+    }
+}
+
+#[test]
+fn client_survives_restart_with_clock_behind() {
+    in_virtual_time(async {
+        let mut group = Group::start("a:1").await;
+        let client = group.client("a:1");
+        add(&client, 1).await.unwrap();
+        sleep_ms(30_000).await;
+        group.stop("a:1").await;
+        let mut env = runtime().env();
+        env.clock = Arc::new(Behind(env.clock));
+        let skewed = Runtime::builder().env(env).build().unwrap();
+        let service = group.builder("a:1", "a:1").runtime(&skewed);
+        let service = service.start_app(Counter::default()).await.unwrap();
+        service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();
+        sleep_ms(500).await;
+        assert_eq!(add(&client, 1).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn client_does_not_move_to_other_group_of_same_name() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let old = group.follower();
+        let client = group.client(&format!("{old},a:1,b:1,c:1"));
+        add(&client, 100).await.unwrap();
+        let leader = group.members[&group.leader()].node().clone();
+        leader.remove_peer(old.parse().unwrap()).await.unwrap();
+        group.stop(&old).await;
+        sleep_ms(3000).await;
+        // The removed member is wiped, and bootstraps a group of its own.
+        std::fs::remove_dir_all(group.dirs.path().join(&old)).unwrap();
+        group.start_member(&old, &old).await;
+        sleep_ms(3000).await;
+        assert_eq!(add(&client, 1).await.unwrap(), 101);
+        group.transport.allow_only(&old);
+        let during = add(&client, 1).await;
+        group.transport.set_faults(|_| Fault::None);
+        sleep_ms(30_000).await;
+        assert!(during.is_err_and(|error| error.to_string().contains("another cluster")));
+        assert_eq!(add(&client, 1).await.unwrap(), 102);
+    });
+}
+
+#[test]
+fn client_follows_group_through_forced_configuration() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let (client, survivor) = (group.client("a:1,b:1,c:1"), group.leader());
+        add(&client, 1).await.unwrap();
+        let node = group.members[&survivor].node().clone();
+        let old_id = node.status().cluster_id;
+        for _ in 0..2 {
+            let other = group.members.keys().find(|member| **member != survivor).unwrap().clone();
+            group.stop(&other).await;
+        }
+        sleep_ms(5000).await;
+        node.reset_peers(survivor.parse().unwrap()).await.unwrap();
+        assert_eq!(add(&client, 1).await.unwrap(), 2);
+        assert_eq!(add(&client, 1).await.unwrap(), 3);
+        assert!(node.status().cluster_id.conflicts_with(old_id));
+    });
+}
+
+#[test]
+fn client_stays_away_from_leader_that_only_answers_probes() {
+    in_virtual_time(async {
+        let group = Group::start_three().await;
+        let leader = group.leader();
+        group.transport.set_faults(move |sent| {
+            if sent.to == leader && !sent.is_probe { Fault::LoseRequest } else { Fault::None }
+        });
+        let (client, started) = (group.client(&group.follower()), Instant::now());
+        for _ in 0..50 {
+            add(&client, 1).await.unwrap();
+            sleep_ms(100).await;
+        }
+        assert!(started.elapsed() < Duration::from_secs(15), "{:?}", started.elapsed());
+    });
+}
