@@ -28,6 +28,8 @@ pub(super) struct PendingCall {
     pub(super) deadline: MonoTime,
     /// Why an earlier attempt may have applied the command, if one may have.
     pub(super) uncertainty: Option<Status>,
+    /// Why the last attempt failed.
+    pub(super) last_error: Option<Status>,
     pub(super) result: oneshot::Sender<CommandResult>,
 }
 

@@ -25,6 +25,7 @@ use crate::node::ProposeError;
 use crate::service::Runtime;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The number of calls that can wait for the sender task. Further callers wait for room.
 const QUEUE_CAPACITY: usize = 4096;
 
@@ -86,13 +87,13 @@ impl Client {
     }
 
     /// Sets how long a call may take, including all retries, for the groups that are opened
-    /// afterwards. Default: 10 s.
+    /// afterwards. Default: 10 s. Maximum: 24 hours.
     ///
-    /// The client waits for one member for 15 % of this time, or for as long as the call has
-    /// already taken if that is longer, before it tries the next one.
+    /// The client waits for one member for 15 % of this time, or for the age of the oldest call in
+    /// the request if that is longer, before it tries the next one.
     #[must_use = "this returns the modified client"]
-    pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = timeout.min(MAX_TIMEOUT);
         self
     }
 
@@ -250,7 +251,8 @@ impl Shared {
         let stopped = || Status::new(RaftError::ESHUTDOWN, "the client's event loop has stopped");
         let (result, receiver) = oneshot::channel();
         let deadline = self.env.clock.now() + self.timeout;
-        let call = PendingCall { kind, body, deadline, uncertainty: None, result };
+        let call =
+            PendingCall { kind, body, deadline, uncertainty: None, last_error: None, result };
         self.calls.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
         let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));
         result.into_result(Rejection::from_remote_status)

@@ -22,8 +22,9 @@ use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// The maximum number of calls in a request.
 pub(super) const MAX_CALLS: usize = 1024;
-/// Upper bounds on the bytes that a request adds to a call, and on the size of a failed result.
+/// An upper bound on the bytes that a request adds to a call.
 pub(super) const CALL_OVERHEAD: usize = 40;
+/// An upper bound on the encoded size of a failed result.
 pub(super) const MAX_ERROR_BYTES: usize = 1024;
 const VERSION: u8 = 1;
 

@@ -26,7 +26,8 @@ const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// The maximum distance between the first pending and the latest sequence number. The group stores
 /// a result for each number in between.
 const MAX_SEQUENCE_SPAN: u64 = 8192;
-/// The age at which a session is replaced. The group evicts the oldest session first.
+/// The age at which a session is discarded, because the group evicts the oldest session first. A
+/// response replaces the session after half this time.
 const SESSION_LIFETIME: Duration = Duration::from_secs(10);
 /// How often an idle client fetches the members and a session ID.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -184,7 +185,8 @@ impl Sender {
             self.expiring.insert(position, call);
         }
         while let Some(call) = self.expiring.pop_front_if(|call| call.deadline <= now) {
-            call.complete(CommandResult::Rejected(self.timeout_status()));
+            let status = self.timeout_status(&call);
+            call.complete(CommandResult::Rejected(status));
         }
         let next_deadline = |attempt: &mut Attempt| {
             let expired = attempt.calls.iter().take_while(|call| call.deadline <= now).count();
@@ -308,7 +310,7 @@ impl Sender {
             })
         });
         let (mut failure, results) = match decoded {
-            // The member has not been checked against the current cluster ID.
+            // The cluster ID has changed since the request was sent, so ignore its information.
             Ok((_, results)) if cluster_id != self.cluster_id => (None, results),
             Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
@@ -355,14 +357,12 @@ impl Sender {
     fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
         let Some(status) = retry_reason(&result).cloned() else {
             // The group may have evicted the session, or its time may have changed in a restore.
-            if error_of(&result).is_some()
+            if error_of(&result).is_some_and(|status| status.is(RaftError::ESTALE))
                 && let Kind::SessionCommand { session, .. } = call.kind
             {
                 self.session.take_if(|(current, _)| *current == session);
                 // If no attempt has applied the command, it can move to a new session.
-                if let (CommandResult::Rejected(status), None) = (&result, &call.uncertainty)
-                    && status.is(RaftError::ESTALE)
-                {
+                if let (CommandResult::Rejected(status), None) = (&result, &call.uncertainty) {
                     self.waiting.push_front(PendingCall { kind: Kind::NewCommand, ..call });
                     return Some(status.clone());
                 }
@@ -370,6 +370,7 @@ impl Sender {
             call.complete(result);
             return None;
         };
+        call.last_error = Some(status.clone());
         if call.is_command() && matches!(result, CommandResult::Unknown(_)) {
             call.uncertainty = Some(status.clone());
         }
@@ -417,9 +418,9 @@ impl Sender {
         }
     }
 
-    fn timeout_status(&self) -> Status {
-        let reason = self.failures.as_ref().map(|(_, status)| status.message().to_owned());
-        let reason = reason.unwrap_or_else(|| "earlier calls are still in flight".to_owned());
+    fn timeout_status(&self, call: &PendingCall) -> Status {
+        let error = self.failures.as_ref().map(|(_, status)| status).or(call.last_error.as_ref());
+        let reason = error.map_or("earlier calls are still in flight", Status::message);
         let message = format!("the call to group {} timed out: {reason}", self.group);
         Status::new(RaftError::ETIMEDOUT, message)
     }

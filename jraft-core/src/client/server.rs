@@ -205,13 +205,17 @@ where
         Ok(())
     }
 
-    /// Rejects a client of another group with the same name. A client follows one recovery at a
-    /// time, which gives the group a new cluster ID.
+    /// Rejects a client of another group with the same name. Accepts the current cluster ID and
+    /// its parent, so that a client can follow one recovery between two requests.
     fn check_cluster_id(&self, expected: u64) -> Result<(), Status> {
         let node = self.member.node();
         let own = node.status().cluster_id;
-        if expected == 0 || own.latest() == 0 || [own.current, own.parent].contains(&expected) {
+        if expected == 0 || [own.current, own.parent].contains(&expected) {
             return Ok(());
+        }
+        if own.latest() == 0 {
+            let message = format!("{} has not received the log of its group yet", node.id());
+            return Err(Status::new(RaftError::EPERM, message));
         }
         let message = format!(
             "{} belongs to another cluster named {} than the one that this client has called; to \

@@ -100,7 +100,7 @@ pub(super) enum Content {
     /// An application command that starts at this byte offset.
     Command(usize),
     /// A fence, which invalidates the sender's commands that are still in flight. See
-    /// [`Fences`](super::fences::Fences).
+    /// [`forwarding`](super).
     Fence(ForwardId),
     /// A control entry that only advances the group time.
     Tick,

@@ -55,6 +55,7 @@ pub(crate) struct ForwardingState {
     /// startup, or stopped with an error.
     has_startup_replay_ended: AtomicBool,
     /// Set by tests that emulate a leader without batches.
+    #[cfg(any(test, feature = "sim"))]
     pub(super) emulates_old_leaders: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
@@ -76,6 +77,7 @@ impl ForwardingState {
             recorded_app_version: AtomicU32::new(1),
             recorded_protocol_version: AtomicU32::new(1),
             has_startup_replay_ended: AtomicBool::new(false),
+            #[cfg(any(test, feature = "sim"))]
             emulates_old_leaders: AtomicBool::new(false),
             hashes: Arc::default(),
             node: Mutex::new(None),
@@ -110,8 +112,11 @@ impl ForwardingState {
 
     /// Returns whether the leader may run a version without batches.
     pub(super) fn may_have_old_leader(&self) -> bool {
+        #[cfg(any(test, feature = "sim"))]
+        if self.emulates_old_leaders.load(Ordering::Relaxed) {
+            return true;
+        }
         self.recorded_versions().protocol_version < BATCHES_VERSION
-            || self.emulates_old_leaders.load(Ordering::Relaxed)
     }
 
     pub(super) fn raise_recorded_protocol_version(&self, version: u32) {

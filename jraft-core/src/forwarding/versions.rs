@@ -83,7 +83,7 @@ impl<'a> Admission<'a> {
     /// # Errors
     /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
     ///   or the request ID's timestamp is too far in the future.
-    /// - `ESTALE`: the session is from before a recovery that set the group time back.
+    /// - `ESTALE`: the session ID is too far ahead of the group time, for example after a restore.
     /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
     /// - `EBUSY`: the leader does not know the group time yet. The command would be applied with a
     ///   stale time, so an application-level lease that it grants would expire early.

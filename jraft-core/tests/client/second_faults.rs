@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use jraft_core::Runtime;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use jraft_core::rpc::{RaftClientService, UserMessage};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Fault, Group, add};
@@ -153,6 +154,28 @@ fn client_follows_group_through_forced_configuration() {
         assert_eq!(add(&client, 1).await.unwrap(), 2);
         assert_eq!(add(&client, 1).await.unwrap(), 3);
         assert!(node.status().cluster_id.conflicts_with(old_id));
+    });
+}
+
+#[test]
+fn member_without_cluster_id_rejects_client_that_has_one() {
+    in_virtual_time(async {
+        let mut group = Group::start("a:1").await;
+        group.start_member("b:1", "").await;
+        // The encoding version and a cluster ID, without calls.
+        let probe = UserMessage::new("jraft.Client/g", &b"\x01\0\0\0\0\0\0\0\x07"[..]);
+        let response =
+            group.transport.invoke(&"b:1".parse().unwrap(), probe, Duration::from_secs(1));
+        assert!(response.await.unwrap_err().to_string().contains("has not received the log"));
+    });
+}
+
+#[test]
+fn longest_timeout_is_usable() {
+    in_virtual_time(async {
+        let group = Group::start("a:1").await;
+        let client = group.connect("a:1").timeout(Duration::MAX).group("g").unwrap();
+        assert_eq!(add(&client, 1).await.unwrap(), 1);
     });
 }
 

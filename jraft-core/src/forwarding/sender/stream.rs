@@ -16,7 +16,7 @@ use crate::forwarding::pending::queue::Command;
 use crate::raft::state::replication::batch::BatchHeader;
 
 /// The maximum number of batches in flight to another member. Commands that are queued meanwhile
-/// form the next batch, so a small window gives large batches without any added delay.
+/// form the next batch, so a small window gives large batches.
 const MAX_BATCHES_IN_FLIGHT: usize = 4;
 
 /// What a request carried.

@@ -153,7 +153,8 @@ impl Sender {
             self.on_progress(progress);
         }
         let now = self.now();
-        // Another process may have rejected the batch, for example through a stale DNS record.
+        // Once the log records version 4, every leader supports batches. An `ENOENT` then comes
+        // from another process, such as one behind a stale DNS record.
         if self.unbatched_term.take_if(|_| !self.member.forwarding.may_have_old_leader()).is_some()
         {
             self.close_stream();
@@ -198,6 +199,8 @@ impl Sender {
         let (status, is_rejected) = match (response, &sent) {
             (BatchResponse::Outcome(BatchOutcome::Committed(last)), _) => {
                 match sent {
+                    // Without batches, a command can commit although an earlier one is lost.
+                    Sent::Batch(_) if stream.route == Route::Unbatched => {}
                     Sent::Batch(numbers) => {
                         stream.confirmed = stream.confirmed.max((*numbers.end(), last.index));
                     }
