@@ -259,8 +259,17 @@ impl History {
         if let Some(requests) = requests {
             resolve_unknown(&mut ops, requests);
         }
-        let registers = ops.iter().filter_map(|op| Some((op.key, op.register_operation()?)));
-        Self::verdict_to_result(check_registers(registers, Budget::default()))?;
+        let check = |ops: &[Op]| {
+            let registers = ops.iter().filter_map(|op| Some((op.key, op.register_operation()?)));
+            check_registers(registers, Budget::default())
+        };
+        let verdict = match (check(&ops), requests) {
+            (Verdict::Inconclusive { .. }, Some(requests)) => {
+                check(&narrow_to_apply_time(&ops, requests))
+            }
+            (verdict, _) => verdict,
+        };
+        Self::verdict_to_result(verdict)?;
         let keys: BTreeSet<u64> = ops.iter().map(|op| op.key).collect();
         for key in keys {
             let key_ops = ops.iter().filter(|op| op.key == key);
@@ -296,6 +305,22 @@ fn resolve_unknown(ops: &mut [Op], requests: &RequestTracker) {
                 Some(requests.applied_output(number).map_or(Completion::Failed, returned));
         }
     }
+}
+
+/// Shrinks the interval of each applied operation to the time at which a member first applied it.
+/// That leaves the search few orders to try, and a linearization of the result is also one of
+/// `ops`.
+fn narrow_to_apply_time(ops: &[Op], requests: &RequestTracker) -> Vec<Op> {
+    let mut ops = ops.to_vec();
+    for (number, op) in (0..).zip(&mut ops) {
+        if let Some(Completion::Returned { at, .. }) = &mut op.completion
+            && let Some((_, applied_at)) = requests.applied_output(number)
+            && (op.invoked..=*at).contains(&applied_at)
+        {
+            (op.invoked, *at) = (applied_at, applied_at);
+        }
+    }
+    ops
 }
 
 impl Op {
