@@ -30,7 +30,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 #[derive(Args, Debug)]
 #[command(after_help = HELP)]
 pub(crate) struct AppArgs {
-    /// The cases to measure: CALL:PLACE:CALLERS[@RATE]
+    /// The cases to measure: `CALL:PLACE:CALLERS[@RATE]`
     #[arg(value_name = "CASE", default_value = "propose:leader,follower,all,client:64,1024")]
     cases: Vec<Cases>,
     /// Number of times to run all cases, each time on a new group
