@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "models application code")]
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::time::Duration;
@@ -106,16 +107,26 @@ fn detects_new_request_id_after_rejection() {
     assert!(message.contains("wrong balance"), "{message}");
 }
 
-/// Returns a simulation whose clients pay and then read the balance.
+/// Returns a simulation whose clients read the balance of a shared account, and then pay into it.
 fn read_sim<F: Future<Output = Result<u64, Rejection>> + Send + 'static>(
     read: impl Fn(AppHandle<Bank>, u64) -> F + Copy + Send + Sync + 'static,
 ) -> Sim<Bank> {
-    Sim::client(Bank::default, move |bank, mut rng| async move {
-        let account = rng.below(u64::MAX);
-        let paid = pay(bank.clone(), account, 5).await;
-        if let Ok(balance) = read(bank, account).await {
-            assert_eq!(balance, paid, "stale read");
+    thread_local! {
+        /// The highest balance that any client of the current run has been given. A member always
+        /// has its own writes, so only those of another member can show that it is stale.
+        static ACKNOWLEDGED: Cell<u64> = const { Cell::new(0) };
+    }
+    let new_bank = || {
+        ACKNOWLEDGED.set(0);
+        Bank::default()
+    };
+    Sim::client(new_bank, move |bank, _| async move {
+        let acknowledged = ACKNOWLEDGED.get();
+        if let Ok(balance) = read(bank.clone(), 0).await {
+            assert!(balance >= acknowledged, "stale read");
         }
+        let paid = pay(bank, 0, 5).await;
+        ACKNOWLEDGED.set(ACKNOWLEDGED.get().max(paid));
     })
 }
 
