@@ -17,7 +17,7 @@ use super::call::{Kind, PendingCall, error_of, retry_reason};
 
 use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES};
 use super::route::Route;
-use crate::forwarding::{Backoff, CommandResult, RequestId};
+use crate::forwarding::{Backoff, CommandResult, RequestId, WakeTimer};
 
 /// The maximum number of requests in flight. Calls that are made meanwhile form the next batch.
 const MAX_REQUESTS_IN_FLIGHT: usize = 4;
@@ -80,7 +80,7 @@ pub(super) struct Sender {
     /// When the last request and the last probe were sent. `None` until the first call.
     last_request_at: Option<MonoTime>,
     last_probe_at: Option<MonoTime>,
-    timer: Option<(MonoTime, BoxFuture<'static, ()>)>,
+    timer: WakeTimer,
 }
 
 impl Sender {
@@ -114,7 +114,7 @@ impl Sender {
             retry_at: MonoTime::ZERO,
             last_request_at: None,
             last_probe_at: None,
-            timer: None,
+            timer: WakeTimer::default(),
         }
     }
 
@@ -149,7 +149,7 @@ impl Sender {
             self.on_response(attempt, response);
             has_events = true;
         }
-        has_events | self.timer.take_if(|(_, timer)| timer.poll_unpin(context).is_ready()).is_some()
+        has_events | self.timer.poll_fired(context)
     }
 
     fn step(&mut self) {
@@ -167,10 +167,8 @@ impl Sender {
                 None => {}
             }
         }
-        if let Some(wake_at) = wake_at
-            && self.timer.as_ref().is_none_or(|(armed_at, _)| wake_at < *armed_at)
-        {
-            self.timer = Some((wake_at, self.env.clock.sleep_until(wake_at)));
+        if let Some(wake_at) = wake_at {
+            self.timer.wake_by(wake_at, &*self.env.clock);
         }
     }
 

@@ -64,6 +64,7 @@ mod start;
 #[cfg(feature = "app")]
 pub(crate) mod tests;
 mod versions;
+mod wake_timer;
 #[cfg(feature = "app")]
 mod watch;
 pub(crate) mod wire;
@@ -85,3 +86,5 @@ pub(crate) use self::proposal::ReplyFuture;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};
+#[cfg(feature = "app")]
+pub(crate) use self::wake_timer::WakeTimer;

@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_spi::env::{BoxFuture, MonoTime};
+use jraft_spi::env::MonoTime;
 use jraft_spi::{RaftError, Status, Term};
 use tokio::sync::oneshot;
 
@@ -24,6 +24,7 @@ use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
 use crate::forwarding::pending::queue::Command;
 use crate::forwarding::pending::tracker::Progress;
+use crate::forwarding::wake_timer::WakeTimer;
 use crate::node::{Batching, ProposeError};
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
@@ -60,7 +61,7 @@ struct Sender {
     /// The commands up to this number do not time out, because they are committed on this member
     /// and only wait for its state machine.
     last_committed_number: u64,
-    timer: Option<(MonoTime, BoxFuture<'static, ()>)>,
+    timer: WakeTimer,
     drain_request: Option<oneshot::Receiver<oneshot::Sender<()>>>,
     /// Held during a graceful shutdown, which continues when this is dropped.
     drain_guard: Option<oneshot::Sender<()>>,
@@ -82,7 +83,7 @@ impl Sender {
             retry_at: MonoTime::ZERO,
             last_error: None,
             last_committed_number: 0,
-            timer: None,
+            timer: WakeTimer::default(),
             drain_request: Some(member.node.inner().subscribe_to_drain()),
             drain_guard: None,
             member,
@@ -131,7 +132,7 @@ impl Sender {
             (self.drain_request, self.drain_guard, has_events) = (None, guard.ok(), true);
             self.member.forwarding.queue.close();
         }
-        has_events | self.timer.take_if(|(_, timer)| timer.poll_unpin(context).is_ready()).is_some()
+        has_events | self.timer.poll_fired(context)
     }
 
     /// Returns whether the queue or the tracker has a change that needs a step.
@@ -361,15 +362,11 @@ impl Sender {
         }
     }
 
-    /// Arms the timer for the next deadline or retry. An earlier timer is kept, so that a busy
-    /// member does not register a timer for every batch.
+    /// Arms the timer for the next deadline or retry.
     fn set_timer(&mut self, deadline: Option<MonoTime>, now: MonoTime) {
         let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.is_stream_open());
-        if let Some(wake_at) = deadline.into_iter().chain(retry_at).min()
-            && self.timer.as_ref().is_none_or(|(armed_at, _)| wake_at < *armed_at)
-        {
-            let timer = self.member.node.inner().env.clock.sleep_until(wake_at);
-            self.timer = Some((wake_at, timer));
+        if let Some(wake_at) = deadline.into_iter().chain(retry_at).min() {
+            self.timer.wake_by(wake_at, &*self.member.node.inner().env.clock);
         }
     }
 
