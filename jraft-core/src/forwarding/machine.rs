@@ -213,7 +213,7 @@ impl EnvelopeMachine {
         self.envelopes = envelopes;
     }
 
-    /// Passes `result` to whoever waits for it on this member: a local caller, or the task of an
+    /// Passes `result` to its receiver on this member, if any: a local caller, or the task of an
     /// [unbatched](super::leader::unbatched) request.
     fn deliver_result(&mut self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
         if let Some(number) = self.local_number(envelope) {

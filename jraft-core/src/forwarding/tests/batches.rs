@@ -102,7 +102,7 @@ fn full_queue_rejects_commands_until_results_arrive() {
     in_virtual_time(async {
         let group = Group::start(|options| options.raft.disruptor_buffer_size = 8).await;
         for member in [group.leader(), group.follower()] {
-            // Commands count even if nobody waits for their results.
+            // Commands count even if their futures are dropped.
             (0..7).for_each(|number| drop(member.propose(number)));
             let last = member.propose(7);
             assert!(is_busy(&member.propose(8).now_or_never().unwrap()));
