@@ -12,6 +12,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::conf::ConfigurationEntry;
 use crate::entity::{DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, Term};
 
@@ -194,9 +196,10 @@ pub struct ReadLimit {
 /// Stores the logs of one or more groups. A single log worker makes all calls to it.
 ///
 /// One [`sync`](Self::sync) covers the writes of all groups in the engine. The built-in engine
-/// stores one group per data directory.
+/// stores all groups of a data directory in one log.
 pub trait LogEngine: Send + 'static {
-    /// Opens or creates the log of `group`. All recovered entries must be durable on return.
+    /// Opens or creates the log of `group`. The group and everything that this call returns must be
+    /// durable when the next [`sync`](Self::sync) completes. The node starts only after that.
     ///
     /// A group can be reopened after its [`LogStorage`] is dropped, and must then contain
     /// everything written before.
@@ -204,8 +207,34 @@ pub trait LogEngine: Send + 'static {
     /// # Errors
     ///
     /// Returns [`StorageError::Locked`] if the log is in use, [`StorageError::Corrupt`] if it
-    /// cannot be recovered, and [`StorageError::Io`] or [`StorageError::Other`] for other failures.
+    /// cannot be recovered, [`StorageError::Full`] if there is no space for a new group, and
+    /// [`StorageError::Io`] or [`StorageError::Other`] for other failures.
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError>;
+
+    /// Returns the stored groups, open or not, in ascending order. The default implementation
+    /// returns none.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`open`](Self::open) if the storage has not been opened yet.
+    fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    /// Removes the log and the metadata of `group`, whose [`LogStorage`] must have been dropped.
+    /// The removal is durable when the next [`sync`](Self::sync) completes. Does nothing if the
+    /// group does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Other`] if the group is open or the engine cannot remove groups,
+    /// which is the default, and [`StorageError::Full`] if the disk is full. The engine remains
+    /// usable: if it has failed, the next [`sync`](Self::sync) reports that.
+    fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        Err(StorageError::Other(format!(
+            "cannot remove group {group}: the log engine does not support removal"
+        )))
+    }
 
     /// Makes all earlier writes of all groups durable, and reports the result to `done`, during
     /// this call or later.
@@ -234,6 +263,25 @@ pub trait LogEngine: Send + 'static {
         Ok(())
     }
 
+    /// Does a bounded amount of background work, such as reclaiming space and verifying old
+    /// entries. Called about once a second if the engine [may block](Self::may_block).
+    ///
+    /// Returns the corrupt entries of open groups that were found since the previous call. A group
+    /// should compact its log past such an entry.
+    ///
+    /// # Errors
+    ///
+    /// Any error, such as [`StorageError::Io`], stops all groups. A full disk is not an error.
+    fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the engine's size. It is called after each sync, so it must be cheap. The default
+    /// implementation returns zeros.
+    fn usage(&self) -> LogUsage {
+        LogUsage::default()
+    }
+
     /// Returns whether any method may block. If `false`, the engine runs on the event loop instead
     /// of a worker thread. The default is `true`.
     fn may_block(&self) -> bool {
@@ -253,6 +301,18 @@ pub trait LogEngine: Send + 'static {
     fn close(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
+}
+
+/// The size of a [`LogEngine`], summed over all of its groups.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogUsage {
+    /// The number of stored groups, open or not.
+    pub groups: usize,
+    /// The approximate size in bytes of the entries that have not been compacted or truncated.
+    pub live_bytes: u64,
+    /// The size in bytes of the engine's files, including preallocated space.
+    pub disk_bytes: u64,
 }
 
 /// The writer for one group's log. Operations must take effect in call order.
@@ -291,8 +351,23 @@ pub trait LogStorage: Send + 'static {
     /// stops the node.
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError>;
 
+    /// Replaces the group's metadata with `meta`, the output of [`RaftMeta::encode`]. Called only
+    /// if [`OpenedLog::meta`] is [`StoredMeta::Here`].
+    ///
+    /// The write is ordered with the group's other writes: after a crash, none survives unless all
+    /// earlier ones do. It is durable when the next [`LogEngine::sync`] completes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the metadata is unchanged. Any other
+    /// error stops the node. The default implementation returns [`StorageError::Other`].
+    fn save_meta(&mut self, _meta: &[u8]) -> Result<(), StorageError> {
+        Err(StorageError::Other("the log engine does not store Raft metadata".into()))
+    }
+
     /// Makes later calls to [`LogEngine::open`] stop reporting [`Recovered::data_loss`]. The node
-    /// calls this once it has persisted the loss in its metadata, and before it appends to the log.
+    /// calls this after it has saved the loss in its metadata, and before it appends to the log.
+    /// The write is ordered and made durable like [`save_meta`](Self::save_meta).
     ///
     /// # Errors
     ///
@@ -329,16 +404,28 @@ pub struct OpenedLog {
     pub reader: Arc<dyn LogReader>,
     /// A summary of the recovered entries.
     pub recovered: Recovered,
+    /// The group's metadata, if the engine stores it.
+    pub meta: StoredMeta,
+}
+
+/// Where a group's [`RaftMeta`] is stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum StoredMeta {
+    /// In a separate [`RaftMetaStorage`].
+    #[default]
+    Elsewhere,
+    /// In the log. Holds the bytes last passed to [`LogStorage::save_meta`], if any.
+    Here(Option<Bytes>),
 }
 
 impl OpenedLog {
-    /// Creates an opened log from its parts.
+    /// Creates an opened log from its parts, with [`StoredMeta::Elsewhere`].
     pub fn new(
         storage: Box<dyn LogStorage>,
         reader: Arc<dyn LogReader>,
         recovered: Recovered,
     ) -> Self {
-        Self { storage, reader, recovered }
+        Self { storage, reader, recovered, meta: StoredMeta::Elsewhere }
     }
 }
 
