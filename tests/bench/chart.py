@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Draws docs/images/benchmark.svg and fills in the generated tables of docs/benchmarks.md.
+"""Draws the charts in docs/images and fills in the generated tables of docs/benchmarks.md.
 
-The inputs are docs/benchmarks-app.csv from app.sh, docs/benchmarks.csv from peers.sh, and
-docs/benchmarks-failover.json from the failover program.
+The inputs are docs/benchmarks-app.csv from app.sh, docs/benchmarks.csv from peers.sh,
+docs/benchmarks-groups*.csv from groups.sh, and docs/benchmarks-failover.json from the failover
+program.
 """
 
 import argparse
@@ -26,12 +27,16 @@ PLACES = {
 }
 
 
-def read_medians(name, case_column):
-    """Returns the conditions of a run, and {case: {library: {column: median}}}."""
+def read_medians(name, *case_columns):
+    """Returns the conditions of a run, and {case: {library: {column: median}}}.
+
+    A case is the values of `case_columns`, separated by spaces.
+    """
     conditions, *lines = (DOCS / name).read_text().splitlines()
     cases = {}
     for row in csv.DictReader(lines):
-        cases.setdefault(row.pop(case_column), {}).setdefault(row.pop("library"), []).append(row)
+        case = " ".join(row.pop(column) for column in case_columns)
+        cases.setdefault(case, {}).setdefault(row.pop("library"), []).append(row)
     for libraries in cases.values():
         for library, rows in libraries.items():
             columns = {column: [float(row[column]) for row in rows] for column in rows[0]}
@@ -43,7 +48,7 @@ def read_medians(name, case_column):
 def best_dragonboat(libraries):
     """Returns the results of the faster configuration, or None if the case is not supported."""
     results = [result for name, result in libraries.items() if name.startswith("dragonboat")]
-    return max(results, key=lambda result: result["ops_per_s"], default=None)
+    return max(results, key=lambda result: result.get("ops_per_s", 0), default=None)
 
 
 def text(x, y, content, attributes=""):
@@ -80,20 +85,28 @@ def section(top, title, subtitle, labels, panels):
     return parts, tops[-1]
 
 
+def paired_bars(libraries, column):
+    results = [(BLUE, libraries.get("jraft")), (GRAY, best_dragonboat(libraries))]
+    return [(color, result[column]) for color, result in results if result]
+
+
+def legend():
+    parts = []
+    for x, color, name in [(WIDTH - 190, BLUE, "jraft"), (WIDTH - 125, GRAY, "dragonboat")]:
+        parts += [rect(x, 12, 15, color), text(x + 20, 24, name)]
+    return parts
+
+
 def app_section(conditions, cases):
     def bars(place, callers):
-        libraries = cases.get(f"propose:{place}:{callers}", {})
-        results = [(BLUE, libraries.get("jraft")), (GRAY, best_dragonboat(libraries))]
-        return [(color, result["ops_per_s"]) for color, result in results if result]
+        return paired_bars(cases.get(f"propose:{place}:{callers}", {}), "ops_per_s")
 
     headings = {1: "1 caller", 64: "64 callers", 1024: "1,024 callers"}
     panels = {name: [bars(place, count) for place in PLACES] for count, name in headings.items()}
     title = "Durable writes per second, by where the callers run"
     subtitle = f"AppHandle::propose, one group, three processes, fsync, {conditions}"
     parts, bottom = section(0, title, subtitle, PLACES.values(), panels)
-    for x, color, name in [(WIDTH - 190, BLUE, "jraft"), (WIDTH - 125, GRAY, "dragonboat")]:
-        parts += [rect(x, 12, 15, color), text(x + 20, 24, name)]
-    return parts, bottom
+    return parts + legend(), bottom
 
 
 def peers_section(top, conditions, cases):
@@ -112,12 +125,31 @@ def peers_section(top, conditions, cases):
 def chart(app, peers):
     upper, middle = app_section(*app)
     lower, height = peers_section(middle + 8, *peers)
+    return svg_document(upper + lower, height)
+
+
+def groups_chart(conditions, loads, idle):
+    panels = {
+        f"writes/s, {callers:,} callers": [
+            paired_bars(loads[f"{groups} propose:all:{callers}"], "ops_per_s") for groups in idle
+        ]
+        for callers in [63, 1023]
+    }
+    panels["idle MiB per process"] = [paired_bars(row, "rss_mib") for row in idle.values()]
+    labels = [f"{int(groups):,} group{'s' * (groups != '1')}" for groups in idle]
+    title = "Durable writes per second and memory, by number of groups"
+    subtitle = f"AppHandle::propose to random groups, three processes, fsync, {conditions}"
+    parts, height = section(0, title, subtitle, labels, panels)
+    return svg_document(parts + legend(), height)
+
+
+def svg_document(parts, height):
     header = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" '
         'font-family="sans-serif" font-size="13" fill="#1f2328">',
         '<rect width="100%" height="100%" fill="white"/>',
     ]
-    return "\n".join(header + upper + lower + ["</svg>\n"])
+    return "\n".join(header + parts + ["</svg>\n"])
 
 
 def table(header, rows, text_columns=2):
@@ -178,6 +210,34 @@ def app_tables(conditions, cases):
     }
 
 
+def groups_block(conditions, loads, idle):
+    writes = []
+    for case, libraries in loads.items():
+        row = [f"{int(number):,}" for number in [case.split()[0], case.split(":")[-1]]]
+        results = [libraries["jraft"], best_dragonboat(libraries)]
+        for result in filter(None, results):
+            row += [f"{result['ops_per_s']:,.0f}", f"{result['p99_us'] / 1000:.1f} ms"]
+        ratio = results[1] and f"{results[0]['ops_per_s'] / results[1]['ops_per_s']:.1f}x"
+        writes.append(row + [ratio] if ratio else row + [""] * 3)
+    columns = (
+        "{start_ms:,.0f} ms|{failover_ms:,.0f} ms|{leaders:,.0f}|{idle_cpu_percent:.1f}%|"
+        "{threads:,.0f}|{rss_mib:,.0f} MiB|{peak_rss_mib:,.0f} MiB"
+    )
+    costs = [
+        [f"{int(groups):,}", library, *columns.format(**result).split("|")]
+        for groups, libraries in idle.items()
+        for library, result in libraries.items()
+    ]
+    failed = sum(libraries["jraft"]["failed"] for libraries in loads.values())
+    costs_header = "groups, library, cold start, failover, leaders, idle CPU, threads, memory, peak"
+    return (
+        "![Durable writes per second and memory, by number of groups](images/groups.svg)\n\n"
+        f"{table('groups, callers, calls/s, p99, dragonboat calls/s, p99, ratio', writes, 0)}\n"
+        f"{table(costs_header, costs)}\n"
+        f"{conditions[0].upper()}{conditions[1:]}. Failed calls of jraft: {failed:,.0f}.\n"
+    )
+
+
 def fill_in(markdown, blocks):
     pattern = r"(<!-- chart\.py: (.*?) -->\n).*?(<!-- end -->)"
     return re.sub(pattern, lambda m: f"{m[1]}\n{blocks[m[2]]}\n{m[3]}", markdown, flags=re.DOTALL)
@@ -192,7 +252,13 @@ if __name__ == "__main__":
     svg, markdown = DOCS / "images/benchmark.svg", DOCS / "benchmarks.md"
     failover = json.loads((DOCS / "benchmarks-failover.json").read_text())
     blocks = {**app_tables(*app), "failover": failover_tables(failover)}
-    outputs = {svg: chart(app, peers), markdown: fill_in(markdown.read_text(), blocks)}
+    outputs, blocks["groups"] = {svg: chart(app, peers)}, ""
+    if (DOCS / "benchmarks-groups.csv").exists():
+        conditions, loads = read_medians("benchmarks-groups.csv", "groups", "case")
+        _, idle = read_medians("benchmarks-groups-idle.csv", "groups")
+        outputs[DOCS / "images/groups.svg"] = groups_chart(conditions, loads, idle)
+        blocks["groups"] = groups_block(conditions, loads, idle)
+    outputs[markdown] = fill_in(markdown.read_text(), blocks)
     for path, content in outputs.items():
         if not check:
             path.write_text(content)

@@ -55,3 +55,15 @@ fn lost_write_exits_with_1() {
     assert_eq!(status, Some(1), "{err}");
     assert!(err.contains("lossy: wrong counter: expected 1, got 0"), "{err}");
 }
+
+#[test]
+#[ignore = "takes several seconds"]
+fn reports_leaders_and_failover_of_many_groups() {
+    let groups = ["propose:all,client:6", "--groups", "12", "--idle", "0.2", "--kill"];
+    let (status, out, err) = run(PROGRAM, &[&BRIEF[..], &groups].concat());
+    assert_eq!(status, Some(0), "{err}");
+    let row: Vec<_> = out.lines().last().unwrap().split_whitespace().collect();
+    let leaders: u32 = row[3].split('/').map(|count| count.parse::<u32>().unwrap()).sum();
+    assert_eq!(leaders, 12, "{out}");
+    assert!(row[2].parse::<u32>().is_ok(), "no failover time: {out}");
+}

@@ -1,4 +1,4 @@
-// One process of a dragonboat group with one shard, the default Pebble log, and a state machine
+// One dragonboat process with one or more shards, the default Pebble log, and a state machine
 // that counts entries. With --worker it is driven by `jraft-bench app`; otherwise the leader
 // generates load, as in peers.sh.
 package main
@@ -20,11 +20,13 @@ import (
 	sm "github.com/lni/dragonboat/v4/statemachine"
 )
 
-const (
-	shard = 1
+const firstShard = 1
+
+var (
+	shards = flag.Uint64("groups", 1, "number of shards")
 	// Under load, dragonboat drops some requests that a follower forwards. Their callers are idle
 	// until the timeout, so a long timeout would lower its throughput.
-	timeout = 500 * time.Millisecond
+	timeout = flag.Duration("timeout", 500*time.Millisecond, "timeout of a proposal or read")
 )
 
 var errUnknown = errors.New("proposal did not complete")
@@ -66,11 +68,13 @@ func main() {
 		members[uint64(i+1)] = peer
 	}
 	id := uint64(slices.Index(args.Peers, args.Self) + 1)
-	load.Check(host.StartReplica(members, false,
-		func(uint64, uint64) sm.IStateMachine { return &counter{} },
-		config.Config{ReplicaID: id, ShardID: shard, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}))
-	session := host.GetNoOPSession(shard)
-	isLeader := func() bool {
+	// StartReplica holds a lock of the NodeHost throughout, so concurrent calls would not be faster.
+	for shard := uint64(firstShard); shard <= *shards; shard++ {
+		load.Check(host.StartReplica(members, false,
+			func(uint64, uint64) sm.IStateMachine { return &counter{} },
+			config.Config{ReplicaID: id, ShardID: shard, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true}))
+	}
+	isLeader := func(shard uint64) bool {
 		leader, _, isKnown, err := host.GetLeaderID(shard)
 		return err == nil && isKnown && leader == id
 	}
@@ -78,7 +82,8 @@ func main() {
 		serve(host, isLeader)
 		return
 	}
-	load.Run(args, isLeader, func(data []byte) error {
+	session := host.GetNoOPSession(firstShard)
+	load.Run(args, func() bool { return isLeader(firstShard) }, func(data []byte) error {
 		err := propose(host, session, data)
 		if err != nil {
 			time.Sleep(time.Millisecond)
@@ -88,7 +93,7 @@ func main() {
 }
 
 func propose(host *dragonboat.NodeHost, session *client.Session, data []byte) error {
-	state, err := host.Propose(session, data, timeout)
+	state, err := host.Propose(session, data, *timeout)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"math/rand/v2"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"jraft/peers/load"
 
 	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/client"
 )
 
 // The messages of src/bin/jraft-bench/app/protocol.rs.
@@ -32,7 +34,7 @@ type loadResult struct {
 
 // serve is the counterpart of `jraft-bench worker`. host is nil in the process of the remote
 // client, which dragonboat does not have. That and other unsupported loads get the response null.
-func serve(host *dragonboat.NodeHost, isLeader func() bool) {
+func serve(host *dragonboat.NodeHost, isLeader func(shard uint64) bool) {
 	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
 	for {
 		var r request
@@ -45,27 +47,55 @@ func serve(host *dragonboat.NodeHost, isLeader func() bool) {
 		switch {
 		case host == nil || r.Rate > 0:
 		case r.Request == "is_leader":
-			response = isLeader()
-		case r.Request == "counter":
-			count, err := read(host)
-			// Reads are dropped until the member knows the leader.
-			for retries := 0; err != nil && retries < 500; retries++ {
-				time.Sleep(10 * time.Millisecond)
-				count, err = read(host)
+			response = isLeader(firstShard)
+		case r.Request == "leaders":
+			count := 0
+			for index := range *shards {
+				if isLeader(firstShard + index) {
+					count++
+				}
 			}
-			response = load.Must(count, err)
+			response = count
+		case r.Request == "counter":
+			response = sumOfCounters(host)
 		case r.Call == "propose":
-			session, command := host.GetNoOPSession(shard), []byte{1}
-			response = closedLoop(r, func() error { return propose(host, session, command) })
+			sessions, command := make([]*client.Session, *shards), []byte{1}
+			for index := range *shards {
+				sessions[index] = host.GetNoOPSession(firstShard + index)
+			}
+			response = closedLoop(r, func() error { return propose(host, sessions[rand.N(*shards)], command) })
 		case r.Call == "read":
-			response = closedLoop(r, func() error { _, err := read(host); return err })
+			response = closedLoop(r, func() error { _, err := read(host, firstShard+rand.N(*shards)); return err })
 		}
 		load.Check(out.Encode(response))
 	}
 }
 
-func read(host *dragonboat.NodeHost) (any, error) {
-	state, err := host.ReadIndex(shard, timeout)
+func sumOfCounters(host *dragonboat.NodeHost) uint64 {
+	const concurrency = 256
+	var (
+		sum     atomic.Uint64
+		readers sync.WaitGroup
+	)
+	for reader := range uint64(concurrency) {
+		readers.Go(func() {
+			for shard := firstShard + reader; shard <= *shards; shard += concurrency {
+				count, err := read(host, shard)
+				// Reads are dropped until the member knows the leader.
+				for retries := 0; err != nil && retries < 500; retries++ {
+					time.Sleep(10 * time.Millisecond)
+					count, err = read(host, shard)
+				}
+				sum.Add(load.Must(count, err).(uint64))
+			}
+		})
+	}
+	readers.Wait()
+	return sum.Load()
+}
+
+func read(host *dragonboat.NodeHost, shard uint64) (any, error) {
+	state, err := host.ReadIndex(shard, *timeout)
 	if err != nil {
 		return nil, err
 	}

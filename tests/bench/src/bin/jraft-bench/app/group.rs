@@ -7,7 +7,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use jraft_example::cluster::reserve_ports;
 use jraft_example::logging::print_error;
-use jraft_example::real_time;
+use jraft_example::real_time::{self, Instant};
 use jraft_example::settings::Settings;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
@@ -16,10 +16,14 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::Result;
 use super::case::{Call, Case, Place};
+use super::footprint::{Footprint, MemberFootprint, Usage};
 use super::protocol::{Load, LoadResult, Request};
 use super::report::Row;
 
 const MEMBERS: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout for electing the leaders of all groups.
+const ELECTIONS_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A program that implements the [worker protocol](super::protocol).
 #[derive(Clone, Debug)]
@@ -30,9 +34,10 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn jraft(settings: &Settings) -> Result<Self> {
+    pub(super) fn jraft(settings: &Settings, in_memory: bool) -> Result<Self> {
         let mut command = vec![std::env::current_exe()?.display().to_string(), "worker".to_owned()];
         command.extend(settings.to_arguments());
+        command.extend(in_memory.then(|| "--memory".to_owned()));
         Ok(Self { name: "jraft".to_owned(), command })
     }
 }
@@ -78,40 +83,81 @@ impl Worker {
         serde_json::from_str(&line).map_err(|error| format!("{error} in `{line}`").into())
     }
 
-    /// Returns the user and system CPU time so far, or `None` on a system without `/proc`.
-    fn cpu_time(&self) -> Option<Duration> {
-        let stat = fs_err::read_to_string(format!("/proc/{}/stat", self.process.id()?)).ok()?;
-        let fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
-        let ticks: Option<u64> = fields.map(|field| field.parse::<u64>().ok()).sum();
-        Some(Duration::from_millis(10 * ticks?))
+    fn usage(&self) -> Usage {
+        self.process.id().and_then(Usage::of).unwrap_or_default()
     }
 }
 
 pub(super) struct Group {
     name: String,
-    /// The members, followed by the client.
+    /// The running members, followed by the client.
     workers: Vec<Worker>,
+    spawned_at: Instant,
     /// The value of the counter after the previous case.
     counter: u64,
     _data: TempDir,
 }
 
 impl Group {
-    pub(super) async fn start(program: &Program) -> Result<Self> {
+    pub(super) fn spawn(program: &Program, groups: Option<u32>) -> Result<Self> {
+        let mut program = program.clone();
+        program.command.extend(groups.map(|groups| format!("--groups={groups}")));
+        let program = &program;
         let data = tempfile::Builder::new().prefix("jraft-bench.").tempdir()?;
         let addresses: Vec<_> =
             reserve_ports(MEMBERS)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let (peers, mut workers) = (addresses.join(","), Vec::new());
+        let spawned_at = real_time::now();
         for (number, me) in addresses.iter().enumerate() {
             let dir = format!("{}/{number}", data.path().display());
             workers
                 .push(Worker::start(program, &["--peers", &peers, "--self", me, "--data", &dir])?);
         }
         workers.push(Worker::start(program, &["--peers", &peers])?);
-        let mut group = Self { name: program.name.clone(), workers, counter: 0, _data: data };
-        group.leader().await?;
-        group.verify_counter(0, 0).await?;
-        Ok(group)
+        Ok(Self { name: program.name.clone(), workers, spawned_at, counter: 0, _data: data })
+    }
+
+    /// Waits until each member has served a read of every group.
+    pub(super) async fn wait_until_ready(&mut self) -> Result<()> {
+        self.leader().await?;
+        self.verify_counter(0, 0).await
+    }
+
+    /// Measures the cold start, and then observes the members for the second half of `idle`.
+    pub(super) async fn measure_idle(&mut self, groups: u32, idle: Duration) -> Result<Footprint> {
+        self.wait_for_leaders(groups).await?;
+        let start = self.spawned_at.elapsed();
+        real_time::sleep(idle / 2).await;
+        let (before, since) = (self.member_usage(), real_time::now());
+        real_time::sleep(idle / 2).await;
+        let (after, elapsed) = (self.member_usage(), since.elapsed());
+        let leaders = self.wait_for_leaders(groups).await?;
+        let members = (0..MEMBERS).map(|index| {
+            let Usage { cpu, rss_mib, peak_rss_mib, threads } = after[index];
+            let idle_cpu = 100.0 * cpu.saturating_sub(before[index].cpu).div_duration_f64(elapsed);
+            MemberFootprint { leaders: leaders[index], idle_cpu, rss_mib, threads, peak_rss_mib }
+        });
+        let library = self.name.clone();
+        Ok(Footprint { library, start, failover: None, members: members.collect() })
+    }
+
+    pub(super) fn record_peak_memory(&self, footprint: &mut Footprint) {
+        for (member, usage) in footprint.members.iter_mut().zip(self.member_usage()) {
+            member.peak_rss_mib = usage.peak_rss_mib;
+        }
+    }
+
+    /// Kills the member with the most leaders, and returns the time until the others lead all
+    /// groups. No case can run afterwards.
+    pub(super) async fn measure_failover(&mut self, groups: u32) -> Result<Duration> {
+        let leaders = self.wait_for_leaders(groups).await?;
+        let victim = (0..MEMBERS).max_by_key(|&index| leaders[index]).unwrap_or_default();
+        let killed_at = real_time::now();
+        self.workers.remove(victim).process.kill().await?;
+        self.wait_for_leaders(groups).await?;
+        let failover = killed_at.elapsed();
+        self.verify_counter(0, 0).await?;
+        Ok(failover)
     }
 
     /// Kills the workers, and then deletes their data.
@@ -191,7 +237,8 @@ impl Group {
     /// write with an unknown outcome may add 1.
     async fn verify_counter(&mut self, acknowledged: u64, unknown: u64) -> Result<()> {
         let (name, expected) = (&self.name, self.counter + acknowledged);
-        for member in &mut self.workers[..MEMBERS] {
+        let members = self.workers.len() - 1;
+        for member in &mut self.workers[..members] {
             member.send(&Request::Counter).await?;
             self.counter = member.receive().await?;
             if !(expected..=expected + unknown).contains(&self.counter) {
@@ -203,7 +250,28 @@ impl Group {
         Ok(())
     }
 
-    /// Waits for a leader and returns its index.
+    /// Waits until every group has one leader, and returns how many groups each member leads.
+    async fn wait_for_leaders(&mut self, groups: u32) -> Result<Vec<u32>> {
+        let (members, started) = (self.workers.len() - 1, real_time::now());
+        loop {
+            let mut leaders = Vec::new();
+            for member in &mut self.workers[..members] {
+                member.send(&Request::Leaders).await?;
+                leaders.push(member.receive().await?);
+            }
+            if leaders.iter().sum::<u32>() == groups {
+                return Ok(leaders);
+            }
+            if started.elapsed() > ELECTIONS_TIMEOUT {
+                let (name, after) = (&self.name, ELECTIONS_TIMEOUT);
+                let error = format!("expected {groups} leaders after {after:?}, got {leaders:?}");
+                return Err(format!("{name}: {error}").into());
+            }
+            real_time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits for a leader of the first group and returns its index.
     async fn leader(&mut self) -> Result<usize> {
         for _ in 0..1500 {
             for (index, member) in self.workers[..MEMBERS].iter_mut().enumerate() {
@@ -212,12 +280,16 @@ impl Group {
                     return Ok(index);
                 }
             }
-            real_time::sleep(Duration::from_millis(20)).await;
+            real_time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("{} has no leader after 30 s", self.name).into())
     }
 
     fn cpu_time(&self) -> Duration {
-        self.workers.iter().filter_map(Worker::cpu_time).sum()
+        self.workers.iter().map(|worker| worker.usage().cpu).sum()
+    }
+
+    fn member_usage(&self) -> Vec<Usage> {
+        self.workers[..MEMBERS].iter().map(Worker::usage).collect()
     }
 }

@@ -1,8 +1,8 @@
 //! The protocol between the coordinator and a worker: one line of JSON on the worker's stdin, and
 //! one line in response on its stdout. `peers/dragonboat` implements it too.
 //!
-//! A worker is started with `--peers`, and a member also with `--self` and `--data`. It exits at
-//! the end of its input.
+//! A worker is started with `--peers`, and a member also with `--self` and `--data`. If there
+//! are several groups, each worker also gets `--groups`. It exits at the end of its input.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,15 +11,17 @@ use super::case::Call;
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "request", rename_all = "snake_case")]
 pub(super) enum Request {
-    /// Responds with whether this member is the leader.
+    /// Responds with whether this member is the leader of the first group.
     IsLeader,
-    /// Responds with the counter, from a linearizable read.
+    /// Responds with the number of groups that this member leads.
+    Leaders,
+    /// Responds with the sum of the counters of all groups, from linearizable reads.
     Counter,
     /// Responds with a [`LoadResult`], or with `null` if the worker does not support the load.
     Load(Load),
 }
 
-/// One worker's share of a case. Each write adds 1 to the counter.
+/// One worker's share of a case. Each write adds 1 to the counter of a random group.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct Load {
     pub(super) call: Call,

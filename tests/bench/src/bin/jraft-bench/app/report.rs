@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use super::case::Case;
+use super::footprint::{Footprint, MemberFootprint};
 
 /// The result of one case in one round.
 pub(super) struct Row {
@@ -51,6 +52,50 @@ pub(super) fn write_medians(out: &mut impl Write, rows: &[Row]) -> io::Result<()
             "{case:27} {library:16} {ops:9.0} {range:>17} {p50:7.0} {p99:7.0} {p999:8.0} \
              {cpu:7.2} {failed:6}"
         )?;
+    }
+    Ok(())
+}
+
+/// A value of a member: its heading in the table, its column in the CSV, and its decimal places.
+type Column = (&'static str, &'static str, usize, fn(&MemberFootprint) -> f64);
+
+const MEMBER_COLUMNS: [Column; 5] = [
+    ("leaders", "leaders", 0, |member| member.leaders.into()),
+    ("idle cpu %", "idle_cpu_percent", 1, |member| member.idle_cpu),
+    ("idle MiB", "rss_mib", 0, |member| member.rss_mib),
+    ("threads", "threads", 0, |member| member.threads as f64),
+    ("peak MiB", "peak_rss_mib", 0, |member| member.peak_rss_mib),
+];
+
+/// Writes one line for each round and library.
+pub(super) fn write_footprints(out: &mut impl Write, footprints: &[Footprint]) -> io::Result<()> {
+    write!(out, "\n{:16} {:>8} {:>11}", "library", "start ms", "failover ms")?;
+    for (heading, ..) in MEMBER_COLUMNS {
+        write!(out, " {heading:>14}")?;
+    }
+    for Footprint { library, start, failover, members } in footprints {
+        let failover = failover.map_or_else(|| "-".to_owned(), |time| time.as_millis().to_string());
+        write!(out, "\n{library:16} {:8} {failover:>11}", start.as_millis())?;
+        for (_, _, places, value) in MEMBER_COLUMNS {
+            let values = members.iter().map(|member| format!("{:.places$}", value(member)));
+            write!(out, " {:>14}", values.collect::<Vec<_>>().join("/"))?;
+        }
+    }
+    writeln!(out)
+}
+
+pub(super) fn write_footprint_csv(
+    out: &mut impl Write,
+    footprints: &[Footprint],
+) -> io::Result<()> {
+    let columns = MEMBER_COLUMNS.map(|(_, column, ..)| column).join(",");
+    writeln!(out, "library,start_ms,failover_ms,{columns}")?;
+    for Footprint { library, start, failover, members } in footprints {
+        let failover = failover.map(|time| time.as_millis().to_string()).unwrap_or_default();
+        let maximums = MEMBER_COLUMNS.map(|(_, _, places, value)| {
+            format!("{:.places$}", members.iter().map(value).fold(0.0, f64::max))
+        });
+        writeln!(out, "{library},{},{failover},{}", start.as_millis(), maximums.join(","))?;
     }
     Ok(())
 }

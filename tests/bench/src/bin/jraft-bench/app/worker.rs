@@ -1,15 +1,18 @@
 //! `jraft-bench worker`: a member or a remote client that generates load on request.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::try_join_all;
 use hdrhistogram::Histogram;
 use jraft_core::client::{Api, Client, GroupClient};
+use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
+use jraft_core::storage::SharedLogEngine;
 use jraft_core::{App, AppHandle, NodeOptions, ProposeError, RaftGroupService, Runtime, block_on};
 use jraft_example::real_time::{self, Instant};
 use jraft_example::settings::Settings;
@@ -22,7 +25,6 @@ use super::protocol::{Load, LoadResult, Request};
 use crate::print;
 use crate::schedule::Schedule;
 
-const GROUP: &str = "bench";
 /// An open loop gives up if it is this far behind its schedule.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
@@ -37,6 +39,12 @@ pub(crate) struct WorkerArgs {
     /// Data directory
     #[arg(long)]
     data: Option<PathBuf>,
+    /// Number of groups
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    groups: u32,
+    /// Do not use the data directory
+    #[arg(long)]
+    memory: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -61,6 +69,7 @@ impl Api for Counter {
     type Answer = u64;
 }
 
+/// The handle of one group.
 #[derive(Clone)]
 enum Target {
     Member(AppHandle<Counter>),
@@ -68,6 +77,10 @@ enum Target {
 }
 
 impl Target {
+    fn is_leader(&self) -> bool {
+        matches!(self, Self::Member(app) if app.node().is_leader())
+    }
+
     async fn call(&self, call: Call) -> std::result::Result<u64, ProposeError> {
         match (self, call) {
             (Self::Member(app), Call::Propose) => app.propose(1).await,
@@ -86,43 +99,84 @@ impl Target {
 /// thread of tokio.
 pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
     let runtime = Runtime::new()?;
-    let (target, _service) = if let (Some(me), Some(data)) = (&args.me, &args.data) {
-        let service = RaftGroupService::builder(GROUP, me.as_str())
-            .initial_conf(args.peers.as_str())
-            .runtime(&runtime)
-            .options(args.settings.apply_to(NodeOptions::default())?)
-            .data_dir(data)
-            .start_app(Counter::default())
-            .await?;
-        service.serve::<Counter>(|_, _| true, |counter, ()| counter.0)?;
-        (Target::Member(service.handle().clone()), Some(service))
+    let (mut services, mut targets) = (Vec::new(), Vec::new());
+    if let (Some(me), Some(data)) = (&args.me, &args.data) {
+        services = start_groups(args, &runtime, me, data).await?;
+        targets.extend(services.iter().map(|service| Target::Member(service.handle().clone())));
     } else {
-        (Target::Client(Client::new(&runtime, &args.peers)?.group(GROUP)?), None)
-    };
-    for line in io::stdin().lines() {
-        match serde_json::from_str(&line?)? {
-            Request::IsLeader => {
-                print(&matches!(&target, Target::Member(app) if app.node().is_leader()))?;
-            }
-            Request::Counter => print(&target.call(Call::Read).await?)?,
-            Request::Load(load) => print(&generate(&target, load).await?)?,
+        let client = Client::new(&runtime, &args.peers)?;
+        for number in 0..args.groups {
+            targets.push(Target::Client(client.group(group_name(number).as_str())?));
         }
     }
+    for line in io::stdin().lines() {
+        match serde_json::from_str(&line?)? {
+            Request::IsLeader => print(&targets[0].is_leader())?,
+            Request::Leaders => print(&targets.iter().filter(|group| group.is_leader()).count())?,
+            Request::Counter => print(&sum_of_counters(&targets).await?)?,
+            Request::Load(load) => print(&generate(&targets, load).await?)?,
+        }
+    }
+    drop(services);
     Ok(ExitCode::SUCCESS)
+}
+
+fn group_name(number: u32) -> String {
+    format!("bench{number}")
+}
+
+/// Starts all groups concurrently, so that they share their fsyncs.
+async fn start_groups(
+    args: &WorkerArgs,
+    runtime: &Runtime,
+    me: &str,
+    data: &Path,
+) -> Result<Vec<RaftGroupService<AppHandle<Counter>>>> {
+    let options = args.settings.apply_to(NodeOptions::default())?;
+    let memory_log = SharedLogEngine::new(MemoryLogEngine::new());
+    let starts = (0..args.groups).map(|number| {
+        let builder = RaftGroupService::builder(group_name(number), me)
+            .initial_conf(args.peers.as_str())
+            .runtime(runtime)
+            .options(options.clone());
+        let builder = if args.memory {
+            builder
+                .log_engine(&memory_log)
+                .meta_storage(MemoryMetaStorage::new())
+                .snapshot_storage(MemorySnapshotStorage::new())
+        } else {
+            builder.data_dir(data)
+        };
+        builder.start_app(Counter::default())
+    });
+    let services = try_join_all(starts).await?;
+    for service in &services {
+        service.serve::<Counter>(|_, _| true, |counter, ()| counter.0)?;
+    }
+    Ok(services)
+}
+
+async fn sum_of_counters(targets: &[Target]) -> Result<u64> {
+    let mut sum = 0;
+    for some in targets.chunks(256) {
+        let counters = try_join_all(some.iter().map(|target| target.call(Call::Read))).await?;
+        sum += counters.iter().sum::<u64>();
+    }
+    Ok(sum)
 }
 
 /// The state that the callers of one load share.
 struct Run {
-    target: Target,
+    targets: Vec<Target>,
     load: Load,
     is_measuring: AtomicBool,
     is_stopped: AtomicBool,
     results: Mutex<(LoadResult, Histogram<u64>)>,
 }
 
-async fn generate(target: &Target, load: Load) -> Result<LoadResult> {
+async fn generate(targets: &[Target], load: Load) -> Result<LoadResult> {
     let run = Arc::new(Run {
-        target: target.clone(),
+        targets: targets.to_vec(),
         load,
         is_measuring: AtomicBool::new(false),
         is_stopped: AtomicBool::new(false),
@@ -171,14 +225,16 @@ fn open_loop(run: &Arc<Run>, rate: u32) -> Result<f64> {
     };
     let started = real_time::now() + Duration::from_millis(warmup_ms);
     let schedule = Schedule::new(Some(rate));
+    let mut random = fastrand::Rng::new();
     for number in 0..end {
         let due = schedule.wait_for(number);
         if number.is_multiple_of(64) && due.elapsed() > MAX_DELAY {
             return Err(format!("cannot sustain {rate} calls per second in one process").into());
         }
         let (permit, run) = (acquire(1)?, Arc::clone(run));
+        let group = random.usize(..run.targets.len());
         real_time::spawn(async move {
-            match run.target.call(run.load.call).await {
+            match run.targets[group].call(run.load.call).await {
                 Ok(_) => run.record_acknowledged(1, (number >= first_measured).then_some(due)),
                 Err(error) => run.record_failure(&error),
             }
@@ -199,11 +255,13 @@ impl Run {
         let sample_interval = self.load.callers.div_ceil(32);
         let mut until_sample = number % sample_interval;
         let (mut acknowledged, mut measured) = (0, 0);
+        let mut random = fastrand::Rng::new();
         while !self.is_stopped.load(Relaxed) {
+            let target = &self.targets[random.usize(..self.targets.len())];
             let is_sample = until_sample == 0 && self.is_measuring.load(Relaxed);
             until_sample = until_sample.checked_sub(1).unwrap_or(sample_interval - 1);
             let started = is_sample.then(real_time::now);
-            if let Err(error) = self.target.call(self.load.call).await {
+            if let Err(error) = target.call(self.load.call).await {
                 self.record_failure(&error);
                 // A rejection can be immediate, and the caller would then spin.
                 real_time::sleep(Duration::from_millis(1)).await;

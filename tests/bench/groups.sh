@@ -1,0 +1,52 @@
+#!/bin/bash
+# Measures three processes with many groups, beside dragonboat with one log shard: writes per
+# second, the time to elect all leaders after a cold start and after a SIGKILL, and what idle groups
+# cost. Then rewrites docs/benchmarks-groups.csv, docs/benchmarks-groups-idle.csv, their chart, and
+# their tables in docs/benchmarks.md.
+#
+#   tests/bench/groups.sh [GROUPS ...]     default: 1 100 1000
+#
+# The libraries alternate, so that both see the same conditions. Takes about 7 minutes; keep the
+# machine idle meanwhile. With 10000 groups, dragonboat needs several GiB of memory per process.
+#
+# Requires Rust, Go and Python 3.
+# Environment variables, with their defaults:
+#   ROUNDS (3)         runs for each number of groups
+#   LOAD_SECONDS (2)   measured duration of each load
+#   IDLE_SECONDS (12)  idle time before the load, long enough for idle worker threads to exit
+#   JRAFT_ONLY_FROM    skip dragonboat from this number of groups on
+#   JRAFT_BENCH        path of a prebuilt jraft-bench; built from source if unset
+set -u
+cd "$(dirname "$0")/../.." || exit 2
+. tests/interop/lib.sh
+case ${1:-} in -*) print_help tests/bench/groups.sh; exit ;; esac
+[ $# -gt 0 ] || set -- 1 100 1000
+rounds=${ROUNDS:-3}
+
+require go Go golang-go
+require python3 "Python 3" python3
+[ -n "${JRAFT_BENCH:-}" ] || build_rust
+go build -C tests/bench/peers -o "$target/peers/" ./dragonboat || exit 2
+
+data=$(new_dir groups)
+trap 'rm -rf "$data"' EXIT
+for groups in "$@"; do
+  log "$groups groups"
+  # With many groups, dragonboat's latency can exceed the timeout that suits it best with one.
+  timeout=$([ "$groups" = 1 ] && echo 500ms || echo 5s)
+  compare=(--compare "dragonboat=dragonboat --worker --tuned --timeout $timeout")
+  [ "$groups" -lt "${JRAFT_ONLY_FROM:-1000001}" ] || compare=()
+  PATH=$target/peers:$PATH TMPDIR=$data "${JRAFT_BENCH:-$programs/jraft-bench}" app propose:all:63,1023 \
+    --groups "$groups" --kill --rounds "$rounds" --seconds "${LOAD_SECONDS:-2}" --idle "${IDLE_SECONDS:-12}" \
+    --csv "$data/load.$groups" --footprint-csv "$data/idle.$groups" "${compare[@]}" || exit
+done
+
+merge() { # PREFIX GROUPS...: concatenates the CSV files, and adds a column with the number of groups
+  local prefix=$1 groups; shift
+  echo "# median of $rounds rounds, $(nproc) CPUs, $(date -I)"
+  echo "groups,$(head -1 "$prefix.$1")"
+  for groups in "$@"; do sed "1d; s/^/$groups,/" "$prefix.$groups"; done
+}
+merge "$data/load" "$@" >docs/benchmarks-groups.csv
+merge "$data/idle" "$@" >docs/benchmarks-groups-idle.csv
+tests/bench/chart.py
