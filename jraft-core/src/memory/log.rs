@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use jraft_spi::storage::{
-    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, SyncCallback,
+    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
+    SyncCallback,
 };
 use jraft_spi::{GroupId, LogEntry, LogIndex};
 
@@ -12,8 +14,8 @@ use crate::sync::Mutex;
 
 /// A [`LogEngine`] that keeps logs in memory and reports writes as durable immediately.
 ///
-/// The entries are kept until the engine is dropped, so a group that is closed and reopened
-/// recovers them.
+/// The entries and the Raft metadata are kept until the engine is dropped, so a group that is
+/// closed and reopened recovers them.
 #[derive(Debug, Default)]
 pub struct MemoryLogEngine {
     logs: BTreeMap<GroupId, Arc<MemoryLog>>,
@@ -30,7 +32,19 @@ impl LogEngine for MemoryLogEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let log = Arc::clone(self.logs.entry(group.clone()).or_default());
         let recovered = log.recovered();
-        Ok(OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered))
+        let meta = log.0.lock().meta.clone();
+        let mut opened = OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered);
+        opened.meta = StoredMeta::Here(meta);
+        Ok(opened)
+    }
+
+    fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(self.logs.keys().cloned().collect())
+    }
+
+    fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        self.logs.remove(group);
+        Ok(())
     }
 
     fn sync(&mut self, done: SyncCallback) {
@@ -50,11 +64,12 @@ struct MemoryLog(Mutex<Entries>);
 struct Entries {
     first: LogIndex,
     entries: VecDeque<LogEntry>,
+    meta: Option<Bytes>,
 }
 
 impl Default for Entries {
     fn default() -> Self {
-        Self { first: LogIndex(1), entries: VecDeque::new() }
+        Self { first: LogIndex(1), entries: VecDeque::new(), meta: None }
     }
 }
 
@@ -109,7 +124,13 @@ impl LogStorage for Writer {
     }
 
     fn reset(&mut self, next_index: LogIndex) -> Result<(), StorageError> {
-        *self.0.0.lock() = Entries { first: next_index, entries: VecDeque::new() };
+        let mut log = self.0.0.lock();
+        (log.first, log.entries) = (next_index, VecDeque::new());
+        Ok(())
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        self.0.0.lock().meta = Some(Bytes::copy_from_slice(meta));
         Ok(())
     }
 }
@@ -159,5 +180,19 @@ mod tests {
         let mut out = Vec::new();
         reopened.reader.read(LogIndex(2), ReadLimit { entries: 9, bytes: 99 }, &mut out).unwrap();
         assert_eq!(out, [entry(2)]);
+    }
+
+    #[test]
+    fn keeps_metadata_until_group_is_removed() {
+        let (mut engine, group) = (MemoryLogEngine::new(), "g".try_into().unwrap());
+        let mut storage = engine.open(&group).unwrap().storage;
+        storage.save_meta(b"vote").unwrap();
+        storage.reset(LogIndex(5)).unwrap();
+        assert_eq!(engine.open(&group).unwrap().meta, StoredMeta::Here(Some("vote".into())));
+        assert_eq!(engine.groups().unwrap(), std::slice::from_ref(&group));
+        engine.remove(&group).unwrap();
+        assert_eq!(engine.groups().unwrap(), []);
+        let opened = engine.open(&group).unwrap();
+        assert_eq!((opened.meta, opened.recovered), (StoredMeta::Here(None), Recovered::empty()));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{LogReader, RaftMetaStorage, StorageError};
+use jraft_spi::storage::{LogReader, StorageError};
 use jraft_spi::{
     ApplyMode, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
 };
@@ -22,6 +22,7 @@ use crate::fsm::StateMachine;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
+use crate::raft::state::log::LogBudget;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
@@ -33,7 +34,7 @@ use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
 use crate::worker::log::reader::ReadThread;
-use crate::worker::log::{LogThread, OpenGroup};
+use crate::worker::log::{LogThread, MetaLocation, OpenGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
 
 /// The inputs of [`NodeImpl::open`].
@@ -50,7 +51,8 @@ pub(crate) struct NodeParts {
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) log: Arc<LogThread>,
     pub(crate) reader: Arc<ReadThread>,
-    pub(crate) meta: Box<dyn RaftMetaStorage>,
+    pub(crate) file_reader: Arc<ReadThread>,
+    pub(crate) meta: MetaLocation,
     /// `None` disables snapshots, and with them log compaction.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
     /// Serves snapshot files to followers.
@@ -62,9 +64,9 @@ impl NodeImpl {
     /// Opens the storage and builds the node, without starting it.
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
         let NodeParts { id, options, initial_conf, env, timer, client, log, .. } = parts;
-        let request =
-            OpenGroup { group: id.group.clone(), meta: parts.meta, sync: options.raft.sync };
-        let opened = log.open(request).await?;
+        let (group, sync) = (id.group.clone(), options.raft.sync);
+        let budget = LogBudget::new(&options.raft);
+        let opened = log.open(OpenGroup { group, meta: parts.meta, sync, budget }).await?;
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
         let snapshots = parts.snapshots.map(start_worker);
@@ -100,7 +102,9 @@ impl NodeImpl {
             log,
             slot,
             reader: Arc::clone(&reader),
+            is_meta_in_log: opened.is_meta_in_log,
             read_thread: parts.reader,
+            file_read_thread: parts.file_reader,
             snapshots,
             file_service: parts.files,
         };

@@ -48,7 +48,11 @@ pub(crate) struct NodeStorage {
     /// Identifies this group within the log worker.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
+    /// Whether the log also stores the metadata.
+    pub(crate) is_meta_in_log: bool,
     pub(crate) read_thread: Arc<ReadThread>,
+    /// Reads snapshot files for peers.
+    pub(crate) file_read_thread: Arc<ReadThread>,
     /// `None` if snapshots are disabled.
     pub(crate) snapshots: Option<Arc<SnapshotThread>>,
     /// Serves snapshots to peers.

@@ -71,7 +71,7 @@ impl NodeDriver {
         }
         let index = last.id.index;
         let files = Arc::new(ServedSnapshot::new(files));
-        let read_thread = Arc::clone(&node.storage.read_thread);
+        let read_thread = Arc::clone(&node.storage.file_read_thread);
         // The peer can download the files until `reader` is dropped.
         let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
         let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };

@@ -23,6 +23,7 @@ use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::memory::Network;
 use crate::node::{ExtractCommand, Node};
+use crate::worker::log::MetaLocation;
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 
@@ -249,10 +250,11 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Stores the Raft metadata (term, vote and related fields) in `storage` instead of the data
-    /// directory.
+    /// Stores the Raft metadata (term, vote and related fields) in `storage` instead of the log.
+    /// An election then costs up to three fsyncs instead of one, during which the other groups of
+    /// the log wait.
     pub fn meta_storage(mut self, storage: impl RaftMetaStorage) -> Self {
-        self.storages.meta = Some(Box::new(storage));
+        self.storages.meta = MetaLocation::Separate(Box::new(storage));
         self
     }
 
@@ -412,7 +414,7 @@ impl RaftGroupBuilder {
         }
         Ok(StartPlan {
             engine: storages.engine.ok_or_else(|| missing("log storage", "data_dir"))?,
-            meta: storages.meta.ok_or_else(|| missing("metadata storage", "data_dir"))?,
+            meta: storages.meta,
             snapshots: storages.snapshots,
             rpc: rpc
                 .or_else(|| runtime.inner().net.default_transport(&env, &options.rpc))

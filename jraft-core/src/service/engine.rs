@@ -2,9 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use jraft_spi::GroupId;
 use jraft_spi::env::Env;
-use jraft_spi::storage::{LogEngine, OpenedLog, StorageError, SyncCallback};
+use jraft_spi::storage::LogEngine;
 
 use crate::sync::Mutex;
 use crate::worker::log::LogThread;
@@ -15,9 +14,9 @@ use crate::worker::log::reader::{self, ReadThread};
 /// The engine's workers stop when the last clone of this value is dropped and the last group is
 /// closed.
 ///
-/// An engine that never blocks gets no dedicated thread. It runs on an event loop of the first
-/// runtime that uses it, and keeps that runtime alive. If the runtime was built with a custom
-/// `Env`, the engine stops when that `Env` stops running tasks.
+/// The engine uses an event loop of the first runtime that uses it, and keeps that runtime alive.
+/// If the runtime was built with a custom `Env`, the engine stops when that `Env` stops running
+/// tasks. An engine that never blocks runs entirely on that event loop.
 #[derive(Clone)]
 pub struct SharedLogEngine(Arc<Inner>);
 
@@ -29,7 +28,10 @@ struct Inner {
 #[derive(Clone)]
 pub(crate) struct Workers {
     pub(crate) log: Arc<LogThread>,
+    /// Reads log entries.
     pub(crate) read: Arc<ReadThread>,
+    /// Reads snapshot files, so that they do not delay followers that catch up from the log.
+    pub(crate) file_read: Arc<ReadThread>,
 }
 
 impl SharedLogEngine {
@@ -47,17 +49,14 @@ impl SharedLogEngine {
     {
         let workers = self.0.workers.get_or_init(|| {
             let engine = self.0.engine.lock().take();
-            let mut engine =
+            let engine =
                 engine.expect("the engine must be taken only once, when its workers start");
             let may_block = engine.may_block();
-            if !may_block {
-                engine = Box::new(EventLoopEngine { engine, _runtime: runtime.clone() });
-            }
-            let log = LogThread::start(env, name, engine);
+            // Groups in other runtimes may use the engine later, so it keeps this one alive.
+            let log = LogThread::start(env, name, engine, runtime.clone());
             // If the engine blocks, reads are throttled while the log worker is busy.
-            let throttling_log_worker = may_block.then(|| Arc::clone(&log));
-            let read = reader::start(env, name, throttling_log_worker);
-            Workers { log, read }
+            let start_reader = || reader::start(env, name, may_block.then(|| Arc::clone(&log)));
+            Workers { read: start_reader(), file_read: start_reader(), log }
         });
         workers.clone()
     }
@@ -82,45 +81,6 @@ impl SharedLogEngine {
     }
 }
 
-/// An engine that runs on an event loop. Keeps that loop's runtime alive, because groups in other
-/// runtimes may use the engine later.
-struct EventLoopEngine<R> {
-    engine: Box<dyn LogEngine>,
-    /// Must be dropped after `engine`: dropping the runtime may stop the event loop, which the
-    /// engine needs in order to close.
-    _runtime: R,
-}
-
-impl<R: Send + 'static> LogEngine for EventLoopEngine<R> {
-    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        self.engine.open(group)
-    }
-
-    fn sync(&mut self, done: SyncCallback) {
-        self.engine.sync(done);
-    }
-
-    fn flush(&mut self) -> Result<(), StorageError> {
-        self.engine.flush()
-    }
-
-    fn check_files(&mut self) -> Result<(), StorageError> {
-        self.engine.check_files()
-    }
-
-    fn may_block(&self) -> bool {
-        self.engine.may_block()
-    }
-
-    fn sync_count(&self) -> u64 {
-        self.engine.sync_count()
-    }
-
-    fn close(&mut self) -> Result<(), StorageError> {
-        self.engine.close()
-    }
-}
-
 #[cfg(feature = "wal")]
 pub(super) struct WeakEngine(std::sync::Weak<Inner>);
 
@@ -136,6 +96,7 @@ impl Drop for Inner {
         if let Some(workers) = self.workers.get() {
             workers.log.thread.close();
             workers.read.close();
+            workers.file_read.close();
         }
     }
 }

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::RaftMetaStorage;
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
 use super::engine::SharedLogEngine;
@@ -21,6 +20,7 @@ use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::node::{ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
+use crate::worker::log::MetaLocation;
 
 /// The application's factory for one request processor.
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
@@ -59,7 +59,7 @@ pub(super) struct StartPlan {
     pub(super) env: Env,
     pub(super) timer: crate::timer::Timer,
     pub(super) engine: SharedLogEngine,
-    pub(super) meta: Box<dyn RaftMetaStorage>,
+    pub(super) meta: MetaLocation,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
     /// Identifies the transport of `rpc`. Nodes that share a listener must use the same transport.
@@ -83,8 +83,7 @@ impl StartPlan {
             Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env).await?;
         }
         let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
-        let id = self.id.clone();
-        let listen_address = self.listen.unwrap_or_else(|| id.peer.endpoint().clone());
+        let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,
             options: self.options,
@@ -96,6 +95,7 @@ impl StartPlan {
             client: self.rpc.client(),
             log: workers.log,
             reader: workers.read,
+            file_reader: workers.file_read,
             meta: self.meta,
             snapshots: self.snapshots,
             files: Arc::clone(&self.runtime.inner().manager.files),
@@ -129,7 +129,7 @@ impl StartPlan {
         if !inner.manager.add(&node) {
             node.shutdown().await;
             member.release_engine().await;
-            return Err(StartError::Duplicate(format!("the node {id}")));
+            return Err(StartError::Duplicate(format!("the node {}", node.inner().id)));
         }
         match inner.listeners.join((self.transport, &*self.rpc), &listen_address, &processors).await
         {

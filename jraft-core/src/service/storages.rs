@@ -1,17 +1,17 @@
 //! Selects a node's log, metadata and snapshot storage.
 
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::RaftMetaStorage;
 
 use super::engine::SharedLogEngine;
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
+use crate::worker::log::MetaLocation;
 
 /// The storages that were set on the builder. Unset ones default to the data directory or to
 /// memory.
 #[derive(Default)]
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
-    pub(super) meta: Option<Box<dyn RaftMetaStorage>>,
+    pub(super) meta: MetaLocation,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
 }
 
@@ -21,7 +21,7 @@ impl Storages {
         let Self { engine, meta, snapshots } = self;
         Self {
             engine: engine.or_else(|| Some(SharedLogEngine::new(MemoryLogEngine::new()))),
-            meta: meta.or_else(|| Some(Box::new(MemoryMetaStorage::new()))),
+            meta: meta.or_fallback(MemoryMetaStorage::new()),
             snapshots: snapshots.or_else(|| Some(Box::new(MemorySnapshotStorage::new()))),
         }
     }
@@ -81,7 +81,7 @@ impl Storages {
         let Self { engine, meta, snapshots } = self;
         Self {
             engine: engine.or_else(|| Some(runtime.directory_engine(path, wal, log))),
-            meta: meta.or_else(|| Some(Box::new(DataDir::meta(disk.clone(), path, group)))),
+            meta: meta.or_fallback(DataDir::meta(disk.clone(), path, group)),
             snapshots: snapshots.or_else(|| {
                 Some(Box::new(DataDir::snapshots(disk, path, group, max_snapshots, log.clone())))
             }),

@@ -72,7 +72,8 @@ options! {
         /// increments its term again. If disabled, a node that can send but not receive deposes
         /// every new leader (SOFAJRaft: true).
         step_down_when_vote_timedout: bool = true, Any;
-        /// The size of a write-ahead log segment file (bytes; not in SOFAJRaft).
+        /// The size of a write-ahead log segment file. The first group to open a data directory
+        /// determines the size for all of its groups (bytes; not in SOFAJRaft).
         wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot
@@ -103,6 +104,11 @@ options! {
         /// catching up. A follower that needs more receives another snapshot (bytes; not in
         /// SOFAJRaft).
         log_retention_for_peer_bytes: u64 = 1024 * 1024 * 1024, 0..=i64::MAX;
+        /// The target size of the entries of all groups in a data directory; no effect on a
+        /// directory with one group. Above it, each group compacts its log to an equal share of at
+        /// least 4 MiB, or rejects entries if it cannot. Give all groups the same value (bytes; not
+        /// in SOFAJRaft).
+        log_dir_bytes: u64 = 4 * 1024 * 1024 * 1024, 1..=i64::MAX;
     }
 }
 

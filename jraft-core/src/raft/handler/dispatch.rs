@@ -39,10 +39,9 @@ impl NodeState {
                 self.on_early_campaign(leaderless_since, step)
             }
             Event::Durable(write_id) => self.on_durable(write_id, step),
-            Event::DiskFull(blocked_write, reason) => {
-                self.on_full_disk(blocked_write, &reason, step);
-                step.push(Effect::RetryDisk);
-            }
+            Event::DiskFull(write_id, reason) => self.on_full_disk(write_id, &reason, step),
+            Event::LogShare(share) => self.snapshots.log_share = share,
+            Event::LogCorrupt(index) => self.on_log_corrupt(index, step),
             // `version` identifies the replicator generation that requested the entries.
             Event::LogRead { peer, version, entries } => match entries {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),

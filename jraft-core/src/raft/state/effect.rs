@@ -119,6 +119,7 @@ pub(crate) enum Effect {
     /// delay grows with `rank`, so that members of higher priority campaign first.
     CampaignEarly { rank: u32 },
     /// Retries, after a delay, the writes that failed because the disk was full.
+    #[expect(dead_code, reason = "the log worker retries on its own timer")]
     RetryDisk,
     /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),

@@ -15,6 +15,7 @@ use super::effect::{
     SnapshotResponder, TimerKind,
 };
 use super::ids::{JobId, Version, WriteId};
+use super::log::LogShare;
 use super::replication::batch::CommandBatch;
 use crate::node_status::Halted;
 
@@ -58,6 +59,10 @@ pub(crate) enum Event {
     /// This write failed because the disk is full, and will be retried. The string is the error
     /// message.
     DiskFull(WriteId, String),
+    /// The log that this group shares with others has exceeded its budget, or is within it again.
+    LogShare(Option<LogShare>),
+    /// The log engine has found this entry to be corrupt.
+    LogCorrupt(LogIndex),
     /// Entries were read from disk for a lagging peer. `version` is the generation of the
     /// replicator that requested them, and is used to detect a stale result.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },

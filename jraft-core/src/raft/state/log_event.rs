@@ -92,6 +92,8 @@ pub(crate) enum LogEvent {
         error.message()
     )]
     UnreadableEntries { peer: PeerId, error: Status },
+    #[error("log entry is corrupt, compacting past it after the next snapshot; index={0}")]
+    LogCorrupt(LogIndex),
     /// This node rejected a request from a node with an incompatible log history.
     #[error(
         "cluster ID mismatch: rejected a request, because this node {1}. Keep both data \

@@ -10,7 +10,7 @@ use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::effect::{ReplyTo, SnapshotResponder};
 use super::ids::JobId;
-use super::log::Retention;
+use super::log::{LogShare, Retention};
 use crate::node_status::SnapshotProgress;
 
 /// What the snapshot storage contained at startup: the latest snapshot, and the indexes of older
@@ -74,6 +74,10 @@ pub(crate) struct Snapshots {
     /// Tracks the size and age of the log's entries. Compaction uses both to decide which entries
     /// to keep.
     pub(crate) retention: Retention,
+    /// Set while the log that this group shares with others is over budget.
+    pub(crate) log_share: Option<LogShare>,
+    /// The last entry that the log engine has reported as corrupt, or zero.
+    pub(crate) corrupt_entry: LogIndex,
     /// When to check next whether a snapshot or a compaction is due.
     pub(crate) next_check: MonoTime,
     /// An install that a crash interrupted, and that must be completed at startup.
@@ -139,6 +143,8 @@ impl Snapshots {
             save_duration: None,
             install_duration: None,
             retention,
+            log_share: None,
+            corrupt_entry: LogIndex::ZERO,
             next_check: now,
             interrupted_install,
         }

@@ -1,5 +1,7 @@
 //! Snapshots: saving, publishing, compaction and concurrent install requests.
 
+mod shared_log;
+
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;

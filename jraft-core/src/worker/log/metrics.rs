@@ -50,9 +50,14 @@ impl LogMetrics {
         self.unsynced_since.set(0);
     }
 
-    pub(super) fn end_sync(&self, start: SyncStart, clock: &dyn Clock) {
+    /// Records the end of an fsync. `has_meta` is set if it has persisted the metadata of a group.
+    pub(super) fn end_sync(&self, start: SyncStart, has_meta: bool, clock: &dyn Clock) {
         self.syncing_since.set(0);
-        self.sync.record(clock.now().since(start.0), /* count */ 1);
+        let duration = clock.now().since(start.0);
+        self.sync.record(duration, /* count */ 1);
+        if has_meta {
+            self.meta_fsync.record(duration, /* count */ 1);
+        }
     }
 
     /// Records that the metadata and all earlier writes are durable.

@@ -2,16 +2,18 @@
 //!
 //! Corresponds to the disk thread of SOFAJRaft's `LogManagerImpl`. The worker drains its queue,
 //! writes in order, fsyncs once for all groups of the engine, and reports the durable write IDs to
-//! the nodes. A log engine is the storage backend for logs. Several groups may share one, but the
-//! built-in engine that a node opens in its data directory serves only that node's group.
+//! the nodes. A log engine is the storage backend for logs. The groups of a data directory share
+//! one, so they also share the fsyncs of their elections, starts and shutdowns.
 //!
 //! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
-//! node issued them. A metadata save starts after all earlier writes are durable, and finishes
-//! before any later write starts. A crash therefore leaves a prefix of the node's writes, and the
-//! log never has a higher term than the metadata.
+//! node issued them. A crash therefore leaves a prefix of the node's writes, and the log never has
+//! a higher term than the metadata. If the engine stores the metadata, a save is an ordinary log
+//! write. With a separate [`RaftMetaStorage`], a save starts after all earlier writes are durable,
+//! and finishes before any later write starts.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use jraft_spi::env::Env;
@@ -25,13 +27,39 @@ use super::{Inbox, storage_error_status};
 use crate::raft::state::effect::Write;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
+use crate::raft::state::log::LogBudget;
 
 /// The parameters for opening a group's log.
 pub(crate) struct OpenGroup {
     pub(crate) group: GroupId,
-    pub(crate) meta: Box<dyn RaftMetaStorage>,
-    /// The `sync` option. If `false`, writes are flushed to the operating system but not fsynced.
+    pub(crate) meta: MetaLocation,
+    /// The `sync` option. If `false`, entries are flushed to the operating system but not fsynced.
     pub(crate) sync: bool,
+    pub(crate) budget: LogBudget,
+}
+
+/// Where to store a group's metadata.
+pub(crate) enum MetaLocation {
+    /// In the log. If the engine does not store metadata, in `fallback`.
+    Log { fallback: Option<Box<dyn RaftMetaStorage>> },
+    /// In a storage that the application has chosen.
+    Separate(Box<dyn RaftMetaStorage>),
+}
+
+impl Default for MetaLocation {
+    fn default() -> Self {
+        Self::Log { fallback: None }
+    }
+}
+
+impl MetaLocation {
+    /// Sets the storage for an engine that does not store metadata, unless there already is one.
+    pub(crate) fn or_fallback(self, storage: impl RaftMetaStorage) -> Self {
+        match self {
+            Self::Log { fallback: None } => Self::Log { fallback: Some(Box::new(storage)) },
+            location => location,
+        }
+    }
 }
 
 /// An opened group and its recovered state.
@@ -43,28 +71,30 @@ pub(crate) struct OpenedGroup {
     pub(crate) recovered: Recovered,
     /// `None` if the metadata is missing or corrupt.
     pub(crate) meta: Option<RaftMeta>,
+    pub(crate) is_meta_in_log: bool,
 }
 
 /// Writes of one group, in order.
 pub(crate) type Writes = Vec<(Write, WriteId)>;
 
+/// Receives the result of a command.
+type Reply<T> = oneshot::Sender<Result<T, StorageError>>;
+
 pub(crate) enum Command {
-    Open(OpenGroup, oneshot::Sender<Result<OpenedGroup, StorageError>>),
+    /// Open or create a group, and respond once it is durable.
+    Open(OpenGroup, Reply<OpenedGroup>),
     /// Save metadata that records a data loss, then make the engine stop reporting that loss.
     RecordDataLoss {
         slot: u64,
         meta: RaftMeta,
-        reply: oneshot::Sender<Result<(), StorageError>>,
+        reply: Reply<()>,
     },
     /// Report the group's durable writes and errors to the node that owns `inbox`.
     Attach {
         slot: u64,
         inbox: Arc<Inbox>,
     },
-    Write {
-        slot: u64,
-        writes: Writes,
-    },
+    Write(WriteBatch),
     /// Remove the entries before `first_kept`.
     Compact {
         slot: u64,
@@ -72,16 +102,51 @@ pub(crate) enum Command {
     },
     /// Retry the writes that are waiting for disk space.
     Retry,
-    /// Check that the engine's files still exist, then respond.
-    CheckFiles(oneshot::Sender<()>),
+    /// Do the periodic work, then respond.
+    Maintain(oneshot::Sender<()>),
     CloseGroup {
         slot: u64,
         closed: oneshot::Sender<()>,
     },
+    /// Remove a closed group, and respond once the removal is durable.
+    Remove(GroupId, Reply<()>),
+    ListGroups(Reply<Vec<GroupId>>),
 }
 
-/// Interval between checks that the engine's files still exist.
-const CHECK_FILES_INTERVAL: Duration = Duration::from_secs(5);
+/// Consecutively queued writes of any groups.
+#[derive(Default)]
+pub(crate) struct WriteBatch {
+    /// The writes in order, each with the slot of its group.
+    writes: Vec<(u64, Write, WriteId)>,
+    /// For each slot whose last write is a metadata save, the position of that write.
+    last_meta_saves: BTreeMap<u64, usize>,
+}
+
+impl WriteBatch {
+    fn new(slot: u64, writes: Writes) -> Self {
+        let mut batch = Self { writes: Vec::with_capacity(writes.len()), ..Self::default() };
+        writes.into_iter().for_each(|(write, write_id)| batch.push(slot, write, write_id));
+        batch
+    }
+
+    /// Adds a write. It replaces the group's previous write if both save the metadata.
+    fn push(&mut self, slot: u64, write: Write, write_id: WriteId) {
+        if let Some(position) = self.last_meta_saves.remove(&slot)
+            && write.makes_obsolete(&self.writes[position].1)
+        {
+            self.last_meta_saves.insert(slot, position);
+            self.writes[position] = (slot, write, write_id);
+            return;
+        }
+        if matches!(write, Write::Meta(_)) {
+            self.last_meta_saves.insert(slot, self.writes.len());
+        }
+        self.writes.push((slot, write, write_id));
+    }
+}
+
+/// Interval of [`Command::Maintain`].
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A handle to the log worker.
 #[derive(Default)]
@@ -95,8 +160,25 @@ pub(crate) struct LogThread {
 impl LogThread {
     /// Opens a group's log and metadata.
     pub(crate) async fn open(&self, group: OpenGroup) -> Result<OpenedGroup, StorageError> {
-        let (sender, receiver) = oneshot::channel();
-        self.thread.push(Command::Open(group, sender));
+        self.request(|reply| Command::Open(group, reply)).await
+    }
+
+    /// Removes the log and metadata of a closed group, and waits until that is durable.
+    pub(crate) async fn remove(&self, group: GroupId) -> Result<(), StorageError> {
+        self.request(|reply| Command::Remove(group, reply)).await
+    }
+
+    /// Returns the stored groups, open or not.
+    pub(crate) async fn groups(&self) -> Result<Vec<GroupId>, StorageError> {
+        self.request(Command::ListGroups).await
+    }
+
+    async fn request<T>(
+        &self,
+        command: impl FnOnce(Reply<T>) -> Command,
+    ) -> Result<T, StorageError> {
+        let (reply, receiver) = oneshot::channel();
+        self.thread.push(command(reply));
         receiver.await.map_err(|_| closed_error())?
     }
 
@@ -107,15 +189,13 @@ impl LogThread {
         slot: u64,
         meta: RaftMeta,
     ) -> Result<(), StorageError> {
-        let (reply, receiver) = oneshot::channel();
-        self.thread.push(Command::RecordDataLoss { slot, meta, reply });
-        receiver.await.map_err(|_| closed_error())?
+        self.request(|reply| Command::RecordDataLoss { slot, meta, reply }).await
     }
 
     /// Registers a node's `inbox` to receive the IDs of the group's durable writes, and its errors.
     ///
-    /// [`Event::DiskFull`] is not fatal. The write that did not fit and all later ones stay queued
-    /// until [`Self::retry`] succeeds.
+    /// [`Event::DiskFull`] is not fatal. The write that did not fit and all later ones stay queued,
+    /// and the worker retries them every [`MAINTENANCE_INTERVAL`].
     pub(crate) fn attach(&self, slot: u64, inbox: Arc<Inbox>) {
         self.thread.push(Command::Attach { slot, inbox });
     }
@@ -123,7 +203,7 @@ impl LogThread {
     /// Queues `writes`. Their IDs are reported once they are durable. Callers must submit writes in
     /// the order in which the protocol issued them.
     pub(crate) fn write(&self, slot: u64, writes: Writes) {
-        self.thread.push_or_merge(Command::Write { slot, writes }, Command::merge);
+        self.thread.push_or_merge(Command::Write(WriteBatch::new(slot, writes)), Command::merge);
     }
 
     /// Removes the entries before `first_kept`. Those entries must be durable and covered by a
@@ -137,15 +217,17 @@ impl LogThread {
         self.thread.push(Command::Retry);
     }
 
-    /// Periodically checks that the engine's files have not been deleted. Using a timer keeps this
-    /// check off the write path.
-    pub(super) async fn check_files_periodically(handle: Weak<Self>, env: Env) {
+    /// Runs the log's only timer until the worker stops. It waits for each command to complete, so
+    /// commands do not accumulate while the disk is stalled.
+    async fn maintain_periodically(self: Arc<Self>, env: Env) {
         loop {
-            env.sleep(CHECK_FILES_INTERVAL).await;
+            tokio::select! {
+                biased;
+                () = self.thread.wait_stopped() => return,
+                () = env.sleep(MAINTENANCE_INTERVAL) => {}
+            }
             let (sender, receiver) = oneshot::channel();
-            let Some(handle) = handle.upgrade() else { return };
-            handle.thread.push(Command::CheckFiles(sender));
-            drop(handle);
+            self.thread.push(Command::Maintain(sender));
             // An error means that the worker has stopped.
             let Ok(()) = receiver.await else { return };
         }
@@ -160,7 +242,7 @@ impl LogThread {
         drop(receiver.await);
     }
 
-    /// Returns the number of log fsyncs plus metadata saves so far.
+    /// Returns the number of log fsyncs, plus the saves to separate metadata storages.
     pub(crate) fn fsync_count(&self) -> u64 {
         self.log_syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
     }
@@ -171,19 +253,12 @@ pub(super) fn closed_error() -> StorageError {
 }
 
 impl Command {
-    /// Merges `next` into this command if both are writes of the same group. Otherwise returns
-    /// `next`.
+    /// Merges `next` into this command if both are writes. Otherwise returns `next`.
     pub(super) fn merge(&mut self, next: Self) -> Option<Self> {
         match (self, next) {
-            (
-                Self::Write { slot, writes },
-                Self::Write { slot: next_slot, writes: next_writes },
-            ) if *slot == next_slot => {
-                for (write, write_id) in next_writes {
-                    if writes.last().is_some_and(|(last, _)| write.makes_obsolete(last)) {
-                        writes.pop();
-                    }
-                    writes.push((write, write_id));
+            (Self::Write(batch), Self::Write(next)) => {
+                for (slot, write, write_id) in next.writes {
+                    batch.push(slot, write, write_id);
                 }
                 None
             }

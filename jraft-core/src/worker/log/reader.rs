@@ -61,7 +61,7 @@ pub(crate) enum Job {
     File(FileJob),
 }
 
-/// A handle to the read worker. There is one per log engine.
+/// A handle to a read worker. Each log engine has one for entries and one for snapshot files.
 pub(crate) type ReadThread = WorkerThread<Job>;
 
 /// Starts the read worker. If `log_worker` is given, the read worker runs on a thread and is

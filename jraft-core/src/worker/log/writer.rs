@@ -1,23 +1,27 @@
 //! The implementation of the log worker: ordered writes, batched fsyncs and error handling.
+//!
+//! The cost of an fsync depends on the number of groups that wrote, not on the number of groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::storage::{
-    LogEngine, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
+    LogEngine, LogStorage, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
 };
-use jraft_spi::{LogIndex, sim_point};
+use jraft_spi::{GroupId, LogIndex, sim_point};
 use tokio::sync::oneshot;
 
-use super::{Command, LogThread, OpenGroup, OpenedGroup, closed_error};
+use super::{Command, LogThread, Reply, closed_error};
 use crate::raft::state::effect::{LogChange, Write};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
+use crate::raft::state::log::{LogBudget, LogShare};
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
-use crate::worker::{Inbox, describe_corruption, storage_error_status};
+use crate::worker::{Inbox, storage_error_status};
 
 /// Once this many payload bytes are unsynced, an fsync starts without waiting for the end of the
 /// batch. This bounds the latency of a large batch.
@@ -33,48 +37,95 @@ fn into_fatal(error: StorageError) -> StorageError {
 impl LogThread {
     /// Starts the log worker for `engine`. The worker runs on its own thread, or on the event loop
     /// if the engine never blocks.
-    pub(crate) fn start(env: &Env, name: &str, engine: Box<dyn LogEngine>) -> Arc<Self> {
+    ///
+    /// `loop_owner` must keep the event loop of `env` running, which the worker needs for its
+    /// timer. It is dropped after the engine.
+    pub(crate) fn start(
+        env: &Env,
+        name: &str,
+        engine: Box<dyn LogEngine>,
+        loop_owner: impl Send + 'static,
+    ) -> Arc<Self> {
         let target = if engine.may_block() {
             SpawnTarget::Thread(format!("log {name}"))
         } else {
             SpawnTarget::Loop
         };
         let handle = Arc::<Self>::default();
-        handle.thread.start(
-            env,
-            "log",
-            &target,
-            LogWorker::new(Arc::clone(&handle), engine, Arc::clone(&env.clock)),
-        );
-        if target != SpawnTarget::Loop {
-            let check = Self::check_files_periodically(Arc::downgrade(&handle), env.clone());
-            env.spawn_on_loop("file check", check);
-        }
+        let mut worker = LogWorker::new(Arc::clone(&handle), engine, Arc::clone(&env.clock));
+        worker._loop_owner = Box::new(loop_owner);
+        handle.thread.start(env, "log", &target, worker);
+        let timer = Arc::clone(&handle).maintain_periodically(env.clone());
+        env.spawn_on_loop("log maintenance", timer);
         handle
     }
 }
 
 struct Group {
+    id: GroupId,
     storage: Box<dyn LogStorage>,
-    meta: Box<dyn RaftMetaStorage>,
+    /// `None` if the metadata is stored in the log.
+    meta: Option<Box<dyn RaftMetaStorage>>,
     /// The event queue of the group's node, which is notified of durable writes and of errors.
     /// `None` until `Command::Attach` provides it.
     inbox: Option<Arc<Inbox>>,
-    /// Whether this group's writes require an fsync, rather than only a flush to the OS.
+    /// Whether this group's entries require an fsync, rather than only a flush to the OS.
     requires_fsync: bool,
     /// The latest of this group's writes that no fsync or flush covers yet.
     last_unsynced_write: Option<WriteId>,
+    /// The writes that are waiting for disk space, in order. The queue is bounded, because the node
+    /// limits the size of its unpersisted entries.
+    deferred_writes: VecDeque<(Write, WriteId)>,
+    budget: LogBudget,
+    /// The share that was last reported to the node.
+    share: Option<LogShare>,
 }
 
 impl Group {
+    /// Persists `meta` in a separate storage, or writes it to the log.
     async fn save_meta(&mut self, meta: &RaftMeta) -> Result<(), StorageError> {
         sim_point!("before meta save");
-        let (sender, receiver) = oneshot::channel();
-        self.meta.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
-        let result = receiver.await.unwrap_or_else(|_| Err(closed_error()));
+        let result = match &mut self.meta {
+            None => self.storage.save_meta(&meta.encode()),
+            Some(storage) => {
+                let (sender, receiver) = oneshot::channel();
+                storage.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
+                receiver.await.unwrap_or_else(|_| Err(closed_error()))
+            }
+        };
         sim_point!("after meta save");
         result
     }
+
+    /// Queues a write until there is disk space. A metadata write replaces an immediately preceding
+    /// one.
+    fn defer(&mut self, write: Write, write_id: WriteId) {
+        if self.deferred_writes.back().is_some_and(|(last, _)| write.makes_obsolete(last)) {
+            self.deferred_writes.pop_back();
+        }
+        self.deferred_writes.push_back((write, write_id));
+    }
+
+    fn notify(&self, event: Event) {
+        if let Some(inbox) = &self.inbox {
+            inbox.send(event);
+        }
+    }
+}
+
+/// What the next fsync or flush will cover.
+#[derive(Default)]
+struct Unsynced {
+    /// The slots of the groups that wrote.
+    slots: Vec<u64>,
+    /// The payload bytes of their entries.
+    bytes: usize,
+    /// Whether one of these groups has the `sync` option.
+    requires_fsync: bool,
+    /// Whether one of the writes saves metadata, which requires an fsync regardless of that option.
+    has_meta: bool,
+    /// Responses to commands, which are sent after an fsync.
+    replies: Vec<SyncCallback>,
 }
 
 struct LogWorker {
@@ -83,19 +134,27 @@ struct LogWorker {
     clock: Arc<dyn Clock>,
     /// The open groups by slot, a number that this worker assigns when it opens a group.
     groups: BTreeMap<u64, Group>,
+    slots: BTreeMap<GroupId, u64>,
     next_slot: u64,
-    /// The write that failed on a full disk, and all later writes, each with its group's slot. The
-    /// queue is bounded, because each node limits the size of its unpersisted entries.
-    deferred_writes: Vec<(u64, Write, WriteId)>,
-    /// Payload bytes written since the last fsync.
-    unsynced_bytes: usize,
+    unsynced: Unsynced,
+    /// The groups to close at the end of the batch, so that they share its fsync.
+    closing: Vec<(u64, oneshot::Sender<()>)>,
+    /// The slots of the groups with deferred writes, in the order in which they began to wait.
+    waiting_for_space: VecDeque<u64>,
+    /// The message of the latest disk-full error.
+    full_disk_message: String,
+    maintenance_rounds: u64,
     /// Resolves when the latest fsync completes.
     sync_in_flight: Option<oneshot::Receiver<()>>,
+    /// The number of fsyncs in flight that cover a metadata save.
+    meta_syncs_in_flight: Arc<AtomicUsize>,
     /// The first fatal error. Once it is set, the worker calls no engine method except `close`.
     /// Shared with the completion callbacks of asynchronous fsyncs.
     fatal_error: Arc<Mutex<Option<StorageError>>>,
     /// Whether the nodes were notified of `fatal_error`.
     failure_reported: bool,
+    /// Declared last, so that it is dropped after the engine. See [`LogThread::start`].
+    _loop_owner: Box<dyn Send>,
 }
 
 impl Worker for LogWorker {
@@ -103,39 +162,48 @@ impl Worker for LogWorker {
 
     async fn execute(&mut self, command: Command) {
         match command {
-            Command::Open(group, reply) => drop(reply.send(self.open(group))),
+            Command::Open(group, reply) => {
+                let result = self.open(group);
+                self.reply_when_durable(reply, result);
+            }
             Command::RecordDataLoss { slot, meta, reply } => {
-                drop(reply.send(self.record_data_loss(slot, &meta).await));
+                let result = self.record_data_loss(slot, &meta).await;
+                self.reply_when_durable(reply, result);
             }
             Command::Attach { slot, inbox } => self.attach(slot, inbox),
-            Command::Write { slot, writes } => {
-                for (write, write_id) in writes {
+            Command::Write(batch) => {
+                for (slot, write, write_id) in batch.writes {
                     self.write(slot, write, write_id).await;
                 }
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
             Command::Retry => self.retry().await,
-            Command::CheckFiles(sender) => {
-                self.check_files();
+            Command::Maintain(sender) => {
+                self.maintain();
+                self.retry().await;
                 // Ignore a send error, which means that the event loop has stopped.
                 let _ = sender.send(());
             }
-            Command::CloseGroup { slot, closed } => {
-                self.sync();
-                self.groups.remove(&slot);
-                self.deferred_writes.retain(|(write_slot, ..)| *write_slot != slot);
-                // Retry now, because other groups' writes may have been deferred behind those of
-                // the closed group. No periodic retry would follow: the closed group's node
-                // requested those retries, and it has stopped.
-                self.retry().await;
-                sim_point!("group closed");
-                let _ = closed.send(());
+            Command::CloseGroup { slot, closed } => self.closing.push((slot, closed)),
+            Command::Remove(group, reply) => {
+                let result = self.check_closed(&group).and_then(|()| self.engine.remove(&group));
+                self.reply_when_durable(reply, result);
+            }
+            Command::ListGroups(reply) => {
+                let result = self.check_not_failed().and_then(|()| self.engine.groups());
+                self.reply_when_durable(reply, result);
             }
         }
     }
 
     fn end_batch(&mut self) {
         self.sync();
+        for (slot, closed) in mem::take(&mut self.closing) {
+            self.close_group(slot);
+            sim_point!("group closed");
+            // Ignore a send error, which means that the shutdown has timed out.
+            let _ = closed.send(());
+        }
     }
 
     fn close(&mut self) {
@@ -144,8 +212,7 @@ impl Worker for LogWorker {
 
     /// Fails all groups.
     fn fail(&mut self) {
-        self.fatal_error.lock().get_or_insert_with(closed_error);
-        self.report_if_failed();
+        self.fail_all_groups(closed_error());
     }
 }
 
@@ -156,28 +223,18 @@ impl LogWorker {
             engine,
             clock,
             groups: BTreeMap::new(),
+            slots: BTreeMap::new(),
             next_slot: 0,
-            deferred_writes: Vec::new(),
-            unsynced_bytes: 0,
+            unsynced: Unsynced::default(),
+            closing: Vec::new(),
+            waiting_for_space: VecDeque::new(),
+            full_disk_message: String::new(),
+            maintenance_rounds: 0,
             sync_in_flight: None,
+            meta_syncs_in_flight: Arc::default(),
             fatal_error: Arc::default(),
             failure_reported: false,
-        }
-    }
-
-    /// Fails all groups if one of the engine's open files has been deleted.
-    fn check_files(&mut self) {
-        if !self.report_if_failed()
-            && let Err(error) = self.engine.check_files()
-        {
-            self.fatal_error.lock().get_or_insert(error);
-            self.report_if_failed();
-        }
-    }
-
-    async fn retry(&mut self) {
-        for (slot, write, write_id) in std::mem::take(&mut self.deferred_writes) {
-            self.write(slot, write, write_id).await;
+            _loop_owner: Box::new(()),
         }
     }
 
@@ -195,129 +252,113 @@ impl LogWorker {
         if let Err(error) = group.storage.truncate_prefix(first_kept)
             && !error.is_full()
         {
-            self.fatal_error.lock().get_or_insert(error);
-            self.report_if_failed();
+            self.fail_all_groups(error);
         }
     }
 
-    fn attach(&mut self, slot: u64, inbox: Arc<Inbox>) {
-        let fatal_error = self.fatal_error.lock().clone();
-        if let Some(error) = fatal_error {
-            inbox.send(Event::Failed(storage_error_status(&error)));
+    /// Executes a write, or defers it if the disk is full.
+    async fn write(&mut self, slot: u64, write: Write, write_id: WriteId) {
+        // While one group waits, the others do not try to write. Each attempt could make the engine
+        // create a segment file and fill it until the disk is full again.
+        if !self.waiting_for_space.is_empty() {
+            let Some(group) = self.groups.get_mut(&slot) else { return };
+            let was_waiting = !group.deferred_writes.is_empty();
+            let is_reset = matches!(write, Write::Log(LogChange::Reset(_)));
+            if is_reset {
+                // The reset would discard the effect of the group's deferred log writes anyway.
+                group.deferred_writes.retain(|(write, _)| matches!(write, Write::Meta(_)));
+            }
+            if is_reset && group.deferred_writes.is_empty() {
+                // A reset frees space, so it does not wait for other groups.
+                self.waiting_for_space.retain(|waiting| *waiting != slot);
+            } else {
+                group.defer(write, write_id);
+                if !was_waiting {
+                    group.notify(Event::DiskFull(write_id, self.full_disk_message.clone()));
+                    self.waiting_for_space.push_back(slot);
+                }
+                return;
+            }
         }
-        if let Some(group) = self.groups.get_mut(&slot) {
-            group.inbox = Some(inbox);
+        if !self.try_write(slot, write, write_id).await {
+            self.waiting_for_space.push_back(slot);
         }
     }
 
-    fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
-        let fatal_error = self.fatal_error.lock().clone();
-        if let Some(fatal_error) = fatal_error {
-            return Err(fatal_error);
+    /// Retries the deferred writes, group by group, until one fails again.
+    async fn retry(&mut self) {
+        while let Some(&slot) = self.waiting_for_space.front() {
+            match self.groups.get_mut(&slot).and_then(|group| group.deferred_writes.pop_front()) {
+                Some((write, write_id)) => {
+                    if !self.try_write(slot, write, write_id).await {
+                        return;
+                    }
+                }
+                None => drop(self.waiting_for_space.pop_front()),
+            }
         }
-        let OpenedLog { storage, reader, mut recovered, .. } = self.engine.open(&open.group)?;
-        let mut meta_storage = open.meta;
-        let meta = meta_storage.load().or_else(|error| {
-            let Some(corruption) = describe_corruption(&error) else { return Err(error) };
-            recovered.data_loss.get_or_insert(corruption);
-            Ok(None)
-        })?;
-        sim_point!("group opened");
-        let slot = self.next_slot;
-        self.next_slot += 1;
-        let group = Group {
-            storage,
-            meta: meta_storage,
-            inbox: None,
-            requires_fsync: open.sync,
-            last_unsynced_write: None,
-        };
-        self.groups.insert(slot, group);
-        Ok(OpenedGroup { slot, reader, recovered, meta })
     }
 
-    async fn record_data_loss(&mut self, slot: u64, meta: &RaftMeta) -> Result<(), StorageError> {
-        let group = self.groups.get_mut(&slot).ok_or_else(closed_error)?;
-        group.save_meta(meta).await?;
-        let result = group.storage.clear_data_loss();
-        if let Some(error) = result.as_ref().err().filter(|error| !error.is_full()) {
-            self.fatal_error.lock().get_or_insert_with(|| error.clone());
-            self.report_if_failed();
-        }
-        result
-    }
-
-    async fn write(&mut self, slot: u64, mut write: Write, write_id: WriteId) {
+    /// Executes a write. If the disk is full, makes the rest of the write the group's first
+    /// deferred write, notifies the node, and returns `false`.
+    async fn try_write(&mut self, slot: u64, mut write: Write, write_id: WriteId) -> bool {
         if self.report_if_failed() {
-            return;
-        }
-        if matches!(write, Write::Log(LogChange::Reset(_))) {
-            // Drop this group's deferred log writes, because the reset would discard their effect
-            // anyway. Its deferred metadata writes are kept.
-            self.deferred_writes.retain(|(write_slot, write, _)| {
-                *write_slot != slot || matches!(write, Write::Meta(_))
-            });
-        }
-        if !self.deferred_writes.is_empty() {
-            return self.defer_until_space(slot, write, write_id);
+            return true;
         }
         self.handle.metrics.start_write(&*self.clock);
+        let has_separate_meta = |group: &Group| group.meta.is_some();
         let result = match &write {
-            Write::Meta(meta) => self.save_meta(slot, meta, write_id).await,
-            Write::Log(change) => self.write_log(slot, change, write_id),
+            Write::Meta(meta) if self.groups.get(&slot).is_some_and(has_separate_meta) => {
+                self.save_separate_meta(slot, meta, write_id).await
+            }
+            write => self.write_log(slot, write, write_id).await,
         };
-        match result {
-            Ok(()) => {}
-            Err(error) if error.is_full() => {
-                if let StorageError::Full { appended, .. } = error {
-                    // Do not retry the entries that were appended before the disk filled up.
-                    write.skip_entries(appended);
-                }
-                self.defer_until_space(slot, write, write_id);
-                self.notify(slot, Event::DiskFull(write_id, error.to_string()));
-            }
-            Err(error) => {
-                self.fatal_error.lock().get_or_insert(error);
-                self.report_if_failed();
-            }
+        let Err(error) = result else { return true };
+        let StorageError::Full { appended, .. } = error else {
+            self.fail_all_groups(error);
+            return true;
+        };
+        // Do not retry the entries that were appended before the disk filled up.
+        write.skip_entries(appended);
+        self.full_disk_message = error.to_string();
+        if let Some(group) = self.groups.get_mut(&slot) {
+            group.deferred_writes.push_front((write, write_id));
+            group.notify(Event::DiskFull(write_id, self.full_disk_message.clone()));
         }
+        false
     }
 
-    /// Queues a write until there is disk space. A metadata write replaces an immediately preceding
-    /// metadata write of the same group.
-    fn defer_until_space(&mut self, slot: u64, write: Write, write_id: WriteId) {
-        if self
-            .deferred_writes
-            .last()
-            .is_some_and(|(write_slot, last, _)| *write_slot == slot && write.makes_obsolete(last))
-        {
-            self.deferred_writes.pop();
-        }
-        self.deferred_writes.push((slot, write, write_id));
-    }
-
-    fn write_log(
+    async fn write_log(
         &mut self,
         slot: u64,
-        change: &LogChange,
+        write: &Write,
         write_id: WriteId,
     ) -> Result<(), StorageError> {
         let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
         sim_point!("before log write");
-        match change {
-            LogChange::Append(slice) => {
+        match write {
+            Write::Meta(meta) => {
+                group.save_meta(meta).await?;
+                self.unsynced.has_meta = true;
+            }
+            Write::Log(LogChange::Append(slice)) => {
                 group.storage.append(slice.entries())?;
                 let bytes = slice.entries().iter().map(|entry| entry.data.len()).sum::<usize>();
-                self.unsynced_bytes += bytes;
+                self.unsynced.bytes += bytes;
                 self.handle.metrics.entries.add(slice.entries().len() as u64);
                 self.handle.metrics.bytes.add(bytes as u64);
             }
-            LogChange::TruncateSuffix(last_kept) => group.storage.truncate_suffix(*last_kept)?,
-            LogChange::Reset(next) => group.storage.reset(*next)?,
+            Write::Log(LogChange::TruncateSuffix(last_kept)) => {
+                group.storage.truncate_suffix(*last_kept)?;
+            }
+            Write::Log(LogChange::Reset(next)) => group.storage.reset(*next)?,
         }
         sim_point!("after log write");
-        group.last_unsynced_write = Some(write_id);
-        if self.unsynced_bytes >= SYNC_BYTES {
+        if group.last_unsynced_write.replace(write_id).is_none() {
+            self.unsynced.slots.push(slot);
+            self.unsynced.requires_fsync |= group.requires_fsync;
+        }
+        if self.unsynced.bytes >= SYNC_BYTES {
             self.sync();
         }
         Ok(())
@@ -325,7 +366,7 @@ impl LogWorker {
 
     /// Persists the metadata after all earlier writes and before all later ones, so that a crash
     /// leaves a prefix of the node's writes.
-    async fn save_meta(
+    async fn save_separate_meta(
         &mut self,
         slot: u64,
         meta: &RaftMeta,
@@ -348,53 +389,77 @@ impl LogWorker {
         match result {
             Err(error) if error.is_full() => return Err(error),
             Err(error) => {
-                self.notify(slot, Event::Failed(storage_error_status(&error)));
+                group.notify(Event::Failed(storage_error_status(&error)));
                 // Accept no more writes for this group. Otherwise its log could get entries of a
                 // higher term than the term in its persisted metadata.
-                self.groups.remove(&slot);
+                self.close_group(slot);
             }
-            Ok(()) => self.notify(slot, Event::Durable(write_id)),
+            Ok(()) => group.notify(Event::Durable(write_id)),
         }
         Ok(())
     }
 
-    fn notify(&self, slot: u64, event: Event) {
-        if let Some(inbox) = self.groups.get(&slot).and_then(|group| group.inbox.as_ref()) {
-            inbox.send(event);
+    /// Sends an error at once, and any other result after the next fsync.
+    fn reply_when_durable<T>(&mut self, reply: Reply<T>, result: Result<T, StorageError>)
+    where
+        T: Send + 'static,
+    {
+        match result {
+            Err(error) => drop(reply.send(Err(error))),
+            Ok(value) => self.unsynced.replies.push(SyncCallback::new(move |synced| {
+                drop(reply.send(synced.map(|()| value)));
+            })),
         }
     }
 
-    /// Starts one fsync for the unsynced writes of all groups. If none of the groups with such
-    /// writes requires an fsync, only flushes the writes to the operating system.
+    /// Starts one fsync for the unsynced writes of all groups. If nothing requires an fsync, only
+    /// flushes the writes to the operating system.
     fn sync(&mut self) {
-        self.unsynced_bytes = 0;
-        let mut written = self.groups.values().filter(|group| group.last_unsynced_write.is_some());
-        let needs_fsync = written.any(|group| group.requires_fsync);
-        let notifications: Vec<(WriteId, Arc<Inbox>)> = (self.groups.values_mut())
-            .filter_map(|group| group.last_unsynced_write.take().zip(group.inbox.clone()))
-            .collect();
-        if notifications.is_empty() || self.report_if_failed() {
+        let Unsynced { mut slots, requires_fsync, has_meta, replies, .. } =
+            mem::take(&mut self.unsynced);
+        if slots.is_empty() && replies.is_empty() {
             return self.handle.metrics.set_idle();
         }
+        let mut notifications: Vec<(WriteId, Arc<Inbox>)> = Vec::with_capacity(slots.len());
+        notifications.extend(slots.drain(..).filter_map(|slot| {
+            let group = self.groups.get_mut(&slot)?;
+            group.last_unsynced_write.take().zip(group.inbox.clone())
+        }));
+        self.unsynced.slots = slots;
+        if let Err(error) = self.check_not_failed() {
+            replies.into_iter().for_each(|reply| reply.fail(error.clone()));
+            return self.handle.metrics.set_idle();
+        }
+        // Reporting a write as durable also reports the group's earlier writes. A flush must
+        // therefore not overtake the fsync of a term or vote.
+        let may_overtake_meta = self.meta_syncs_in_flight.load(Ordering::Acquire) > 0;
+        let needs_fsync = requires_fsync || has_meta || may_overtake_meta || !replies.is_empty();
         sim_point!("before log sync");
         let metrics = Arc::clone(&self.handle.metrics);
         let clock = Arc::clone(&self.clock);
         let start = metrics.start_sync(&*clock);
         let fatal_error = Arc::clone(&self.fatal_error);
+        let meta_syncs = has_meta.then(|| Arc::clone(&self.meta_syncs_in_flight));
+        if let Some(meta_syncs) = &meta_syncs {
+            meta_syncs.fetch_add(1, Ordering::Relaxed);
+        }
         let (sync_sender, sync_in_flight) = oneshot::channel();
         // The callback that receives the result of the fsync or flush.
         let done = SyncCallback::new(move |result| {
-            metrics.end_sync(start, &*clock);
+            metrics.end_sync(start, has_meta, &*clock);
             let result = result.map_err(into_fatal);
+            if let Err(error) = &result {
+                fatal_error.lock().get_or_insert_with(|| error.clone());
+            } else if let Some(meta_syncs) = meta_syncs {
+                meta_syncs.fetch_sub(1, Ordering::Release);
+            }
             for (write_id, inbox) in notifications {
                 inbox.send(match &result {
                     Ok(()) => Event::Durable(write_id),
                     Err(error) => Event::Failed(storage_error_status(error)),
                 });
             }
-            if let Err(error) = result {
-                fatal_error.lock().get_or_insert(error);
-            }
+            replies.into_iter().for_each(|reply| reply.finish(result.clone()));
             // Ignore a send error, which means that the worker no longer waits for this fsync.
             let _ = sync_sender.send(());
         });
@@ -409,18 +474,29 @@ impl LogWorker {
         self.report_if_failed();
     }
 
-    /// Returns whether the engine has failed. The first call after a failure notifies all nodes.
-    /// All groups fail together, because the contents of the disk are unknown after an error.
+    fn fail_all_groups(&mut self, error: StorageError) {
+        self.fatal_error.lock().get_or_insert(error);
+        self.report_if_failed();
+    }
+
+    /// Returns whether the engine has failed. See [`Self::check_not_failed`].
     fn report_if_failed(&mut self) -> bool {
-        let Some(error) = self.fatal_error.lock().clone() else { return false };
-        if !std::mem::replace(&mut self.failure_reported, true) {
-            for inbox in self.groups.values().filter_map(|group| group.inbox.as_ref()) {
-                inbox.send(Event::Failed(storage_error_status(&error)));
+        self.check_not_failed().is_err()
+    }
+
+    /// Returns the error if the engine has failed. The first call after a failure notifies all
+    /// nodes. All groups fail together, because the contents of the disk are then unknown.
+    fn check_not_failed(&mut self) -> Result<(), StorageError> {
+        let Some(error) = self.fatal_error.lock().clone() else { return Ok(()) };
+        if !mem::replace(&mut self.failure_reported, true) {
+            for group in self.groups.values() {
+                group.notify(Event::Failed(storage_error_status(&error)));
             }
         }
-        true
+        Err(error)
     }
 }
 
+mod groups;
 #[cfg(test)]
 mod tests;

@@ -51,7 +51,7 @@ struct Fixture {
 impl Fixture {
     fn open() -> Self {
         let (env, _clock) = env();
-        let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()));
+        let log = LogThread::start(&env, "test", Box::new(MemoryLogEngine::new()), ());
         let read_thread = reader::start(&env, "test", /* log_worker */ None);
         let shutdowns = SharedCounter::default();
         let parts = NodeParts {
@@ -65,7 +65,8 @@ impl Fixture {
             client: unreachable_client(),
             log: Arc::clone(&log),
             reader: Arc::clone(&read_thread),
-            meta: Box::new(MemoryMetaStorage::new()),
+            file_reader: Arc::clone(&read_thread),
+            meta: crate::worker::log::MetaLocation::Separate(Box::new(MemoryMetaStorage::new())),
             machine: Box::new(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
             files: Arc::default(),

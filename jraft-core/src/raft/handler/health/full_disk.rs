@@ -9,6 +9,10 @@
 //! An operation is retried only if its failure leaves the storage unchanged, as when a file cannot
 //! be created or renamed. A failed write or fsync of the current log segment is fatal, even if the
 //! cause is a full disk.
+//!
+//! A group that cannot compact would eventually fill the disk for all groups that share its log. It
+//! therefore behaves as if the disk were full while the log is over budget and the group exceeds
+//! its share (`raft::state::log::LogShare`).
 
 use jraft_spi::{RaftError, Status};
 
@@ -55,9 +59,40 @@ impl NodeState {
         }
     }
 
-    /// Returns the error if the disk is currently full.
+    /// Starts or stops rejecting entries, depending on whether the log exceeds its share and cannot
+    /// be compacted. A group that can compact is never limited, because it may need further entries
+    /// in order to commit and apply those that it has.
+    pub(in crate::raft::handler) fn enforce_log_share(&mut self, step: &mut Step) {
+        let was_rejecting = self.health.disk.over_share.is_some();
+        let cannot_compact = !self.can_save_snapshot(step.now)
+            || self.health.fsm.is_stuck()
+            // The next attempt to save a snapshot may fail too.
+            || (was_rejecting && !self.snapshots.is_idle());
+        let log_bytes = || self.snapshots.retention.bytes_after(self.log.first().prev());
+        match self.snapshots.log_share.filter(|share| cannot_compact && log_bytes() > share.bytes) {
+            Some(share) if !was_rejecting => {
+                let message = format!(
+                    "the data directory exceeds `log_dir_bytes`, and this group has more than its \
+                     share of {} bytes but cannot save a snapshot; this node rejects new entries \
+                     until there is space",
+                    share.bytes
+                );
+                let reason = Status::new(RaftError::EBUSY, message);
+                step.record(LogEvent::DiskFull(reason.clone()));
+                self.health.disk.over_share = Some(reason);
+            }
+            None if was_rejecting => {
+                self.health.disk.over_share = None;
+                step.record(LogEvent::DiskSpaceAvailable);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the error if the disk is currently full, or this group has used up its share of it.
     pub(crate) fn disk_full_status(&self) -> Option<&Status> {
-        self.health.disk.full.as_ref().map(|full_disk| &full_disk.reason)
+        let disk = &self.health.disk;
+        disk.full.as_ref().map(|full_disk| &full_disk.reason).or(disk.over_share.as_ref())
     }
 
     /// Returns the reason for rejecting new entries: a full disk, or an exhausted memory budget.

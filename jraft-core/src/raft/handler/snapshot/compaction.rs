@@ -6,7 +6,8 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
 use crate::raft::state::effect::{Effect, Step};
-use crate::raft::state::log::RetentionLimit;
+use crate::raft::state::log::{LogShare, RetentionLimit};
+use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 
 impl NodeState {
@@ -17,10 +18,7 @@ impl NodeState {
         applied: LogIndex,
         step: &mut Step,
     ) {
-        if !self.snapshots.supported
-            || !self.role.is_active()
-            || step.now < self.snapshots.next_check
-        {
+        if !self.role.is_active() || step.now < self.snapshots.next_check {
             return;
         }
         self.snapshots.next_check = step.now + COMPACTION_CHECK_INTERVAL;
@@ -29,18 +27,33 @@ impl NodeState {
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
         if self.can_start_saving_now(applied, step)
             && (self.snapshots.is_corrupt
+                || (self.snapshots.last.index.next()..=applied)
+                    .contains(&self.snapshots.corrupt_entry)
                 || self.peer_awaits_snapshot(applied, step)
                 || self.is_snapshot_due(applied, step))
         {
             self.save_snapshot(step);
         }
-        self.compact(applied, step);
+        if self.snapshots.supported {
+            self.compact(applied, step);
+        }
+        self.enforce_log_share(step);
+    }
+
+    /// Handles a corrupt entry that the log engine has found before anyone needed it. Once the
+    /// entry is applied, the node saves a snapshot that covers it, and compacts the log past it.
+    pub(in crate::raft) fn on_log_corrupt(&mut self, index: LogIndex, step: &mut Step) {
+        if index > self.snapshots.corrupt_entry {
+            self.snapshots.corrupt_entry = index;
+            step.record(LogEvent::LogCorrupt(index));
+        }
     }
 
     fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
+        let max_bytes = self.snapshots.log_share.map_or(u64::MAX, LogShare::retention_bytes);
         RetentionLimit {
-            bytes: raft.log_retention_bytes,
+            bytes: raft.log_retention_bytes.min(max_bytes),
             age: Duration::from_secs(raft.log_retention_secs),
         }
     }
@@ -99,7 +112,11 @@ impl NodeState {
         let interval = Duration::from_secs(interval) * percent / 100;
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
-        let configured_bytes = options.raft.snapshot_log_bytes;
+        let configured_bytes = match (options.raft.snapshot_log_bytes, snapshots.log_share) {
+            (bytes, None) => bytes,
+            (0, Some(share)) => share.snapshot_log_bytes(),
+            (bytes, Some(share)) => bytes.min(share.snapshot_log_bytes()),
+        };
         // `snapshots.bytes` is the size of the latest snapshot. The log must grow by at least that
         // much, even if the configured threshold is lower.
         let limit = configured_bytes.max(snapshots.bytes) / 100 * u64::from(percent);
@@ -129,10 +146,13 @@ impl NodeState {
     ///   `log_retention_for_peer_bytes`;
     /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
     ///   entries.
+    ///
+    /// The first two kinds are limited by the group's share of the log, and by a corrupt entry.
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let mut upto = compactable.min(self.snapshots.oldest_index()).min(applied);
+        let covered = self.snapshots.oldest_index().min(applied);
+        let mut upto = compactable.min(covered);
         let max_compaction_index_for_peers = self
             .leadership
             .as_ref()
@@ -140,10 +160,15 @@ impl NodeState {
         if let Some(max_compaction_index_for_peers) = max_compaction_index_for_peers
             .filter(|max_compaction_index_for_peers| *max_compaction_index_for_peers < upto)
         {
-            let limit = self.setup.options.raft.log_retention_for_peer_bytes;
+            let share = self.snapshots.log_share.filter(|share| share.limits_peers);
+            let max_bytes = share.map_or(u64::MAX, |share| share.bytes);
+            let limit = self.setup.options.raft.log_retention_for_peer_bytes.min(max_bytes);
             if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {
                 upto = max_compaction_index_for_peers;
             }
+        }
+        if self.snapshots.corrupt_entry <= covered {
+            upto = upto.max(self.snapshots.corrupt_entry);
         }
         if upto >= self.log.first() {
             self.log.compact(upto);

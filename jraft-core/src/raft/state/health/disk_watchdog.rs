@@ -20,6 +20,8 @@ pub(crate) struct DiskWatchdog {
     is_stalled: bool,
     /// Set while a write is blocked for lack of space.
     pub(crate) full: Option<FullDisk>,
+    /// Set while this node rejects entries because it cannot compact its log to its share.
+    pub(crate) over_share: Option<Status>,
     /// The write that is being timed. There is at most one.
     timed_write: Option<TimedWrite>,
 }

@@ -3,6 +3,7 @@
 //! Handlers never read the disk. Corresponds to the in-memory part of `LogManagerImpl` in
 //! SOFAJRaft.
 
+mod budget;
 mod buffer;
 mod configurations;
 mod retention;
@@ -15,6 +16,7 @@ use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, Term};
 
 use super::ids::WriteId;
+pub(crate) use budget::{LogBudget, LogShare};
 use buffer::LogBuffer;
 pub(crate) use buffer::{BatchLimit, BatchSizer, EntrySlice};
 use configurations::ConfigurationManager;

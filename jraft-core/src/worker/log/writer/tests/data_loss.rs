@@ -48,7 +48,8 @@ fn loss_is_cleared_only_after_metadata_is_durable() {
         let (mut worker, _) = worker(&SlowEngine::default());
         let storage = Storage::default();
         let group = worker.groups.get_mut(&0).unwrap();
-        (group.storage, group.meta) = (Box::new(storage.clone()), Box::new(storage.clone()));
+        group.storage = Box::new(storage.clone());
+        group.meta = Some(Box::new(storage.clone()));
         let (meta, mut context) = (RaftMeta::default(), Context::from_waker(Waker::noop()));
         let mut recording = pin!(worker.record_data_loss(/* slot */ 0, &meta));
         assert!(recording.as_mut().poll(&mut context).is_pending());

@@ -3,6 +3,7 @@
 
 mod data_loss;
 mod full_disk;
+mod shared;
 
 use std::future::Future;
 use std::pin::pin;
@@ -11,7 +12,7 @@ use std::time::SystemTime;
 
 use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::message::EntryBatch;
-use jraft_spi::storage::{LogReader, LogStorage, ReadLimit, Recovered};
+use jraft_spi::storage::{LogReader, LogUsage, OpenedLog, ReadLimit, Recovered, StoredMeta};
 use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -19,6 +20,7 @@ use super::*;
 use crate::memory::MemoryMetaStorage;
 use crate::raft::state::effect::LogChange;
 use crate::raft::state::log::EntrySlice;
+use crate::worker::log::{MetaLocation, OpenGroup, WriteBatch};
 
 struct FrozenClock;
 
@@ -50,6 +52,12 @@ pub(super) struct EngineState {
     flush_fails: bool,
     /// Number of entries that still fit on the disk. `None` is unlimited.
     pub(super) capacity: Option<usize>,
+    append_calls: usize,
+    /// The calls that concern metadata or whole groups, in order.
+    calls: Vec<&'static str>,
+    usage: LogUsage,
+    /// The next result of `maintain`.
+    corrupt_entries: Vec<(GroupId, LogIndex)>,
 }
 
 /// A log engine whose fsyncs stay pending until the test completes them.
@@ -62,12 +70,33 @@ impl SlowEngine {
         let state = self.0.lock();
         (state.flushes, state.pending_syncs.len())
     }
+
+    /// Completes the pending fsyncs, and returns their number.
+    fn complete_syncs(&self) -> usize {
+        let pending_syncs = mem::take(&mut self.0.lock().pending_syncs);
+        pending_syncs.into_iter().map(SyncCallback::succeed).count()
+    }
 }
 
 impl LogEngine for SlowEngine {
     fn open(&mut self, _: &GroupId) -> Result<OpenedLog, StorageError> {
         let (storage, reader) = (Box::new(self.clone()), Arc::new(self.clone()));
-        Ok(OpenedLog::new(storage, reader, Recovered::empty()))
+        let mut opened = OpenedLog::new(storage, reader, Recovered::empty());
+        opened.meta = StoredMeta::Here(None);
+        Ok(opened)
+    }
+
+    fn remove(&mut self, _: &GroupId) -> Result<(), StorageError> {
+        self.0.lock().calls.push("remove");
+        Ok(())
+    }
+
+    fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
+        Ok(mem::take(&mut self.0.lock().corrupt_entries))
+    }
+
+    fn usage(&self) -> LogUsage {
+        self.0.lock().usage
     }
 
     fn sync(&mut self, done: SyncCallback) {
@@ -101,6 +130,7 @@ impl LogStorage for SlowEngine {
         let mut state = self.0.lock();
         let appended = state.capacity.map_or(entries.len(), |capacity| capacity.min(entries.len()));
         state.written += appended;
+        state.append_calls += 1;
         state.capacity = state.capacity.map(|capacity| capacity - appended);
         if appended < entries.len() {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
@@ -120,6 +150,16 @@ impl LogStorage for SlowEngine {
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         self.0.lock().compacted.push(next);
+        Ok(())
+    }
+
+    fn save_meta(&mut self, _: &[u8]) -> Result<(), StorageError> {
+        self.0.lock().calls.push("save_meta");
+        Ok(())
+    }
+
+    fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+        self.0.lock().calls.push("clear_data_loss");
         Ok(())
     }
 }
@@ -161,12 +201,30 @@ fn worker_with_sync(engine: &SlowEngine, sync_settings: [bool; 2]) -> (LogWorker
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
     let inboxes = [Arc::<Inbox>::default(), Arc::default()];
     for (slot, inbox) in inboxes.iter().enumerate() {
-        let group = format!("g{slot}").parse().unwrap();
-        let meta = Box::new(MemoryMetaStorage::new());
-        worker.open(OpenGroup { group, meta, sync: sync_settings[slot] }).unwrap();
+        let request = with_separate_meta(&format!("g{slot}"), MemoryMetaStorage::new());
+        worker.open(OpenGroup { sync: sync_settings[slot], ..request }).unwrap();
         execute(&mut worker, Command::Attach { slot: slot as u64, inbox: Arc::clone(inbox) });
     }
     (worker, inboxes)
+}
+
+fn with_separate_meta(group: &str, storage: impl RaftMetaStorage) -> OpenGroup {
+    let meta = MetaLocation::Separate(Box::new(storage));
+    let budget = LogBudget { dir_bytes: 100 << 20, peer_bytes: 10 << 20 };
+    OpenGroup { group: group.parse().unwrap(), meta, sync: true, budget }
+}
+
+fn write_command(slot: u64, writes: Vec<(Write, WriteId)>) -> Command {
+    Command::Write(WriteBatch::new(slot, writes))
+}
+
+fn maintain_command() -> Command {
+    Command::Maintain(oneshot::channel().0)
+}
+
+/// Returns the IDs of the writes of the group in `slot` that are waiting for disk space.
+fn deferred_ids(worker: &LogWorker, slot: u64) -> Vec<u64> {
+    worker.groups[&slot].deferred_writes.iter().map(|(_, write_id)| write_id.0).collect()
 }
 
 pub(super) fn worker(engine: &SlowEngine) -> (LogWorker, [Arc<Inbox>; 2]) {
@@ -193,7 +251,7 @@ fn reports_durable_only_after_fsync_completes() {
     write(&mut worker, 0, 1);
     write(&mut worker, 0, 2);
     assert_eq!(reported_events(&first).durable, []);
-    let pending_syncs = std::mem::take(&mut engine.0.lock().pending_syncs);
+    let pending_syncs = mem::take(&mut engine.0.lock().pending_syncs);
     pending_syncs.into_iter().for_each(SyncCallback::succeed);
     assert_eq!(reported_events(&first).durable, [WriteId(1), WriteId(2)]);
 }
@@ -213,11 +271,7 @@ fn async_fsync_failure_fails_all_groups() {
         reported_events(&first).failures >= 1 && reported_events(&second).failures == 1,
         "all nodes must fail"
     );
-    let request = OpenGroup {
-        group: "late".parse().unwrap(),
-        meta: Box::new(MemoryMetaStorage::new()),
-        sync: true,
-    };
+    let request = with_separate_meta("late", MemoryMetaStorage::new());
     assert!(worker.open(request).is_err());
 }
 
@@ -300,10 +354,7 @@ fn dropped_worker_fails_nodes_and_releases_waiters() {
 
 /// Submits writes as the node driver does, so that queued commands are merged.
 fn submit(handle: &LogThread, command: Command) {
-    match command {
-        Command::Write { slot, writes } => handle.write(slot, writes),
-        _ => unreachable!("the command must be a write"),
-    }
+    handle.thread.push_or_merge(command, Command::merge);
 }
 
 /// Returns a command that appends entry `index`, with `bytes` bytes of data, to the log of the
@@ -311,7 +362,7 @@ fn submit(handle: &LogThread, command: Command) {
 pub(super) fn append_command(slot: u64, index: u64, bytes: usize) -> Command {
     let entry = LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1; bytes].into());
     let entry = Write::Log(LogChange::Append(EntrySlice::new(EntryBatch::new(vec![entry]))));
-    Command::Write { slot, writes: vec![(entry, WriteId(index))] }
+    write_command(slot, vec![(entry, WriteId(index))])
 }
 
 /// Closes the worker's queue and runs the worker to completion.
@@ -386,71 +437,10 @@ fn failed_engine_is_not_synced() {
     assert_eq!(engine.sync_count(), 0);
 }
 
-/// Returns a command with two writes: a truncation of the entries from `first` on, with write ID
-/// `first`, and an append of the entries `first..=last`, with write ID `last`.
-fn truncate_and_append(first: u64, last: u64) -> Command {
-    let entry = |index| LogEntry::data(LogId::new(LogIndex(index), Term(1)), vec![1].into());
-    let slice = EntrySlice::new(EntryBatch::new((first..=last).map(entry).collect()));
-    let writes =
-        [LogChange::TruncateSuffix(LogIndex(first - 1)), LogChange::Append(slice)].map(Write::Log);
-    Command::Write {
-        slot: 0,
-        writes: writes.into_iter().zip([WriteId(first), WriteId(last)]).collect(),
-    }
-}
-
-#[test]
-fn writes_resume_in_order_after_full_disk() {
-    let engine = SlowEngine::default();
-    let (mut worker, [inbox, _]) = worker_with_sync(&engine, [false, false]);
-    engine.0.lock().capacity = Some(5);
-    for command in
-        [truncate_and_append(1, 3), truncate_and_append(4, 9), truncate_and_append(10, 12)]
-    {
-        execute(&mut worker, command);
-        worker.sync();
-    }
-    let check = |durable: &[u64], disk_full: &[u64]| {
-        let to_ids = |write_ids: &[u64]| write_ids.iter().copied().map(WriteId).collect::<Vec<_>>();
-        let expected =
-            ReportedEvents { durable: to_ids(durable), failures: 0, disk_full: to_ids(disk_full) };
-        assert_eq!(reported_events(&inbox), expected);
-    };
-    // The disk has space for entries 1 to 5, so writes 3 and 4 are durable, and write 9 (the append
-    // of entries 4 to 9) reports a full disk.
-    check(&[3, 4], &[9]);
-    engine.0.lock().capacity = Some(1);
-    execute(&mut worker, Command::Retry);
-    worker.sync();
-    check(&[3, 4], &[9, 9]);
-    assert_eq!(engine.0.lock().written, 6, "no entry must be written twice");
-    engine.0.lock().capacity = None;
-    execute(&mut worker, Command::Retry);
-    worker.sync();
-    check(&[3, 4, 12], &[9, 9]);
-    assert_eq!(engine.0.lock().written, 12);
-    write(&mut worker, 0, 13);
-    check(&[3, 4, 12, 13], &[9, 9]);
-}
-
-#[test]
-fn full_disk_does_not_block_shutdown() {
-    let engine = SlowEngine::default();
-    let (mut worker, [inbox, _]) = worker(&engine);
-    engine.0.lock().capacity = Some(0);
-    write(&mut worker, 0, 1);
-    assert_eq!(reported_events(&inbox).disk_full, [WriteId(1)]);
-    let (closed, mut done) = oneshot::channel();
-    execute(&mut worker, Command::CloseGroup { slot: 0, closed });
-    assert!(done.try_recv().is_ok() && worker.deferred_writes.is_empty());
-    run_to_completion(worker);
-    assert!(engine.0.lock().closed);
-}
-
 /// Returns a command that saves the metadata of the group in `slot`, with `write_id` as the term.
 pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
     let meta = RaftMeta::new(Term(write_id), None);
-    Command::Write { slot, writes: vec![(Write::Meta(meta), WriteId(write_id))] }
+    write_command(slot, vec![(Write::Meta(meta), WriteId(write_id))])
 }
 
 /// A metadata storage whose saves stay pending until the test completes them.
@@ -474,8 +464,7 @@ fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
         (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
     let mut worker =
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
-    let open = OpenGroup { group: "g".parse().unwrap(), meta: Box::new(meta.clone()), sync: true };
-    worker.open(open).unwrap();
+    worker.open(with_separate_meta("g", meta.clone())).unwrap();
     execute(&mut worker, Command::Attach { slot: 0, inbox: Arc::clone(&inbox) });
     (engine, meta, worker, inbox)
 }
@@ -523,24 +512,6 @@ fn no_writes_after_failed_meta_save() {
 }
 
 #[test]
-fn coalesces_meta_saves_while_disk_is_stalled() {
-    let handle = LogThread::default();
-    (1..=100).for_each(|write_id| submit(&handle, meta_command(0, write_id)));
-    submit(&handle, append_command(0, 101, 1));
-    (102..=200).for_each(|write_id| submit(&handle, meta_command(0, write_id)));
-    submit(&handle, meta_command(1, 1));
-    let write_ids = |command: &Command| match command {
-        Command::Write { slot, writes } => {
-            (*slot, writes.iter().map(|(_, write_id)| write_id.0).collect::<Vec<_>>())
-        }
-        _ => unreachable!("the command must be a write"),
-    };
-    let queued_writes: Vec<_> =
-        handle.thread.queue.inspect(|commands| commands.iter().map(write_ids).collect());
-    assert_eq!(queued_writes, [(0, vec![100, 101, 200]), (1, vec![1])]);
-}
-
-#[test]
 fn meta_save_waits_for_fsync_despite_later_flush() {
     let engine = SlowEngine::default();
     let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
@@ -560,30 +531,4 @@ fn meta_save_waits_for_fsync_despite_later_flush() {
     sync.succeed();
     assert!(save.poll(&mut context).is_ready());
     assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1), WriteId(2)]);
-}
-
-#[test]
-fn closing_group_retries_writes_of_other_groups() {
-    let engine = SlowEngine::default();
-    let (mut worker, [_, other]) = worker_with_sync(&engine, [false, false]);
-    engine.0.lock().capacity = Some(0);
-    write(&mut worker, 0, 1);
-    write(&mut worker, 1, 1);
-    engine.0.lock().capacity = None;
-    let (closed, _done) = oneshot::channel();
-    execute(&mut worker, Command::CloseGroup { slot: 0, closed });
-    worker.sync();
-    assert_eq!((reported_events(&other).durable, engine.0.lock().written), (vec![WriteId(1)], 1));
-}
-
-#[test]
-fn coalesces_meta_saves_while_disk_is_full() {
-    let engine = SlowEngine::default();
-    let (mut worker, _) = worker(&engine);
-    engine.0.lock().capacity = Some(0);
-    write(&mut worker, 0, 1);
-    (2..=100).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
-    let write_ids: Vec<u64> =
-        worker.deferred_writes.iter().map(|(_, _, write_id)| write_id.0).collect();
-    assert_eq!(write_ids, [1, 100]);
 }

@@ -1,0 +1,137 @@
+//! Opens, closes and maintains the groups of the log worker.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::Arc;
+
+use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError, StoredMeta};
+use jraft_spi::{GroupId, sim_point};
+
+use super::{Group, LogWorker};
+use crate::raft::state::event::Event;
+use crate::worker::log::{MetaLocation, OpenGroup, OpenedGroup, closed_error};
+use crate::worker::{Inbox, describe_corruption, storage_error_status};
+
+/// The engine's files are checked in one of this many rounds of maintenance.
+const CHECK_FILES_ROUNDS: u64 = 5;
+
+impl LogWorker {
+    pub(super) fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
+        self.check_closed(&open.group)?;
+        let OpenedLog { storage, reader, mut recovered, meta, .. } =
+            self.engine.open(&open.group)?;
+        let (meta_storage, meta) = match (open.meta, meta) {
+            (MetaLocation::Log { .. }, StoredMeta::Here(bytes)) => {
+                (None, bytes.as_deref().map(RaftMeta::decode).transpose()?)
+            }
+            (MetaLocation::Log { fallback: None }, StoredMeta::Elsewhere) => {
+                let text = "the log engine does not store Raft metadata: call `.meta_storage(..)` \
+                            or `.data_dir(..)` on the builder";
+                return Err(StorageError::Other(text.into()));
+            }
+            (MetaLocation::Log { fallback: Some(mut storage) }, StoredMeta::Elsewhere)
+            | (MetaLocation::Separate(mut storage), _) => {
+                let meta = storage.load().or_else(|error| {
+                    let Some(corruption) = describe_corruption(&error) else { return Err(error) };
+                    recovered.data_loss.get_or_insert(corruption);
+                    Ok(None)
+                })?;
+                (Some(storage), meta)
+            }
+        };
+        sim_point!("group opened");
+        let (slot, is_meta_in_log) = (self.next_slot, meta_storage.is_none());
+        self.next_slot += 1;
+        self.slots.insert(open.group.clone(), slot);
+        let group = Group {
+            id: open.group,
+            storage,
+            meta: meta_storage,
+            inbox: None,
+            requires_fsync: open.sync,
+            last_unsynced_write: None,
+            deferred_writes: VecDeque::new(),
+            budget: open.budget,
+            share: None,
+        };
+        self.groups.insert(slot, group);
+        Ok(OpenedGroup { slot, reader, recovered, meta, is_meta_in_log })
+    }
+
+    /// Fails if `group` is open or the engine has failed.
+    pub(super) fn check_closed(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        self.check_not_failed()?;
+        if !self.slots.contains_key(group) {
+            return Ok(());
+        }
+        Err(StorageError::Other(format!(
+            "group {group} is already running on this log: each member of a group needs its own \
+             data directory or log engine"
+        )))
+    }
+
+    pub(super) fn attach(&mut self, slot: u64, inbox: Arc<Inbox>) {
+        if let Err(error) = self.check_not_failed() {
+            inbox.send(Event::Failed(storage_error_status(&error)));
+        }
+        if let Some(group) = self.groups.get_mut(&slot) {
+            group.inbox = Some(inbox);
+        }
+    }
+
+    /// Drops a group. Its deferred writes are neither executed nor reported as durable.
+    pub(super) fn close_group(&mut self, slot: u64) {
+        let Some(group) = self.groups.remove(&slot) else { return };
+        self.slots.remove(&group.id);
+        if !group.deferred_writes.is_empty() {
+            self.waiting_for_space.retain(|waiting| *waiting != slot);
+        }
+    }
+
+    pub(super) async fn record_data_loss(
+        &mut self,
+        slot: u64,
+        meta: &RaftMeta,
+    ) -> Result<(), StorageError> {
+        self.check_not_failed()?;
+        let group = self.groups.get_mut(&slot).ok_or_else(closed_error)?;
+        let result = match group.save_meta(meta).await {
+            // The failure of a separate storage does not affect the engine.
+            Err(error) if group.meta.is_some() => return Err(error),
+            saved => saved.and_then(|()| group.storage.clear_data_loss()),
+        };
+        if let Some(error) = result.as_ref().err().filter(|error| !error.is_full()) {
+            self.fail_all_groups(error.clone());
+        }
+        result
+    }
+
+    pub(super) fn maintain(&mut self) {
+        if let Err(error) = self.check_not_failed().and_then(|()| self.maintain_engine()) {
+            return self.fail_all_groups(error);
+        }
+        let usage = self.engine.usage();
+        for group in self.groups.values_mut().filter(|group| group.inbox.is_some()) {
+            let share = group.budget.share(usage.groups, usage.live_bytes);
+            if mem::replace(&mut group.share, share) != share {
+                group.notify(Event::LogShare(share));
+            }
+        }
+    }
+
+    fn maintain_engine(&mut self) -> Result<(), StorageError> {
+        if !self.engine.may_block() {
+            return Ok(());
+        }
+        self.maintenance_rounds += 1;
+        if self.maintenance_rounds.is_multiple_of(CHECK_FILES_ROUNDS) {
+            self.engine.check_files()?;
+        }
+        for (id, index) in self.engine.maintain()? {
+            if let Some(group) = self.slots.get(&id).and_then(|slot| self.groups.get(slot)) {
+                group.notify(Event::LogCorrupt(index));
+            }
+        }
+        Ok(())
+    }
+}
