@@ -273,6 +273,8 @@ pub struct PeerReport {
     /// Why the leader considers the member unhealthy, if it does. The member's own
     /// [`checks`](NodeReport::checks) can show further problems.
     pub problem: Option<String>,
+    /// Whether the member passed its own readiness checks at its last response.
+    pub ready: bool,
     /// Time since the member's last response.
     pub last_contact_ms: u64,
     /// Whether the member has responded within the election timeout.

@@ -5,6 +5,7 @@
 //! reading the clock costs about as much as ten metric updates.
 
 use std::fmt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -46,8 +47,11 @@ impl Gauge {
 ///
 /// A quantile is reported as the upper bound of its bucket. For durations above 62.5 µs, this
 /// overestimates the true value by at most 25%.
+#[derive(Default)]
 pub struct Histogram {
-    buckets: [AtomicU64; BUCKETS],
+    /// The buckets, in chunks that are allocated on first use. A process can have thousands of
+    /// histograms, most of which are empty or cover a narrow range.
+    chunks: [OnceLock<Box<[AtomicU64; CHUNK_BUCKETS]>>; BUCKETS / CHUNK_BUCKETS],
     /// The sum of all samples, in nanoseconds.
     sum: AtomicU64,
 }
@@ -56,25 +60,27 @@ pub struct Histogram {
 const UNIT_NANOS: u64 = 15_625;
 /// The number of buckets. The last one counts all samples longer than about 28 s.
 const BUCKETS: usize = 80;
-
-impl Default for Histogram {
-    fn default() -> Self {
-        Self { buckets: [const { AtomicU64::new(0) }; BUCKETS], sum: AtomicU64::new(0) }
-    }
-}
+/// The number of buckets that are allocated together.
+const CHUNK_BUCKETS: usize = 16;
 
 impl Histogram {
     /// Records `count` samples of `duration`, for example one per operation in a batch.
     pub fn record(&self, duration: Duration, count: u64) {
         let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-        self.buckets[bucket(nanos)].fetch_add(count, Ordering::Relaxed);
+        let bucket = bucket(nanos);
+        let chunk = self.chunks[bucket / CHUNK_BUCKETS].get_or_init(Box::default);
+        chunk[bucket % CHUNK_BUCKETS].fetch_add(count, Ordering::Relaxed);
         self.sum.fetch_add(nanos.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// Returns a copy of the current counts.
     pub fn snapshot(&self) -> HistogramSnapshot {
-        let mut counts: Vec<u64> =
-            self.buckets.iter().map(|bucket| bucket.load(Ordering::Relaxed)).collect();
+        let mut counts = Vec::new();
+        for (number, chunk) in self.chunks.iter().enumerate() {
+            let Some(chunk) = chunk.get() else { continue };
+            counts.resize(number * CHUNK_BUCKETS, 0);
+            counts.extend(chunk.iter().map(|bucket| bucket.load(Ordering::Relaxed)));
+        }
         let len = counts.iter().rposition(|count| *count > 0).map_or(0, |last| last + 1);
         counts.truncate(len);
         HistogramSnapshot { counts, sum_ns: self.sum.load(Ordering::Relaxed) }
@@ -156,6 +162,15 @@ impl HistogramSnapshot {
         Self { counts: counts.collect(), sum_ns: self.sum_ns.saturating_sub(earlier.sum_ns) }
     }
 
+    /// Adds the samples of `other`, a snapshot of another histogram.
+    pub fn merge(&mut self, other: &Self) {
+        self.counts.resize(self.counts.len().max(other.counts.len()), 0);
+        for (count, other_count) in self.counts.iter_mut().zip(&other.counts) {
+            *count = count.saturating_add(*other_count);
+        }
+        self.sum_ns = self.sum_ns.saturating_add(other.sum_ns);
+    }
+
     /// Returns cumulative Prometheus buckets as `(upper bound, count)`. The bounds double from 62.5
     /// µs to 8.192 s.
     pub fn cumulative_buckets(&self) -> impl Iterator<Item = (Duration, u64)> {
@@ -186,6 +201,20 @@ mod tests {
             assert_eq!((bucket(upper_bound(i)), bucket(upper_bound(i) + 1)), (i, i + 1));
         }
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);
+    }
+
+    #[test]
+    fn allocates_only_buckets_near_samples() {
+        let (both, short, long) = <(Histogram, Histogram, Histogram)>::default();
+        assert!(size_of::<Histogram>() <= 128);
+        for (histogram, micros) in [(&both, 20), (&short, 20), (&both, 900_000), (&long, 900_000)] {
+            histogram.record(Duration::from_micros(micros), 1);
+        }
+        assert_eq!(both.chunks.iter().filter_map(OnceLock::get).count(), 2);
+        assert_eq!(both.snapshot().quantile(1.0), Some(Duration::from_millis(1024)));
+        let mut merged = short.snapshot();
+        merged.merge(&long.snapshot());
+        assert_eq!(merged, both.snapshot());
     }
 
     #[test]

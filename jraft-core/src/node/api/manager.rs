@@ -10,6 +10,7 @@ use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 use super::handle::Node;
 use crate::node::file_service::FileService;
 use crate::node::leader_probe::LeaderProbes;
+use crate::node::metrics::recorder::RecorderBudget;
 use crate::raft::state::effect::ReplyTo;
 use crate::sync::RwLock;
 
@@ -19,6 +20,7 @@ use crate::sync::RwLock;
 #[derive(Debug, Default)]
 pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
+    recorder_budget: Arc<RecorderBudget>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
     /// When the connection from a leader closes, checks whether the leader's process has exited.
@@ -53,13 +55,16 @@ impl NodeManager {
             return false;
         }
         group.insert(node.id().clone(), node.clone());
+        self.recorder_budget.add(&node.inner().recorder);
         true
     }
 
     pub(crate) fn remove(&self, node: &Node) {
         let mut nodes = self.nodes.write();
         if let Some(group) = nodes.get_mut(node.group()) {
-            group.remove(node.id());
+            if group.remove(node.id()).is_some() {
+                self.recorder_budget.remove_one();
+            }
             if group.is_empty() {
                 nodes.remove(node.group());
             }

@@ -1,7 +1,10 @@
 //! Samples a node's load every 10 s, and adds the sample to the flight recorder, which keeps the
 //! node's recent events. When a leader change is diagnosed, the samples show whether the load had
 //! risen or the disk had slowed down, even if no monitoring system collects the node's metrics.
+//!
+//! An idle node records no samples and keeps no metric values, even if other groups use its log.
 
+use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::HistogramSnapshot;
 
@@ -9,11 +12,19 @@ use super::load_sample::{LoadSample, SAMPLE_INTERVAL};
 use crate::node::node_impl::NodeImpl;
 use crate::report::{LogReport, in_millis};
 
-/// The metric values at the previous sample.
+/// Records the load samples of one node.
 #[derive(Default)]
 pub(in crate::node) struct LoadSampler {
-    next_sample_at: MonoTime,
-    written_entries: u64,
+    /// The last log index at the previous poll.
+    last_index: Option<LogIndex>,
+    /// `None` while the node is idle.
+    interval: Option<Box<Interval>>,
+}
+
+/// The metric values at the start of a sampling interval.
+struct Interval {
+    ends_at: MonoTime,
+    last_index: LogIndex,
     fsync_durations: HistogramSnapshot,
     apply_durations: HistogramSnapshot,
 }
@@ -21,34 +32,53 @@ pub(in crate::node) struct LoadSampler {
 impl LoadSampler {
     /// Called once per second. Records a sample when one is due, unless the node was idle.
     pub(in crate::node) fn poll(&mut self, node: &NodeImpl) {
+        let (last_index, is_persisting) =
+            node.with_state(|state| (state.last_log().index, state.has_unpersisted_entries()));
+        let previous_index = self.last_index.replace(last_index).unwrap_or(last_index);
+        let queued_proposals = node.queued_proposals();
+        let is_busy_since = |index| last_index != index || is_persisting || queued_proposals > 0;
         let now = node.env.clock.now();
-        if now < self.next_sample_at {
+        let Some(start) = &self.interval else {
+            if is_busy_since(previous_index) {
+                self.interval = Some(Box::new(Interval::start(node, now, previous_index).0));
+            }
+            return;
+        };
+        if now < start.ends_at {
             return;
         }
-        let is_first = self.next_sample_at == MonoTime::ZERO;
-        self.next_sample_at = now + SAMPLE_INTERVAL;
-        let mut log_report = LogReport::default();
-        node.storage.log.metrics.add_to_report(now, &mut log_report);
-        let apply_durations = node.metrics.fsm.apply_durations();
+        if !is_busy_since(start.last_index) {
+            self.interval = None;
+            return;
+        }
+        let (end, disk_stall_ms) = Interval::start(node, now, last_index);
         let max_since = |current: &HistogramSnapshot, previous: &HistogramSnapshot| {
             current.since(previous).quantile(1.0).map_or(0, in_millis)
         };
         let sample = LoadSample {
-            written_entries: log_report.written_entries - self.written_entries,
-            // The histogram omits an unfinished fsync, so also use the age of the oldest write in
-            // flight (`disk_stall_ms`).
-            max_fsync_ms: max_since(&log_report.fsync, &self.fsync_durations)
-                .max(log_report.disk_stall_ms),
-            max_apply_ms: max_since(&apply_durations, &self.apply_durations),
-            queued_proposals: node.queued_proposals(),
+            written_entries: last_index.0.saturating_sub(start.last_index.0),
+            // The histogram omits an unfinished fsync.
+            max_fsync_ms: max_since(&end.fsync_durations, &start.fsync_durations)
+                .max(disk_stall_ms),
+            max_apply_ms: max_since(&end.apply_durations, &start.apply_durations),
+            queued_proposals,
         };
-        self.written_entries = log_report.written_entries;
-        self.fsync_durations = log_report.fsync;
-        self.apply_durations = apply_durations;
-        if !is_first
-            && (sample.written_entries + sample.queued_proposals > 0 || sample.max_fsync_ms > 0)
-        {
-            node.recorder.add_sample(now, sample);
-        }
+        node.recorder.add_sample(now, sample);
+        self.interval = Some(Box::new(end));
+    }
+}
+
+impl Interval {
+    /// Starts an interval. Also returns the age of the oldest write in flight, in milliseconds.
+    fn start(node: &NodeImpl, now: MonoTime, last_index: LogIndex) -> (Self, u64) {
+        let mut log = LogReport::default();
+        node.storage.log.metrics.add_to_report(now, &mut log);
+        let interval = Self {
+            ends_at: now + SAMPLE_INTERVAL,
+            last_index,
+            fsync_durations: log.fsync,
+            apply_durations: node.metrics.fsm.apply_durations(),
+        };
+        (interval, log.disk_stall_ms)
     }
 }

@@ -87,6 +87,15 @@ struct CommittedBatch {
 
 /// Bounds the queue of committed batches while the state machine is stalled.
 const MAX_BATCHES: usize = 1024;
+/// The largest capacity that an empty queue of batches retains.
+const MAX_RETAINED_BATCHES: usize = 32;
+
+/// Frees the memory of a queue that has drained after a burst.
+fn shrink_if_drained<T>(batches: &mut VecDeque<T>) {
+    if batches.is_empty() && batches.capacity() > MAX_RETAINED_BATCHES {
+        batches.shrink_to_fit();
+    }
+}
 
 /// Tracks the timestamps of proposals that are appended but not yet committed.
 #[derive(Default)]
@@ -137,6 +146,7 @@ impl ProposalTracker {
                 queued_at,
             });
         }
+        shrink_if_drained(&mut self.batches);
         if committed.back().is_none_or(|last| last.last_index < last_index) {
             committed.push_back(CommittedBatch {
                 last_index,
@@ -196,6 +206,7 @@ impl FsmMetrics {
                 self.record_applied_proposals(batch.local_count, now.since(batch.queued_at));
             }
         }
+        shrink_if_drained(&mut committed);
         self.publish_next_batch_end(&committed);
     }
 
@@ -363,5 +374,7 @@ mod tests {
             tracker.record_committed(LogIndex(index), at_ms(index), &metrics);
         }
         assert_eq!(metrics.fsm.committed_batches.lock().len(), MAX_BATCHES);
+        metrics.fsm.record_applied(LogIndex(5000), || at_ms(5000));
+        assert_eq!(metrics.fsm.committed_batches.lock().capacity(), 0);
     }
 }

@@ -1,8 +1,12 @@
 //! The flight recorder: an always-on, in-memory ring buffer of a node's recent events. Events are
 //! stored as data and formatted only when they are read.
+//!
+//! The nodes of a runtime share one memory budget in equal parts, so a node with many events cannot
+//! evict those of another node.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
@@ -17,14 +21,16 @@ use crate::raft::state::reason::Reason;
 use crate::report::in_millis;
 use crate::sync::Mutex;
 
-/// Capacity of the event buffer.
+/// The maximum number of events per node.
 pub(in crate::node) const MAX_EVENTS: usize = 1024;
-/// Capacity of the buffer of periodic load measurements (`LoadSample`), enough for one hour.
+/// The number of events that a node keeps even if this exceeds its share of `RUNTIME_EVENTS`.
+const MIN_EVENTS: usize = 32;
+/// The number of events for all nodes of a runtime, which take about 4 MiB.
+const RUNTIME_EVENTS: usize = 16 * MAX_EVENTS;
+/// The number of periodic load measurements (`LoadSample`) that go with `MAX_EVENTS`: one hour.
 const MAX_SAMPLES: usize = 360;
 /// Repeated vote rejections and slow operations are recorded only once in this window.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
-/// Minimum time between two dumps of the recorded events to a file.
-const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum length of a record's text. The limit is needed because an error message can quote remote
 /// input of any length.
 const MAX_TEXT_BYTES: usize = 600;
@@ -32,13 +38,30 @@ const MAX_TEXT_BYTES: usize = 600;
 /// An event and the time at which it occurred.
 type TimedEvent = Arc<(MonoTime, LogEvent)>;
 
+/// The memory budget of a runtime's flight recorders.
+#[derive(Debug, Default)]
+pub(in crate::node) struct RecorderBudget {
+    nodes: AtomicUsize,
+}
+
+impl RecorderBudget {
+    pub(in crate::node) fn add(self: &Arc<Self>, recorder: &Recorder) {
+        self.nodes.fetch_add(1, Ordering::Relaxed);
+        recorder.budget.get_or_init(|| Arc::clone(self));
+    }
+
+    pub(in crate::node) fn remove_one(&self) {
+        self.nodes.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// The flight recorder of one node.
 #[derive(Default)]
 pub(in crate::node) struct Recorder {
     events: Mutex<VecDeque<TimedEvent>>,
     samples: Mutex<VecDeque<(MonoTime, LoadSample)>>,
-    /// When the last dump file was requested.
-    last_dump: Mutex<Option<MonoTime>>,
+    /// Set once the node is registered with its runtime.
+    budget: OnceLock<Arc<RecorderBudget>>,
 }
 
 impl Recorder {
@@ -47,18 +70,17 @@ impl Recorder {
         if is_repeated(&events, time, &event) {
             return;
         }
-        if events.len() == MAX_EVENTS {
-            events.pop_front();
-        }
-        events.push_back(Arc::new((time, event)));
+        push_bounded(&mut events, Arc::new((time, event)), self.event_limit());
+    }
+
+    fn event_limit(&self) -> usize {
+        let nodes = self.budget.get().map_or(1, |budget| budget.nodes.load(Ordering::Relaxed));
+        (RUNTIME_EVENTS / nodes.max(1)).clamp(MIN_EVENTS, MAX_EVENTS)
     }
 
     pub(super) fn add_sample(&self, time: MonoTime, sample: LoadSample) {
-        let mut samples = self.samples.lock();
-        if samples.len() == MAX_SAMPLES {
-            samples.pop_front();
-        }
-        samples.push_back((time, sample));
+        let limit = self.event_limit() * MAX_SAMPLES / MAX_EVENTS;
+        push_bounded(&mut self.samples.lock(), (time, sample), limit);
     }
 
     /// Returns the newest `limit` load samples, oldest first.
@@ -72,17 +94,13 @@ impl Recorder {
         let events = self.events.lock();
         events.range(events.len().saturating_sub(limit)..).cloned().collect()
     }
+}
 
-    /// Returns whether `MIN_DUMP_INTERVAL` has passed since the last dump. If so, records `now` as
-    /// the time of the last dump.
-    pub(super) fn try_start_dump(&self, now: MonoTime) -> bool {
-        let mut last_dump = self.last_dump.lock();
-        let is_due = last_dump.is_none_or(|last| now.since(last) >= MIN_DUMP_INTERVAL);
-        if is_due {
-            *last_dump = Some(now);
-        }
-        is_due
-    }
+/// Appends `item`, and removes the oldest items beyond `limit`, which may have decreased.
+fn push_bounded<T>(items: &mut VecDeque<T>, item: T, limit: usize) {
+    items.drain(..(items.len() + 1).saturating_sub(limit));
+    items.push_back(item);
+    items.shrink_to(2 * limit);
 }
 
 fn is_repeated(events: &VecDeque<TimedEvent>, now: MonoTime, event: &LogEvent) -> bool {
@@ -229,18 +247,37 @@ mod tests {
     }
 
     #[test]
-    fn keeps_newest_events_and_rate_limits_dumps() {
+    fn keeps_newest_events() {
         let recorder = Recorder::default();
-        let mut dumps = 0;
-        // Add 100 events per second for 100 seconds. The buffer keeps those from second 89 on, and
-        // dumps are allowed at seconds 0 and 60.
+        // Add 100 events per second for 100 seconds. The buffer keeps those from second 89 on.
         for number in 0..10_000 {
             recorder.add(at_secs(number / 100), LogEvent::DiskSpaceAvailable);
-            dumps += u32::from(recorder.try_start_dump(at_secs(number / 100)));
         }
         let events = recorder.newest_events(usize::MAX);
-        assert_eq!((events.len(), events[0].0, dumps), (MAX_EVENTS, at_secs(89), 2));
+        assert_eq!((events.len(), events[0].0), (MAX_EVENTS, at_secs(89)));
         assert_eq!(recorder.newest_events(3).len(), 3);
+    }
+
+    #[test]
+    fn nodes_share_budget_of_runtime() {
+        // An event also needs its reference counts and its slot in the buffer.
+        let event_bytes = size_of::<(MonoTime, LogEvent)>() + 3 * size_of::<usize>();
+        assert!(RUNTIME_EVENTS * event_bytes <= 4 << 20, "an event takes {event_bytes} bytes");
+        let (budget, recorder) = (Arc::<RecorderBudget>::default(), Recorder::default());
+        let fill = || {
+            (0..2000).for_each(|_| recorder.add(at_secs(0), LogEvent::DiskSpaceAvailable));
+            recorder.newest_events(usize::MAX).len()
+        };
+        let add_nodes = |count| (0..count).for_each(|_| budget.add(&Recorder::default()));
+        budget.add(&recorder);
+        add_nodes(15);
+        assert_eq!(fill(), MAX_EVENTS);
+        add_nodes(48);
+        assert_eq!(fill(), MAX_EVENTS / 4);
+        add_nodes(936);
+        assert_eq!(fill(), MIN_EVENTS);
+        (0..999).for_each(|_| budget.remove_one());
+        assert_eq!(fill(), MAX_EVENTS);
     }
 
     #[test]

@@ -65,11 +65,11 @@ impl NodeImpl {
         }
     }
 
-    /// Requests a dump file, unless the disk is full or the last dump is too recent. Formatting the
-    /// file can be slow, so it is done on the snapshot worker.
+    /// Requests a dump file, unless the disk is full or the last dump in the data directory is too
+    /// recent. Formatting the file can be slow, so it is done on the snapshot worker.
     fn request_dump(self: &Arc<Self>, now: MonoTime, cause: Cause) {
         let Some(snapshots) = &self.storage.snapshots else { return };
-        if self.view.status().disk_full.is_some() || !self.recorder.try_start_dump(now) {
+        if self.view.status().disk_full.is_some() || !self.storage.log.metrics.try_start_dump(now) {
             return;
         }
         let node = Arc::clone(self);

@@ -6,6 +6,10 @@ use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Gauge, Histogram};
 
 use crate::report::{LogReport, in_millis};
+use crate::sync::Mutex;
+
+/// Minimum time between two flight recorder dumps by the groups that share a log.
+const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counts of the written entries and bytes, fsync latencies, and disk stall time.
 #[derive(Default)]
@@ -22,6 +26,8 @@ pub(crate) struct LogMetrics {
     unsynced_since: Gauge,
     /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
     syncing_since: Gauge,
+    /// When a group last requested a dump of its flight recorder.
+    last_dump: Mutex<Option<MonoTime>>,
 }
 
 /// The start time of an fsync.
@@ -64,6 +70,17 @@ impl LogMetrics {
     pub(super) fn end_meta_fsync(&self, start: MonoTime, clock: &dyn Clock) {
         self.set_idle();
         self.meta_fsync.record(clock.now().since(start), /* count */ 1);
+    }
+
+    /// Returns whether a group may dump its flight recorder now, and if so records the dump. Each
+    /// dump costs an fsync, and one fault can make all groups step down.
+    pub(crate) fn try_start_dump(&self, now: MonoTime) -> bool {
+        let mut last_dump = self.last_dump.lock();
+        let is_due = last_dump.is_none_or(|last| now.since(last) >= MIN_DUMP_INTERVAL);
+        if is_due {
+            *last_dump = Some(now);
+        }
+        is_due
     }
 
     pub(crate) fn add_to_report(&self, now: MonoTime, report: &mut LogReport) {

@@ -38,6 +38,11 @@ impl NodeState {
         report.failure_tolerance = self.failure_tolerance(report.is_ready(), now);
     }
 
+    /// Returns whether the log has entries that are not durable yet.
+    pub(crate) fn has_unpersisted_entries(&self) -> bool {
+        self.log.durable() < self.log.last().index
+    }
+
     fn add_to_log_report(&self, now: MonoTime, report: &mut LogReport) {
         report.first = self.log.first().0;
         report.last = self.log.last().index.0;
@@ -61,6 +66,7 @@ fn peer_report(replicator: &Replicator, last: u64, timing: &Timing, now: MonoTim
         last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
         reachable: replicator.contact.has_responded_within(timing.election_timeout, now),
         problem: replicator.problem(timing, now).map(str::to_owned),
+        ready: replicator.is_ready,
         round_trip_us: replicator.flow_control().round_trip().map(|nanos| nanos / 1000),
         inflight_bytes: replicator.inflight_bytes() as u64,
         window_bytes: replicator.flow_control().window() as u64,
