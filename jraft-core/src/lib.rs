@@ -98,6 +98,7 @@ mod closure;
 mod explain;
 mod forwarding;
 mod fsm;
+mod group_summary;
 #[cfg(all(any(doc, doctest), feature = "app"))]
 pub mod guide;
 #[cfg(test)]
@@ -146,14 +147,16 @@ pub use jraft_spi::env;
 /// Remote administration: membership changes, leader lookup, and diagnosis of leader changes.
 pub mod admin {
     pub use crate::cli::{
-        CliService, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable, StateHash,
+        CliService, GroupResults, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable,
+        StateHash,
     };
     #[doc(hidden)]
     pub use crate::cli::{
-        LeaderLoad, MemberRole, MemberRow, Membership, Overview, check_same_group,
+        Inventory, LeaderLoad, MemberRole, MemberRow, Membership, Overview, check_same_group,
         leader_with_quorum,
     };
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
+    pub use crate::group_summary::GroupSummary;
     pub use crate::node::NodeManager;
     #[doc(inline)]
     pub use jraft_spi::Cause;

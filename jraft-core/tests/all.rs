@@ -15,6 +15,7 @@ mod health;
 mod histories;
 mod lifetimes;
 mod log_hash_check;
+mod many_groups_admin;
 mod membership;
 mod old_data;
 mod plugin_panics;

@@ -111,7 +111,7 @@ fn rejects_second_transport_on_same_address() {
         for result in failed_starts {
             let error = result.unwrap_err();
             assert!(matches!(error, StartError::Listen(_)), "{error:?}");
-            assert!(error.to_string().contains("a:1: another node of this runtime"), "{error}");
+            assert!(error.to_string().contains("a:1: this runtime already listens"), "{error}");
         }
         let same_transport = other_group(&network).start(Sum::default()).await.unwrap();
         same_transport.shutdown().await;

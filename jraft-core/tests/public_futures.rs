@@ -79,6 +79,10 @@ fn every_public_future_runs_without_tokio() {
         RawProposal::with_index(raw.handle().propose(""));
         RawHandle::read_barrier(raw.handle());
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
+        Runtime::listen_in_memory(&runtime, "f:1", &network);
+        // This address is reserved for documentation, so it cannot be bound.
+        Runtime::listen(&runtime, "192.0.2.1:1");
+        Runtime::listen_with(&runtime, "192.0.2.1:1", &Default::default());
     }
     drive_optional_features(&mut driver, &runtime, builder("e:1", ""));
 
@@ -156,6 +160,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         (&"g".parse().unwrap(), &address.parse().unwrap());
     let (peers, peer, routes) = (conf.peers(), &conf.peers()[0], RouteTable::new());
     routes.update_configuration(group, conf.clone());
+    let seeds = std::slice::from_ref(peer.endpoint());
     // With several addresses, the client delays its requests to all but the first.
     let unreachable = &"missing:1,missing:2".parse().unwrap();
     drive! { driver,
@@ -182,6 +187,10 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::learner_to_follower(cli, group, conf, peer);
         CliService::transfer_leader(cli, group, conf, Some(peer));
         CliService::rebalance(cli, std::slice::from_ref(group), conf, &mut BTreeMap::new());
+        CliService::list_groups(cli, peer.endpoint());
+        CliService::inventory(cli, seeds, SHORT_TIMEOUT);
+        CliService::rebalance_everywhere(cli, seeds);
+        CliService::replace_everywhere(cli, seeds, &"missing:1".parse().unwrap(), peer.endpoint());
         CliService::reset_peer(cli, group, peer, peers);
         RouteTable::refresh_leader(&routes, cli, group);
         RouteTable::refresh_configuration(&routes, cli, group);

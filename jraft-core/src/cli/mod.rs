@@ -3,11 +3,13 @@
 //! hashes of the members' states.
 
 mod hash_check;
+mod inventory;
 mod leader;
 mod members;
 mod overview;
 mod rebalance;
 mod records;
+mod replace;
 mod route;
 mod service;
 mod split_brain;
@@ -16,6 +18,7 @@ pub use hash_check::{HashCheck, StateHash};
 pub(crate) use hash_check::{
     HashCheckRequest, HashChecker, HashProgress, StateHashes, hash_check_rpc_name,
 };
+pub use inventory::{GroupResults, Inventory};
 pub use members::{MemberState, MemberStatus};
 pub use overview::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
 #[cfg(feature = "http")]

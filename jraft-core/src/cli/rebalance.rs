@@ -1,24 +1,34 @@
 //! Spreads the leaders of several groups over their members (SOFAJRaft's
 //! `CliServiceImpl#rebalance`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use jraft_spi::{Configuration, GroupId, PeerId, Status};
+use futures_util::stream::{self, StreamExt};
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
-use super::service::CliService;
+use super::inventory::GroupResults;
+use super::service::{CliService, REQUEST_TIMEOUT};
 use crate::closure::Rejection;
 use crate::node::AdminError;
+use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
+
+/// The maximum number of groups whose leader is looked up at a time.
+const CONCURRENT_LOOKUPS: usize = 64;
 
 impl CliService {
-    /// Transfers leadership so that no voter in `conf` leads more than its share of `groups`.
+    /// Transfers leadership so that the leaders of `groups` are spread evenly over the processes.
     ///
-    /// All groups must have the members in `conf`. `leaders` receives the leader of each processed
-    /// group, so it holds the partial result after an error.
+    /// The groups may have different members, but `conf` must contain a member of each. Leadership
+    /// moves only to voters that are alive, and never to a lower election priority. `leaders`
+    /// receives the last known leader of each group, also after an error.
+    ///
+    /// This also works with SOFAJRaft nodes. Otherwise prefer
+    /// [`rebalance_everywhere`](Self::rebalance_everywhere), which finds the groups itself.
     ///
     /// # Errors
-    /// Stops at the first group that fails. Returns [`AdminError::Rejected`] if that group has no
-    /// leader or the transfer did not take place, and [`AdminError::Unknown`] if the transfer may
-    /// have taken place.
+    /// Returns the error of one group, after the others are rebalanced: [`AdminError::Rejected`] if
+    /// the group has no leader or the transfer did not take place, and [`AdminError::Unknown`] if
+    /// the transfer may have taken place.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.
@@ -28,38 +38,90 @@ impl CliService {
         conf: &Configuration,
         leaders: &mut BTreeMap<GroupId, PeerId>,
     ) -> Result<(), AdminError> {
-        let max_leaders = groups.len().div_ceil(conf.peers().len().max(1));
-        let mut leader_counts: BTreeMap<PeerId, usize> = BTreeMap::new();
-        for group in groups {
-            let mut leader =
-                self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
-            leaders.insert(group.clone(), leader.clone());
-            if leader_counts.get(&leader).is_some_and(|count| *count >= max_leaders) {
-                let alive_peers = self
-                    .get_alive_peers(group, conf)
-                    .await
-                    .map_err(Rejection::from_remote_status)?;
-                let has_capacity = |peer: &&PeerId| {
-                    leader_counts.get(peer).is_none_or(|count| *count < max_leaders)
-                };
-                if let Some(target) = alive_peers.iter().find(has_capacity) {
-                    self.transfer_leader(group, conf, Some(target)).await.map_err(|error| {
-                        let status = error.status();
-                        let message = format!(
-                            "Fail to transfer leader of group {group}: {}",
-                            status.message()
-                        );
-                        AdminError::from_transfer_response(Status::from_wire(
-                            status.code(),
-                            message,
-                        ))
-                    })?;
-                    leaders.insert(group.clone(), target.clone());
-                    leader = target.clone();
+        let groups: BTreeSet<&GroupId> = groups.iter().collect();
+        let lookups: Vec<_> = groups.into_iter().map(|group| self.placement(group, conf)).collect();
+        let lookups: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
+        let (mut placements, mut errors) = (Vec::new(), Vec::new());
+        for lookup in lookups {
+            match lookup {
+                Ok(placement) => {
+                    leaders.insert(placement.group.clone(), placement.leader.clone());
+                    placements.push(placement);
                 }
+                Err(error) => errors.push(Rejection::from_remote_status(error).into()),
             }
-            *leader_counts.entry(leader).or_default() += 1;
         }
-        Ok(())
+        let transfers = plan_transfers(&placements);
+        let results = self.run_transfers(&transfers).await;
+        for (Placement { group, .. }, to) in transfers {
+            match &results[group] {
+                Ok(()) => drop(leaders.insert(group.clone(), to.clone())),
+                Err(error) => errors.push(transfer_error(group, error.status())),
+            }
+        }
+        // An unknown outcome takes precedence, because a rejection implies that nothing changed.
+        errors.into_iter().min_by_key(AdminError::is_rejected).map_or(Ok(()), Err)
     }
+
+    /// Transfers leadership so that the leaders of all groups are spread evenly over the processes.
+    /// Returns the result for each group whose leadership had to move.
+    ///
+    /// The groups are found with [`list_groups`](Self::list_groups), starting from `seeds`, the
+    /// addresses of any processes of the cluster. They may have different members. Leadership moves
+    /// only to healthy voters, and never to a lower election priority. Groups without a leader are
+    /// skipped. Up to 32 transfers run at a time, and each pauses the writes of its group briefly.
+    ///
+    /// # Errors
+    /// Fails if no process lists its groups. The result for a group is that of
+    /// [`transfer_leader`](Self::transfer_leader).
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.
+    pub async fn rebalance_everywhere(&self, seeds: &[Endpoint]) -> Result<GroupResults, Status> {
+        let inventory = self.inventory(seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed()?;
+        let mut placements = Vec::new();
+        for view in inventory.best_views() {
+            let Some(leader) = view.leader.clone() else { continue };
+            let nodes = &inventory.groups[&view.group];
+            // Without the leader's view, the members' health is unknown and the leader stays.
+            let can_move = view.is_leader() && inventory.check_same_group(&view.group).is_ok();
+            let is_healthy = |voter: &PeerId| {
+                can_move
+                    && !view.unhealthy_peers.contains(voter)
+                    && nodes.get(voter).is_some_and(|node| node.is_ready())
+            };
+            placements.push(Placement::new(
+                view.group.clone(),
+                leader,
+                view.conf.peers(),
+                is_healthy,
+            ));
+        }
+        Ok(self.run_transfers(&plan_transfers(&placements)).await)
+    }
+
+    async fn placement(&self, group: &GroupId, conf: &Configuration) -> Result<Placement, Status> {
+        let leader = self.get_leader(group, conf).await?;
+        let alive =
+            self.request_members(group, &leader, /* only_alive */ true, REQUEST_TIMEOUT).await?;
+        Ok(Placement::new(group.clone(), leader, alive.peers(), |_| true))
+    }
+
+    async fn run_transfers(&self, transfers: &[(&Placement, &PeerId)]) -> GroupResults {
+        let mut operations = Vec::new();
+        for (Placement { group, leader, .. }, to) in transfers {
+            operations.push(async move {
+                let conf = Configuration::new(vec![leader.clone()], Vec::new());
+                (group.clone(), self.transfer_leader(group, &conf, Some(to)).await)
+            });
+        }
+        self.run_for_groups(operations, CONCURRENT_TRANSFERS).await
+    }
+}
+
+/// Adds the group to the error of a transfer, in SOFAJRaft's words.
+fn transfer_error(group: &GroupId, status: &Status) -> AdminError {
+    let message = format!("Fail to transfer leader of group {group}: {}", status.message());
+    AdminError::from_transfer_response(Status::from_wire(status.code(), message))
 }

@@ -1,5 +1,6 @@
 //! The admin client. Corresponds to SOFAJRaft's `CliServiceImpl`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::Env;
@@ -62,6 +63,17 @@ pub struct CliService {
     pub(super) env: Env,
     client: UserClient,
     change_timeout: Duration,
+    pub(super) progress: Option<Progress>,
+}
+
+/// The callback of [`CliService::on_progress`].
+#[derive(Clone)]
+pub(super) struct Progress(pub(super) Arc<dyn Fn(usize, usize) + Send + Sync>);
+
+impl std::fmt::Debug for Progress {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Progress")
+    }
 }
 
 impl CliService {
@@ -76,7 +88,7 @@ impl CliService {
     }
 
     fn with_client(runtime: &Runtime, client: UserClient) -> Self {
-        Self { env: runtime.env(), client, change_timeout: DEFAULT_CHANGE_TIMEOUT }
+        Self { env: runtime.env(), client, change_timeout: DEFAULT_CHANGE_TIMEOUT, progress: None }
     }
 
     /// Sets how long to wait for a membership change or a snapshot. A timeout does not cancel the

@@ -385,9 +385,10 @@ impl RaftGroupBuilder {
         let event_loop = runtime.next_loop();
         let mut env = event_loop.env.clone();
         let timer = event_loop.timer.clone();
-        if let Some(logger) = self.logger {
-            env.log = runtime.wrap_user_logger(logger);
-        }
+        env.log = match self.logger {
+            Some(logger) => runtime.wrap_user_logger(logger),
+            None => runtime.inner().repeats.group_logger(&id.group),
+        };
         let missing =
             |what, builder_method| StartError::Missing { missing: what, call: builder_method };
         let mut storages = self.storages;

@@ -152,7 +152,7 @@ impl Member {
     pub(super) fn register_for_runtime_shutdown(self: &Arc<Self>) {
         let member = Arc::clone(self);
         let stop = Arc::new(move || member.spawn_stop());
-        self.runtime.inner().members.lock().push((Arc::as_ptr(self).addr(), stop));
+        self.runtime.inner().members.add(self.node.group(), Arc::as_ptr(self).addr(), stop);
     }
 
     pub(super) async fn stop(self: &Arc<Self>) {
@@ -187,10 +187,7 @@ impl Member {
             inner.listeners.release(listener).await;
         }
         self.release_engine().await;
-        inner
-            .members
-            .lock()
-            .retain(|(member_pointer, _)| *member_pointer != std::ptr::from_ref(self).addr());
+        inner.members.remove(self.node.group(), std::ptr::from_ref(self).addr());
         self.runtime.flush_logger().await;
     }
 }

@@ -131,8 +131,8 @@ impl StartPlan {
             member.release_engine().await;
             return Err(StartError::Duplicate(format!("the node {}", node.inner().id)));
         }
-        match inner.listeners.join((self.transport, &*self.rpc), &listen_address, &processors).await
-        {
+        let transport = (self.transport, &*self.rpc);
+        match inner.listeners.join(transport, &listen_address, &node, &processors).await {
             Ok(listener) => *member.listener.lock() = Some(listener),
             Err(error) => {
                 member.stop().await;

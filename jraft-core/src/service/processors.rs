@@ -15,17 +15,38 @@ use crate::sync::RwLock;
 
 /// The processors of one listener, by request name.
 #[derive(Default)]
-pub(super) struct Registry(RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>);
+pub(super) struct Registry {
+    processors: RwLock<BTreeMap<String, Arc<dyn UserProcessor>>>,
+    /// The processors that all listeners of the runtime serve.
+    shared: Option<Arc<Self>>,
+}
 
 impl Registry {
+    /// Creates an empty registry that also finds the processors in `shared`.
+    pub(super) fn with_shared(shared: &Arc<Self>) -> Self {
+        Self { processors: RwLock::default(), shared: Some(Arc::clone(shared)) }
+    }
+
+    fn find_shared(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
+        self.shared.as_ref()?.find(name)
+    }
+
+    pub(super) fn clear(&self) {
+        // A processor's destructor is application code, so it runs after the lock is released.
+        let processors = std::mem::take(&mut *self.processors.write());
+        drop(processors);
+    }
+
     /// Registers all processors or none. Fails with the first duplicate name.
     pub(super) fn add(&self, processors: &[Arc<dyn UserProcessor>]) -> Result<(), String> {
-        let mut registered = self.0.write();
+        let mut registered = self.processors.write();
         let mut names: Vec<&str> =
             processors.iter().map(|processor| processor.request_name()).collect();
         names.sort_unstable();
         let repeated_name = names.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0]);
-        let registered_name = names.iter().find(|name| registered.contains_key(**name)).copied();
+        let is_registered =
+            |name: &&str| registered.contains_key(*name) || self.find_shared(name).is_some();
+        let registered_name = names.iter().copied().find(is_registered);
         if let Some(name) = repeated_name.or(registered_name) {
             return Err(name.to_owned());
         }
@@ -36,7 +57,7 @@ impl Registry {
     }
 
     pub(super) fn remove(&self, names: &[String]) {
-        let mut registered = self.0.write();
+        let mut registered = self.processors.write();
         for name in names {
             registered.remove(name);
         }
@@ -45,11 +66,14 @@ impl Registry {
 
 impl UserProcessors for Registry {
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>> {
-        self.0.read().get(name).cloned()
+        let processor = self.processors.read().get(name).cloned();
+        processor.or_else(|| self.find_shared(name))
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.read().keys().cloned().collect()
+        let mut names = self.shared.as_ref().map(|shared| shared.names()).unwrap_or_default();
+        names.extend(self.processors.read().keys().cloned());
+        names
     }
 }
 

@@ -3,6 +3,7 @@
 use jraft_spi::LogIndex;
 
 use super::handle::Node;
+use crate::group_summary::GroupSummary;
 use crate::node::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
 use crate::report::{NodeReport, in_millis};
@@ -25,6 +26,24 @@ impl Node {
     /// Calling this once per second has no measurable effect on a busy node.
     pub fn report(&self) -> NodeReport {
         let node = self.inner();
+        let mut report = self.group_report();
+        node.storage.log.metrics.add_to_report(node.env.clock.now(), &mut report.log);
+        let non_default_rows =
+            node.options.rows().into_iter().filter(|row| row.value != row.default);
+        report.options = non_default_rows.map(|row| (row.name.to_owned(), row.value)).collect();
+        report
+    }
+
+    /// Returns the node's role, progress and health in brief.
+    ///
+    /// This is much cheaper than [`report`](Self::report), so use it to check many groups.
+    pub fn summary(&self) -> GroupSummary {
+        GroupSummary::new(self.group_report())
+    }
+
+    /// Returns a report without the options and the metrics of the log, which groups can share.
+    pub(crate) fn group_report(&self) -> NodeReport {
+        let node = self.inner();
         let now = node.env.clock.now();
         let mut report = NodeReport::new(self.status());
         report.wall_ms = node.env.wall_ms();
@@ -36,10 +55,6 @@ impl Node {
         report.leader_changes = changes;
         report.proposals.queued = node.queued_proposals();
         node.metrics.add_to_report(&mut report);
-        node.storage.log.metrics.add_to_report(now, &mut report.log);
-        let non_default_rows =
-            node.options.rows().into_iter().filter(|row| row.value != row.default);
-        report.options = non_default_rows.map(|row| (row.name.to_owned(), row.value)).collect();
         report
     }
 }

@@ -1,9 +1,13 @@
 //! The admin RPCs that SOFAJRaft does not have. They return a node's status report, its flight
-//! recorder data (a history of recent events) and its wall clock time.
+//! recorder data (a history of recent events) and its wall clock time, and list a port's groups.
 //!
 //! They are sent like application requests (`UserRequest`), which every transport supports.
 //! Requests and responses are MessagePack with named fields, so later versions can add fields. The
 //! RPC that compares the members' state hashes uses the same encoding.
+//!
+//! The module `balance` decides which leaderships to transfer, for the admin client and the runtime.
 
+pub(crate) mod balance;
 pub(crate) mod codec;
+pub(crate) mod list_groups;
 pub(crate) mod processors;

@@ -2,5 +2,6 @@
 
 pub(crate) mod default_logger;
 pub(crate) mod logger;
+pub(super) mod repeats;
 #[cfg(feature = "tracing")]
 pub(crate) mod tracing;

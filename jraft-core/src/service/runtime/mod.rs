@@ -5,25 +5,26 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use jraft_spi::env::{BoxFuture, Env, ready};
-use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
-use jraft_spi::stats::PortStats;
-use jraft_spi::{Endpoint, RpcOptions};
-use tokio::sync::oneshot;
-
+use super::admin::balance::spawn_rebalancer;
 use super::error::StartError;
 use super::logging::default_logger::default_logger;
 use super::logging::logger::{LogThread, catch_logger_panics};
+use super::logging::repeats::Repeats;
 use super::runtime::listeners::Listeners;
 use super::runtime::loop_watchdog::start_loop_watchdog;
+use super::runtime::members::Members;
 use super::runtime::net::{NetSettings, SharedNet};
 use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
 use crate::node::NodeManager;
 use crate::sync::Mutex;
 use crate::timer::Timer;
+use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
+use jraft_spi::stats::PortStats;
+use jraft_spi::{Endpoint, RpcOptions};
 
 /// The threads that run nodes, and their shared listeners, log engines and clock.
 ///
@@ -57,18 +58,12 @@ pub(super) struct Inner {
     engines_by_dir:
         Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    /// The function that stops each running member (a node with its storage and listener), keyed by
-    /// the member's pointer address. The node ID would not be a unique key: a stopping member
-    /// releases its ID before it is removed from this list, so a new member with the same ID may
-    /// start in between.
-    pub(super) members: Mutex<Vec<(usize, StopMember)>>,
+    pub(super) members: Members,
+    pub(super) repeats: Arc<Repeats>,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
     log: Option<Arc<LogThread>>,
 }
-
-/// Stops a member. The receiver completes when its resources are released.
-pub(super) type StopMember = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
 
 /// How long a stopping node waits for its last log lines to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -91,6 +86,7 @@ pub struct RuntimeBuilder {
     logger: Option<slog::Logger>,
     env: Option<Env>,
     pub(super) net: NetSettings,
+    pub(super) rebalance_interval: Option<Duration>,
 }
 
 impl RuntimeBuilder {
@@ -141,7 +137,11 @@ impl RuntimeBuilder {
             }
         };
         let manager = Arc::<NodeManager>::default();
+        if let Some(interval) = self.rebalance_interval {
+            spawn_rebalancer(&loops[0].env, &manager, interval);
+        }
         let inner = Inner {
+            repeats: Repeats::new(&loops[0].env),
             net: self.net.build(&loops[0].env)?,
             loops,
             next_loop_index: AtomicUsize::new(0),
@@ -150,7 +150,7 @@ impl RuntimeBuilder {
             #[cfg(feature = "wal")]
             engines_by_dir: Mutex::default(),
             user_client: Mutex::new(None),
-            members: Mutex::default(),
+            members: Members::default(),
             log,
         };
         Ok(Runtime { inner: Arc::new(inner) })
@@ -230,18 +230,6 @@ impl Runtime {
     pub(crate) fn in_memory_client(&self, network: &Network) -> UserClient {
         let client = network.factory(&self.inner.loops[0].env).client();
         UserClient { client, _runtime: self.clone() }
-    }
-
-    /// Shuts down all nodes of this runtime, one after another.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, the current node still stops, but the remaining ones keep running.
-    pub async fn shutdown(&self) {
-        let members = self.inner.members.lock().clone();
-        for (_, stop) in members {
-            // An error means that the event loop, and therefore the member, has already stopped.
-            drop(stop().await);
-        }
     }
 
     /// Wraps `logger` so that its panics do not affect nodes. If there is a logging thread,
@@ -391,8 +379,10 @@ impl RaftClientService for NoTransport {
         ready(Err(Self::error(to)))
     }
 }
+mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;
+mod members;
 pub(crate) mod net;
 pub(crate) mod os_env;
 #[cfg(feature = "tls")]

@@ -1,0 +1,228 @@
+//! Lists the groups of one process or of a whole cluster, and runs an operation on many groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
+
+use super::members::all_members;
+use super::service::{CliService, Progress, REQUEST_TIMEOUT, rpc_status};
+use crate::group_summary::GroupSummary;
+use crate::node::AdminError;
+use crate::service::admin::codec::{decode, encode};
+use crate::service::admin::list_groups::{LIST_GROUPS_RPC, NodeKey, Page, PageRequest};
+
+/// The most nodes that are accepted from one process, so that a faulty one cannot exhaust memory.
+const MAX_LISTED_NODES: usize = 1_000_000;
+
+/// The result of an operation on many groups, for each group that the operation had to change.
+pub type GroupResults = BTreeMap<GroupId, Result<(), AdminError>>;
+
+/// The nodes of all groups in a cluster.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default)]
+pub struct Inventory {
+    /// Each process that was queried, and whether it listed its groups.
+    pub processes: BTreeMap<Endpoint, Result<(), Status>>,
+    /// The nodes of each group.
+    pub groups: BTreeMap<GroupId, BTreeMap<PeerId, GroupSummary>>,
+}
+
+impl Inventory {
+    /// Adds nodes, and marks their processes as listed.
+    pub(crate) fn add_nodes(&mut self, nodes: impl IntoIterator<Item = GroupSummary>) {
+        for node in nodes {
+            self.processes.insert(node.id.endpoint().clone(), Ok(()));
+            self.groups.entry(node.group.clone()).or_default().insert(node.id.clone(), node);
+        }
+    }
+
+    /// Returns the node with the best knowledge of a group: the one with the highest term, and among
+    /// those the leader, or else the one with the longest log.
+    pub fn best_view(&self, group: &GroupId) -> Option<&GroupSummary> {
+        let nodes = self.groups.get(group)?.values();
+        nodes.max_by_key(|node| (node.term, node.is_leader(), node.last_index))
+    }
+
+    /// Returns the [`best_view`](Self::best_view) of each group.
+    pub fn best_views(&self) -> impl Iterator<Item = &GroupSummary> {
+        self.groups.keys().filter_map(|group| self.best_view(group))
+    }
+
+    /// Checks that at least one process listed its groups.
+    ///
+    /// # Errors
+    /// Returns the code of the first process's error, with the messages of all.
+    pub fn check_any_listed(&self) -> Result<(), Status> {
+        if self.processes.values().any(Result::is_ok) {
+            return Ok(());
+        }
+        let errors: Vec<&Status> =
+            self.processes.values().filter_map(|result| result.as_ref().err()).collect();
+        let Some(first) = errors.first() else {
+            return Err(Status::new(RaftError::EINVAL, "the list of addresses is empty"));
+        };
+        let messages: Vec<&str> = errors.iter().map(|error| error.message()).collect();
+        Err(Status::new(first.error(), messages.join("; ")))
+    }
+
+    /// Checks that no two nodes of `group` have conflicting cluster IDs.
+    ///
+    /// # Errors
+    /// Returns `EINVAL`, and names two members of different groups.
+    pub fn check_same_group(&self, group: &GroupId) -> Result<(), Status> {
+        let Some(view) = self.best_view(group) else { return Ok(()) };
+        // A node that was removed from the group is harmless, unless it is a leader.
+        let is_relevant = |node: &&GroupSummary| {
+            node.is_leader() || all_members(&view.conf).any(|member| *member == node.id)
+        };
+        let mut nodes = self.groups[group].values().filter(is_relevant);
+        let Some(other) = nodes.find(|node| node.cluster_id.conflicts_with(view.cluster_id)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "{} and {} belong to different groups with the same name; \
+             see \"Split brain\" in docs/operations.md",
+            view.id, other.id
+        );
+        Err(Status::new(RaftError::EINVAL, message))
+    }
+}
+
+impl CliService {
+    /// Sets a callback for the progress of operations on many groups, such as
+    /// [`replace_everywhere`](Self::replace_everywhere).
+    ///
+    /// It receives the number of finished groups and the total: once at the start, and then after
+    /// each group. It must not block.
+    #[must_use = "this returns the modified service"]
+    pub fn on_progress(mut self, callback: impl Fn(usize, usize) + Send + Sync + 'static) -> Self {
+        self.progress = Some(Progress(Arc::new(callback)));
+        self
+    }
+
+    /// Returns a summary of each node that uses the port `endpoint`, sorted by group.
+    ///
+    /// Needs no leader. A long list is fetched in pages, so it may omit groups that start meanwhile.
+    ///
+    /// # Errors
+    /// - `ENOENT`: the process runs SOFAJRaft, or a version of this library without this request.
+    /// - `EACCES`: the caller has no member or admin certificate, or a group has set `disable_cli`.
+    /// - `EHOSTDOWN` or `ETIMEDOUT`: the process is unreachable.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(cli: jraft_core::admin::CliService)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// for node in cli.list_groups(&"a:8081".parse()?).await? {
+    ///     println!("{}: {}, applied index {}", node.group, node.role, node.applied);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn list_groups(&self, endpoint: &Endpoint) -> Result<Vec<GroupSummary>, Status> {
+        self.list_pages(endpoint, REQUEST_TIMEOUT).await
+    }
+
+    /// Fetches all pages of a listing. `timeout` applies to each page.
+    async fn list_pages(
+        &self,
+        endpoint: &Endpoint,
+        timeout: Duration,
+    ) -> Result<Vec<GroupSummary>, Status> {
+        let mut nodes: Vec<GroupSummary> = Vec::new();
+        loop {
+            let after: Option<NodeKey> =
+                nodes.last().map(|node| (node.group.clone(), node.id.clone()));
+            let request = encode(LIST_GROUPS_RPC, &PageRequest { after })?;
+            let response = self.transport().invoke(endpoint, request, timeout).await;
+            let response = response.map_err(|error| listing_error(endpoint, rpc_status(error)))?;
+            let page: Page = decode(&response.body)?;
+            if page.has_more && (page.nodes.is_empty() || nodes.len() > MAX_LISTED_NODES) {
+                let message = format!("the list of groups from {endpoint} does not end");
+                return Err(Status::new(RaftError::EINVAL, message));
+            }
+            nodes.extend(page.nodes);
+            if !page.has_more {
+                return Ok(nodes);
+            }
+        }
+    }
+
+    /// Lists the groups of the processes in `seeds`, and of all processes that share a group with a
+    /// listed one. `timeout` applies to each request.
+    #[doc(hidden)]
+    pub async fn inventory(&self, seeds: &[Endpoint], timeout: Duration) -> Inventory {
+        self.complete_inventory(Inventory::default(), seeds, timeout).await
+    }
+
+    /// Like `inventory`, but does not query the processes that are already in `inventory`.
+    pub(crate) async fn complete_inventory(
+        &self,
+        mut inventory: Inventory,
+        seeds: &[Endpoint],
+        timeout: Duration,
+    ) -> Inventory {
+        let mut queried: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
+        let mut discovered = member_endpoints(inventory.groups.values().flat_map(BTreeMap::values));
+        discovered.extend(seeds.iter().cloned());
+        let mut requests = FuturesUnordered::new();
+        loop {
+            for endpoint in std::mem::take(&mut discovered) {
+                if !inventory.processes.contains_key(&endpoint) && queried.insert(endpoint.clone())
+                {
+                    requests
+                        .push(async move { (self.list_pages(&endpoint, timeout).await, endpoint) });
+                }
+            }
+            match requests.next().await {
+                // A process is recorded under the address of its nodes, which may differ from the
+                // address that was queried.
+                Some((Ok(nodes), _)) if !nodes.is_empty() => {
+                    discovered = member_endpoints(nodes.iter());
+                    inventory.add_nodes(nodes);
+                }
+                Some((result, endpoint)) => {
+                    inventory.processes.entry(endpoint).or_insert_with(|| result.map(drop));
+                }
+                None => return inventory,
+            }
+        }
+    }
+
+    /// Runs `operations`, at most `limit` at a time, and reports the progress.
+    pub(super) async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
+    where
+        F: Future<Output = (GroupId, Result<(), AdminError>)>,
+    {
+        let total = operations.len();
+        let mut running = stream::iter(operations).buffer_unordered(limit);
+        let mut results = GroupResults::new();
+        loop {
+            if let Some(Progress(callback)) = &self.progress {
+                callback(results.len(), total);
+            }
+            let Some((group, result)) = running.next().await else { return results };
+            results.insert(group, result);
+        }
+    }
+}
+
+fn member_endpoints<'a>(nodes: impl Iterator<Item = &'a GroupSummary>) -> BTreeSet<Endpoint> {
+    let members = nodes.flat_map(|node| all_members(&node.conf));
+    members.map(|member| member.endpoint().clone()).collect()
+}
+
+/// Explains the response of a process that does not know the request.
+fn listing_error(endpoint: &Endpoint, error: Status) -> Status {
+    if !error.is(RaftError::ENOENT) {
+        return error;
+    }
+    let message = format!(
+        "{endpoint} cannot list its groups: it runs SOFAJRaft or an older version of jraft; \
+         name each group instead"
+    );
+    Status::new(RaftError::ENOENT, message)
+}

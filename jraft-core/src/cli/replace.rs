@@ -1,0 +1,192 @@
+//! Replaces a process in all of its groups.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::time::Duration;
+
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
+
+use super::inventory::{GroupResults, Inventory};
+use super::members::all_members;
+use super::service::{CliService, REQUEST_TIMEOUT};
+use crate::closure::Rejection;
+use crate::group_summary::GroupSummary;
+use crate::node::AdminError;
+
+/// The maximum number of membership changes in flight.
+const CONCURRENT_CHANGES: usize = 16;
+/// How long to wait for the leader of a group. The old process may have just stopped.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of attempts per group, if the leader changes or another change is in progress.
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+impl CliService {
+    /// Replaces the process at `old` with the one at `new`, in every group of which `old` is a voter
+    /// or learner. Returns the result for each of these groups.
+    ///
+    /// First start the groups on `new`, without an initial configuration. `old` may be down, and may
+    /// be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from `old`
+    /// and `seeds`, the addresses of any other processes of the cluster.
+    ///
+    /// Up to 16 groups change at a time. A voter is replaced in one membership change, after the new
+    /// voter has caught up. A group that fails does not stop the others, and a second call continues
+    /// with the groups that remain. Afterwards, call
+    /// [`rebalance_everywhere`](Self::rebalance_everywhere) to give `new` its share of the leaders.
+    ///
+    /// # Errors
+    /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
+    /// process lists its groups.
+    ///
+    /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and with
+    /// `EINVAL` if `new` is already a voter, because the group would lose a member. The errors of
+    /// [`change_peers`](Self::change_peers) are also possible.
+    ///
+    /// # Cancel safety
+    /// Dropping the future starts no further changes, and does not cancel those in flight.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(cli: jraft_core::admin::CliService)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let (seeds, old, new) = (["a:8081".parse()?], "c:8081".parse()?, "d:8081".parse()?);
+    /// for (group, result) in cli.replace_everywhere(&seeds, &old, &new).await? {
+    ///     if let Err(error) = result {
+    ///         eprintln!("{group}: {error}");
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn replace_everywhere(
+        &self,
+        seeds: &[Endpoint],
+        old: &Endpoint,
+        new: &Endpoint,
+    ) -> Result<GroupResults, Status> {
+        if old == new {
+            let message = format!("the old and the new address are both {old}");
+            return Err(Status::new(RaftError::EINVAL, message));
+        }
+        let new_nodes = match self.list_groups(new).await {
+            Ok(nodes) => Some(nodes.into_iter().map(|node| (node.group, node.id)).collect()),
+            Err(error) if error.is(RaftError::ENOENT) => None,
+            Err(error) => return Err(error),
+        };
+        let seeds: Vec<_> =
+            seeds.iter().chain([old]).filter(|seed| *seed != new).cloned().collect();
+        let inventory = self.inventory(&seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed()?;
+        let replacement = &Replacement { cli: self, inventory: &inventory, old, new, new_nodes };
+        let mut changes = Vec::new();
+        for view in inventory.best_views() {
+            // The leader's configuration may be uncommitted, so also consider its followers.
+            let mut nodes = inventory.groups[&view.group].values();
+            if nodes.any(|node| node.term == view.term && member_at(&node.conf, old).is_some()) {
+                changes.push(async move { (view.group.clone(), replacement.run(view).await) });
+            }
+        }
+        Ok(self.run_for_groups(changes, CONCURRENT_CHANGES).await)
+    }
+}
+
+struct Replacement<'a> {
+    cli: &'a CliService,
+    inventory: &'a Inventory,
+    old: &'a Endpoint,
+    new: &'a Endpoint,
+    /// The node of each group on `new`, or `None` if that process cannot list its groups.
+    new_nodes: Option<BTreeMap<GroupId, PeerId>>,
+}
+
+impl Replacement<'_> {
+    /// Replaces the member in one group, with retries.
+    async fn run(&self, view: &GroupSummary) -> Result<(), AdminError> {
+        let group = &view.group;
+        self.inventory.check_same_group(group).map_err(Rejection::from_remote_status)?;
+        let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
+        // Members are queried in order, so start with the one that is most likely the leader.
+        let mut peers = view.conf.peers().to_vec();
+        peers.sort_by_key(|peer| *peer != view.id);
+        let conf = Configuration::new(peers, Vec::new());
+        let (mut attempts, mut unknown_outcome) = (0, None);
+        loop {
+            attempts += 1;
+            let leader = self.cli.wait_for_leader(group, &conf, LEADER_TIMEOUT).await;
+            let has_leader = leader.is_ok();
+            let result = match leader {
+                Ok(leader) => self.attempt(group, leader, &new).await,
+                Err(error) => Err(Rejection::from_remote_status(error).into()),
+            };
+            let Err(error) = result else { return Ok(()) };
+            if !error.is_rejected() {
+                unknown_outcome = Some(error.clone());
+            }
+            if attempts == MAX_ATTEMPTS || !has_leader || !is_transient(&error) {
+                // A rejection must not hide that an earlier attempt may still take effect.
+                return Err(unknown_outcome.unwrap_or(error));
+            }
+            self.cli.env.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn new_member(&self, group: &GroupId) -> Result<PeerId, Status> {
+        let new = self.new;
+        let Some(nodes) = &self.new_nodes else { return Ok(new.clone().into()) };
+        let not_started = || {
+            let message = format!("{new} does not run this group: start it there first");
+            Status::new(RaftError::ENOENT, message)
+        };
+        let node = nodes.get(group).ok_or_else(not_started)?;
+        if node.endpoint() != new {
+            let message =
+                format!("the node at {new} has the address {}: use that", node.endpoint());
+            return Err(Status::new(RaftError::EINVAL, message));
+        }
+        Ok(node.clone())
+    }
+
+    /// Makes the changes that remain, according to the leader's current configuration.
+    async fn attempt(
+        &self,
+        group: &GroupId,
+        leader: PeerId,
+        new: &PeerId,
+    ) -> Result<(), AdminError> {
+        let cli = self.cli;
+        let members =
+            cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT).await;
+        let members = members.map_err(Rejection::from_remote_status)?;
+        let leader = &Configuration::new(vec![leader], Vec::new());
+        let Some(old) = member_at(&members, self.old) else {
+            // The change may be uncommitted. The leader accepts a change only once it has committed.
+            return cli.change_peers(group, leader, members.peers()).await.map(drop);
+        };
+        if members.contains(new) {
+            let message = format!("{new} is already a voter, so the group would lose a member");
+            return Err(
+                Rejection::from_remote_status(Status::new(RaftError::EINVAL, message)).into()
+            );
+        }
+        if members.is_learner(old) {
+            cli.add_learners(group, leader, slice::from_ref(new)).await?;
+            return cli.remove_learners(group, leader, slice::from_ref(old)).await.map(drop);
+        }
+        if members.is_learner(new) {
+            cli.remove_learners(group, leader, slice::from_ref(new)).await?;
+        }
+        let voters = members.peers().iter().map(|voter| if voter == old { new } else { voter });
+        let voters: Vec<PeerId> = voters.cloned().collect();
+        cli.change_peers(group, leader, &voters).await.map(drop)
+    }
+}
+
+fn member_at<'a>(conf: &'a Configuration, endpoint: &Endpoint) -> Option<&'a PeerId> {
+    all_members(conf).find(|member| member.endpoint() == endpoint)
+}
+
+/// Returns whether the error can result from a leader change or from another membership change.
+fn is_transient(error: &AdminError) -> bool {
+    use RaftError::{EAGAIN, EBUSY, EHOSTDOWN, EPERM};
+    !error.is_rejected() || matches!(error.status().error(), EAGAIN | EBUSY | EHOSTDOWN | EPERM)
+}

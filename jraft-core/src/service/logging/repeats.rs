@@ -1,0 +1,164 @@
+//! Suppresses a warning or error that many groups of a runtime log at the same time.
+//!
+//! One fault, such as an unreachable peer or a full disk, affects all groups. Within a window, the
+//! first few groups log the line as usual. One further line gives the number of the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::GroupId;
+use jraft_spi::env::{Env, MonoTime};
+use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
+
+use crate::sync::Mutex;
+
+const WINDOW: Duration = Duration::from_secs(10);
+/// The number of groups that may log the same line within a window.
+const MAX_LOGGING_GROUPS: usize = 5;
+/// The maximum number of lines that are tracked. Further lines are never suppressed.
+const MAX_LINES: usize = 256;
+
+/// Identifies a line: its source location, and its message without numbers and the group name.
+type LineKey = (&'static str, u32, String);
+
+/// The warnings and errors that the groups of a runtime have logged recently.
+pub(in crate::service) struct Repeats {
+    env: Env,
+    windows: Mutex<BTreeMap<LineKey, Window>>,
+}
+
+struct Window {
+    ends_at: MonoTime,
+    logging_groups: BTreeSet<GroupId>,
+    suppressed_groups: BTreeSet<GroupId>,
+    /// The level and message of the first suppressed line.
+    example: Option<(Level, String)>,
+}
+
+impl Repeats {
+    pub(in crate::service) fn new(env: &Env) -> Arc<Self> {
+        Arc::new(Self { env: env.clone(), windows: Mutex::default() })
+    }
+
+    /// Returns the logger for a node of `group`, which writes to the runtime's logger.
+    pub(in crate::service) fn group_logger(self: &Arc<Self>, group: &GroupId) -> Logger {
+        let repeats = AssertUnwindSafe(Arc::clone(self));
+        Logger::root(GroupDrain { repeats, group: group.clone() }, o!())
+    }
+
+    /// Reports all suppressed lines without waiting for their windows to end.
+    pub(in crate::service) fn flush(&self) {
+        let windows = std::mem::take(&mut *self.windows.lock());
+        windows.into_values().for_each(|window| self.report(window));
+    }
+
+    /// Returns whether `group` may log `record`, and otherwise counts it as suppressed.
+    fn admit(self: &Arc<Self>, group: &GroupId, record: &Record<'_>) -> bool {
+        let message = record.msg().to_string();
+        let key = (record.file(), record.line(), pattern(&message, group));
+        let now = self.env.clock.now();
+        let mut windows = self.windows.lock();
+        // A window with suppressed lines is removed by the task that reports them.
+        windows.retain(|_, window| now < window.ends_at || window.example.is_some());
+        if windows.len() >= MAX_LINES && !windows.contains_key(&key) {
+            return true;
+        }
+        let window = windows.entry(key.clone()).or_insert_with(|| Window {
+            ends_at: now + WINDOW,
+            logging_groups: BTreeSet::new(),
+            suppressed_groups: BTreeSet::new(),
+            example: None,
+        });
+        if window.logging_groups.len() < MAX_LOGGING_GROUPS {
+            window.logging_groups.insert(group.clone());
+        }
+        if window.logging_groups.contains(group) {
+            return true;
+        }
+        window.suppressed_groups.insert(group.clone());
+        if window.example.is_none() {
+            window.example = Some((record.level(), message));
+            let window_end = self.env.clock.sleep_until(window.ends_at);
+            drop(windows);
+            let repeats = Arc::clone(self);
+            self.env.spawn_on_loop("suppressed log lines", async move {
+                window_end.await;
+                let window = repeats.windows.lock().remove(&key);
+                window.into_iter().for_each(|window| repeats.report(window));
+            });
+        }
+        false
+    }
+
+    fn report(&self, window: Window) {
+        let Some((level, message)) = window.example else { return };
+        let (log, count) = (&self.env.log, window.suppressed_groups.len());
+        let text = format!("{count} more groups logged a line like this: {message}");
+        match level {
+            Level::Warning => slog::warn!(log, "{}", text; "suppressed" => count),
+            _ => slog::error!(log, "{}", text; "suppressed" => count),
+        }
+    }
+}
+
+/// Removes the parts of a message that differ between groups with the same problem. Addresses are
+/// kept, so that the problems of two peers are counted separately.
+fn pattern(message: &str, group: &GroupId) -> String {
+    let is_separator = |char: char| !(char.is_alphanumeric() || "_-.:".contains(char));
+    let words = message.split(is_separator).map(|word| word.trim_end_matches(['.', ':']));
+    let is_variable = |word: &str| word == group.as_str() || word.parse::<f64>().is_ok();
+    words.filter(|word| !is_variable(word)).collect()
+}
+
+struct GroupDrain {
+    repeats: AssertUnwindSafe<Arc<Repeats>>,
+    group: GroupId,
+}
+
+impl Drain for GroupDrain {
+    type Ok = ();
+    type Err = Never;
+
+    fn log(&self, record: &Record<'_>, values: &OwnedKVList) -> Result<(), Never> {
+        if record.level().is_at_least(Level::Warning) && !self.repeats.admit(&self.group, record) {
+            return Ok(());
+        }
+        Drain::log(&self.repeats.env.log, record, values)
+    }
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use super::*;
+    use crate::harness::{in_virtual_time, runtime_with_log, sleep_ms};
+    use crate::service::logging::logger::tests::callback_logger;
+
+    #[test]
+    fn counts_warning_that_many_groups_log() {
+        in_virtual_time(async {
+            let lines = Arc::new(Mutex::new(Vec::new()));
+            let sink = Arc::clone(&lines);
+            let runtime = runtime_with_log(callback_logger(move |line| sink.lock().push(line)));
+            let repeats = Repeats::new(&runtime.env());
+            let warn = |number: usize, peer: &str| {
+                let log = repeats.group_logger(&format!("g{number}").parse().unwrap());
+                slog::warn!(log, "g{}: no response from {} for {} ms", number, peer, number);
+            };
+            let take_lines = || std::mem::take(&mut *lines.lock());
+            (0..100).for_each(|_| warn(0, "a:1"));
+            assert_eq!(take_lines().len(), 100, "one group must never be suppressed");
+            (1..1000).for_each(|number| warn(number, "a:1"));
+            warn(999, "a:2");
+            assert_eq!(take_lines().len(), MAX_LOGGING_GROUPS);
+            sleep_ms(10_001).await;
+            let summary =
+                "995 more groups logged a line like this: g5: no response from a:1 for 5 ms";
+            assert_eq!(take_lines(), [summary]);
+            (0..7).for_each(|number| warn(number, "a:1"));
+            repeats.flush();
+            assert!(take_lines()[MAX_LOGGING_GROUPS].starts_with("2 more groups"));
+        });
+    }
+}

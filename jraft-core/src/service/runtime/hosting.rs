@@ -1,0 +1,174 @@
+//! The parts of a runtime that outlive its groups: ports, request handlers and rebalancing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserRequest};
+use jraft_spi::{Endpoint, ParseError, RaftError, RpcOptions, Status};
+use tokio::sync::oneshot;
+
+use super::listeners::Transport;
+use super::{Runtime, RuntimeBuilder};
+use crate::memory::Network;
+use crate::service::error::StartError;
+use crate::service::processors::FnProcessor;
+
+/// The shortest interval between two rounds of rebalancing.
+const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
+
+impl RuntimeBuilder {
+    /// Spreads leaders evenly every `interval`, so that a restarted process regains its share.
+    /// Default: off. The minimum is 1 s; 30 s is a good value.
+    ///
+    /// The runtime transfers only its own leaderships, so enable this in every process. It balances
+    /// the groups that have the same voters against each other, and respects election priorities.
+    /// A process receives no leadership while it is unhealthy in one of these groups. If few groups
+    /// have the same voters, use
+    /// [`rebalance_everywhere`](crate::admin::CliService::rebalance_everywhere).
+    pub fn rebalance_interval(mut self, interval: Duration) -> Self {
+        self.rebalance_interval = Some(interval.max(MIN_REBALANCE_INTERVAL));
+        self
+    }
+}
+
+impl Runtime {
+    /// Opens a port that stays open until [`shutdown`](Self::shutdown), even without groups.
+    ///
+    /// Without this call, a port opens with its first group and closes with its last. The port
+    /// serves the handlers of [`on_request`](Self::on_request), the admin requests, and the groups
+    /// of this runtime that have this address. If `address` is a wildcard such as `0.0.0.0:8081`, it
+    /// serves all groups with that port number. Calling this again has no effect.
+    ///
+    /// # Errors
+    /// Returns [`StartError::Parse`] if `address` is invalid, and [`StartError::Listen`] if it
+    /// cannot be bound.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the port may still open.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example() -> Result<(), jraft_core::StartError> {
+    /// let runtime = jraft_core::Runtime::new()?;
+    /// runtime.listen("0.0.0.0:8081").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn listen<E>(&self, address: E) -> Result<(), StartError>
+    where
+        E: TryInto<Endpoint>,
+        E::Error: Into<ParseError>,
+    {
+        self.listen_with(address, &RpcOptions::default()).await
+    }
+
+    /// Like [`listen`](Self::listen), but with other limits than the defaults.
+    ///
+    /// A port keeps the options with which it opened, so pass the `rpc` options of the groups.
+    ///
+    /// # Errors
+    /// Returns the errors of [`listen`](Self::listen).
+    pub async fn listen_with<E>(&self, address: E, options: &RpcOptions) -> Result<(), StartError>
+    where
+        E: TryInto<Endpoint>,
+        E::Error: Into<ParseError>,
+    {
+        let endpoint = address.try_into().map_err(Into::into)?.validate_port()?;
+        let factory = self.inner.net.default_transport(&self.env(), options);
+        let missing = StartError::Missing { missing: "a transport", call: "rpc" };
+        self.keep_open(Transport::BuiltIn, factory.ok_or(missing)?, endpoint).await
+    }
+
+    /// Like [`listen`](Self::listen), but on an in-memory network.
+    ///
+    /// # Errors
+    /// Returns the errors of [`listen`](Self::listen).
+    pub async fn listen_in_memory<E>(&self, address: E, network: &Network) -> Result<(), StartError>
+    where
+        E: TryInto<Endpoint>,
+        E::Error: Into<ParseError>,
+    {
+        let endpoint = address.try_into().map_err(Into::into)?.validate_port()?;
+        let factory = network.factory(&self.env());
+        self.keep_open(Transport::Memory(network.clone()), factory, endpoint).await
+    }
+
+    async fn keep_open(
+        &self,
+        transport: Transport,
+        factory: Arc<dyn RaftRpcFactory>,
+        endpoint: Endpoint,
+    ) -> Result<(), StartError> {
+        let (sender, receiver) = oneshot::channel();
+        let runtime = self.clone();
+        // Bind on the event loop: a socket belongs to the executor that opens it.
+        self.env().spawn_on_loop("listen", async move {
+            let result = runtime.inner.listeners.keep_open((transport, &*factory), &endpoint).await;
+            // The caller may not be waiting.
+            drop(sender.send(result));
+        });
+        let stopped_error = |_| std::io::Error::other("the event loop has stopped");
+        receiver.await.map_err(stopped_error)?
+    }
+
+    /// Registers an async handler for the application request `name` on all ports of this runtime.
+    ///
+    /// Unlike a handler of [`RaftGroupBuilder::on_request`](crate::RaftGroupBuilder::on_request), it
+    /// belongs to no group, and stays until [`shutdown`](Self::shutdown). Use it to create and
+    /// destroy groups, or to route requests to them. `access` declares who may send the request when
+    /// TLS is on. The future that `handler` returns is polled on an event loop and must not block.
+    ///
+    /// # Errors
+    /// Returns [`StartError::Duplicate`] if the runtime or one of its groups already handles `name`.
+    ///
+    /// # Examples
+    /// ```
+    /// use jraft_core::rpc::{Access, UserMessage};
+    ///
+    /// let runtime = jraft_core::Runtime::new()?;
+    /// runtime.on_request("count-groups", Access::Anyone, |runtime, _request| async move {
+    ///     let count = runtime.node_manager().all().len();
+    ///     Ok(UserMessage::new("count", count.to_string()))
+    /// })?;
+    /// # Ok::<(), jraft_core::StartError>(())
+    /// ```
+    pub fn on_request<F, A>(
+        &self,
+        name: impl Into<String>,
+        access: Access,
+        handler: F,
+    ) -> Result<(), StartError>
+    where
+        F: Fn(Self, UserRequest) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
+    {
+        // The runtime owns the processor, so a strong reference would keep it alive forever.
+        let inner = Arc::downgrade(&self.inner);
+        let respond = move |request: UserRequest| {
+            let response = inner.upgrade().map(|inner| handler(Self { inner }, request));
+            async move {
+                let stopped_error = || Status::new(RaftError::ESHUTDOWN, "the runtime has stopped");
+                response.ok_or_else(stopped_error)?.await
+            }
+        };
+        let processor = FnProcessor::new(name.into(), access, self.env(), respond);
+        self.inner.listeners.add_shared(Arc::new(processor))
+    }
+
+    /// Shuts down all groups of this runtime concurrently, then closes the ports of
+    /// [`listen`](Self::listen) and removes the handlers of [`on_request`](Self::on_request).
+    ///
+    /// Each leader first transfers its leadership, as in
+    /// [`RaftGroupService::shutdown`](crate::RaftGroupService::shutdown).
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the nodes that have begun to stop still stop. Call it again to
+    /// complete the shutdown.
+    pub async fn shutdown(&self) {
+        self.inner.members.stop_all().await;
+        self.inner.listeners.release_runtime().await;
+        self.inner.repeats.flush();
+        self.flush_logger().await;
+    }
+}

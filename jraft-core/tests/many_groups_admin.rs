@@ -1,0 +1,321 @@
+//! Operations on processes that host many groups: listening without groups, listing, replacing a
+//! process, rebalancing and shutting down.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jraft_core::admin::{CliService, GroupResults, GroupSummary};
+use jraft_core::members::Endpoint;
+use jraft_core::memory::Network;
+use jraft_core::rpc::{Access, UserMessage};
+use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Runtime, StartError};
+
+use crate::support::{Sum, encode_number, in_virtual_time, runtime, sleep_ms, wait_until};
+
+const ABC: &str = "a:1,b:1,c:1";
+
+/// One runtime per address, on an in-memory network.
+struct Cluster {
+    network: Network,
+    cli: CliService,
+    runtimes: BTreeMap<String, Runtime>,
+    services: Vec<RaftGroupService>,
+    rebalance_interval: Option<Duration>,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let network = Network::new();
+        let cli = CliService::in_memory(&runtime(), &network);
+        let (runtimes, services) = Default::default();
+        Self { network, cli, runtimes, services, rebalance_interval: None }
+    }
+
+    fn builder(&mut self, group: &str, address: &str) -> RaftGroupBuilder {
+        let runtime = self.runtimes.entry(address.to_owned()).or_insert_with(|| {
+            let Some(interval) = self.rebalance_interval else { return runtime() };
+            Runtime::builder().env(runtime().env()).rebalance_interval(interval).build().unwrap()
+        });
+        RaftGroupService::builder(group, address).runtime(runtime).in_memory(&self.network)
+    }
+
+    /// Starts the groups with the given numbers on each of the comma-separated `addresses`.
+    async fn start(&mut self, numbers: std::ops::Range<usize>, addresses: &str, conf: &str) {
+        for number in numbers {
+            for address in addresses.split(',') {
+                let builder = self.builder(&format!("g{number:03}"), address).initial_conf(conf);
+                self.services.push(builder.start(Sum::default()).await.unwrap());
+            }
+        }
+    }
+
+    fn summaries(&self) -> Vec<GroupSummary> {
+        let nodes = self.runtimes.values().flat_map(|runtime| runtime.node_manager().all());
+        nodes.map(|node| node.summary()).collect()
+    }
+
+    /// Waits until `count` groups have a leader whose members are all healthy.
+    async fn wait_until_healthy(&self, count: usize) {
+        let is_healthy = |node: &&GroupSummary| node.is_leader() && node.unhealthy_peers.is_empty();
+        while self.summaries().iter().filter(is_healthy).count() < count {
+            sleep_ms(100).await;
+        }
+    }
+
+    /// Returns the number of leaders in each process, in the order of their addresses.
+    fn leader_counts(&self) -> Vec<usize> {
+        let count = |runtime: &Runtime| {
+            runtime.node_manager().all().iter().filter(|node| node.is_leader()).count()
+        };
+        self.runtimes.values().map(count).collect()
+    }
+
+    /// Returns the number of groups for each configuration, according to their leaders.
+    fn configurations(&self) -> Vec<(String, usize)> {
+        let mut counts = BTreeMap::new();
+        for leader in self.summaries().iter().filter(|node| node.is_leader()) {
+            *counts.entry(leader.conf.to_string()).or_default() += 1;
+        }
+        counts.into_iter().collect()
+    }
+
+    async fn move_leaders_to(&self, address: &str) {
+        let peer = address.parse().unwrap();
+        for node in self.summaries().iter().filter(|node| node.is_leader()) {
+            if node.conf.contains(&peer) {
+                self.cli.transfer_leader(&node.group, &node.conf, Some(&peer)).await.unwrap();
+            }
+        }
+    }
+
+    async fn replace(&self, old: &str, new: &str) -> GroupResults {
+        let (seeds, old, new) = ([endpoint("a:1")], endpoint(old), endpoint(new));
+        self.cli.replace_everywhere(&seeds, &old, &new).await.unwrap()
+    }
+}
+
+fn endpoint(address: &str) -> Endpoint {
+    address.parse().unwrap()
+}
+
+fn failures(results: &GroupResults) -> Vec<(&str, RaftError)> {
+    let errors = results.iter().filter_map(|(group, result)| Some((group, result.as_ref().err()?)));
+    errors.map(|(group, error)| (group.as_str(), error.status().error())).collect()
+}
+
+#[cfg(feature = "bolt")]
+#[test]
+fn port_and_handler_outlive_groups() {
+    crate::support::in_real_time(async {
+        let (server, client) = (runtime(), runtime());
+        let port = crate::support::ports::ReservedPort::new();
+        let address = port.address();
+        let endpoint = endpoint(&address);
+        server.listen(&*format!("0.0.0.0:{}", endpoint.port())).await.unwrap();
+        let count = |runtime: Runtime, _| async move {
+            Ok(UserMessage::new("count", runtime.node_manager().all().len().to_string()))
+        };
+        server.on_request("count", Access::Anyone, count).unwrap();
+        let (cli, client) = (CliService::new(&client), client.user_client());
+        let timeout = Duration::from_secs(60);
+        let request_count = || client.invoke(&endpoint, UserMessage::new("count", ""), timeout);
+        assert_eq!(cli.list_groups(&endpoint).await.unwrap(), []);
+
+        let builder = RaftGroupService::builder("g", &*address).runtime(&server);
+        let engine = jraft_core::memory::MemoryLogEngine::new();
+        let builder = builder.log_engine(&jraft_core::storage::SharedLogEngine::new(engine));
+        let builder = builder.meta_storage(jraft_core::memory::MemoryMetaStorage::new());
+        let service = builder.start(Sum::default()).await.unwrap();
+        assert_eq!(request_count().await.unwrap().body, "1");
+        assert_eq!(cli.list_groups(&endpoint).await.unwrap()[0].group.as_str(), "g");
+        service.shutdown().await;
+        assert_eq!(request_count().await.unwrap().body, "0");
+        assert_eq!(cli.list_groups(&endpoint).await.unwrap(), []);
+        server.shutdown().await;
+        cli.list_groups(&endpoint).await.unwrap_err();
+    });
+}
+
+#[test]
+fn runtime_and_groups_cannot_handle_same_request() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        let with_handler = |builder: RaftGroupBuilder, name: &str| {
+            let respond = |_, _| async { Ok(UserMessage::new("", "")) };
+            builder.on_request(name, Access::Anyone, respond).start(Sum::default())
+        };
+        let _service = with_handler(cluster.builder("g", "a:1"), "first").await.unwrap();
+        let respond = |_, _| async { Ok(UserMessage::new("", "")) };
+        let register = |name| cluster.runtimes["a:1"].on_request(name, Access::Anyone, respond);
+        assert!(matches!(register("first"), Err(StartError::Duplicate(_))));
+        register("second").unwrap();
+        assert!(matches!(register("second"), Err(StartError::Duplicate(_))));
+        let started = with_handler(cluster.builder("h", "a:1"), "second").await;
+        assert!(matches!(started, Err(StartError::Duplicate(_))));
+    });
+}
+
+#[test]
+fn slow_transfer_does_not_delay_shutdown_of_other_groups() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..10, ABC, ABC).await;
+        cluster.wait_until_healthy(10).await;
+        cluster.move_leaders_to("a:1").await;
+        cluster.runtimes["b:1"].shutdown().await;
+        cluster.runtimes["c:1"].shutdown().await;
+        // No successor receives this entry, so the transfer of the first group times out.
+        let _uncommitted = cluster.services[0].node().propose::<i64>(encode_number(1));
+        sleep_ms(1).await;
+        let ((), remaining) = tokio::join!(cluster.runtimes["a:1"].shutdown(), async {
+            sleep_ms(200).await;
+            cluster.summaries()
+        });
+        assert_eq!(remaining.iter().map(|node| node.group.as_str()).collect::<Vec<_>>(), ["g000"]);
+        assert_eq!(cluster.summaries(), []);
+    });
+}
+
+#[test]
+fn lists_groups_of_one_port_in_pages() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..600, "a:1", "").await;
+        let same_runtime = cluster.runtimes["a:1"].clone();
+        cluster.runtimes.insert("b:1".to_owned(), same_runtime);
+        let builder =
+            cluster.builder("private", "b:1").configure(|options| options.disable_cli = true);
+        let _private = builder.start(Sum::default()).await.unwrap();
+
+        let nodes = cluster.cli.list_groups(&endpoint("a:1")).await.unwrap();
+        let names = nodes.iter().map(|node| node.group.to_string());
+        assert!(names.eq((0..600).map(|number| format!("g{number:03}"))), "{} nodes", nodes.len());
+        assert_eq!(nodes[0].failed_check.as_ref().unwrap().name, "member");
+        for (address, code) in [("b:1", RaftError::EACCES), ("c:1", RaftError::EHOSTDOWN)] {
+            assert_eq!(
+                cluster.cli.list_groups(&endpoint(address)).await.unwrap_err().error(),
+                code
+            );
+        }
+    });
+}
+
+#[test]
+fn replaces_stopped_process_and_resumes_with_remaining_groups() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..20, ABC, ABC).await;
+        // The seed `a:1` is not a member of the next group, and `c:1` is only a learner in it.
+        cluster.start(20..21, "b:1,c:1", "b:1,c:1/learner").await;
+        cluster.start(21..22, "a:1,b:1", "a:1,b:1").await;
+        cluster.start(22..23, "a:1,c:1,d:1", "a:1,c:1,d:1").await;
+        cluster.wait_until_healthy(23).await;
+        cluster.runtimes["c:1"].shutdown().await;
+        cluster.start(1..21, "d:1", "").await;
+        let progress = Arc::new(Mutex::new(Vec::new()));
+        let sink = Arc::clone(&progress);
+        cluster.cli =
+            cluster.cli.on_progress(move |done, total| sink.lock().unwrap().push((done, total)));
+
+        let results = cluster.replace("c:1", "d:1").await;
+        assert_eq!(failures(&results), [("g000", RaftError::ENOENT), ("g022", RaftError::EINVAL)]);
+        assert!(progress.lock().unwrap().iter().copied().eq((0..=22).map(|done| (done, 22))));
+        cluster.start(0..1, "d:1", "").await;
+        sleep_ms(500).await;
+        let results = cluster.replace("c:1", "d:1").await;
+        assert_eq!((results.len(), failures(&results)), (2, vec![("g022", RaftError::EINVAL)]));
+        let expected =
+            [("a:1,b:1", 1), ("a:1,b:1,d:1", 20), ("a:1,c:1,d:1", 1), ("b:1,d:1/learner", 1)];
+        assert_eq!(
+            cluster.configurations(),
+            expected.map(|(conf, count)| (conf.to_owned(), count))
+        );
+    });
+}
+
+#[test]
+fn replaces_process_that_leads_all_groups() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..20, ABC, ABC).await;
+        cluster.wait_until_healthy(20).await;
+        cluster.move_leaders_to("a:1").await;
+        cluster.start(0..20, "d:1", "").await;
+        let results = cluster.replace("a:1", "d:1").await;
+        assert_eq!((results.len(), failures(&results)), (20, vec![]));
+        wait_until(|| cluster.leader_counts()[1..].iter().sum::<usize>() == 20).await;
+        assert_eq!(cluster.configurations(), [("d:1,b:1,c:1".to_owned(), 20)]);
+    });
+}
+
+#[test]
+fn rebalances_groups_with_different_members() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..12, ABC, ABC).await;
+        cluster.start(12..20, "c:1,d:1,e:1", "c:1,d:1,e:1").await;
+        cluster.wait_until_healthy(20).await;
+        cluster.move_leaders_to("c:1").await;
+        sleep_ms(500).await;
+        let seeds = [endpoint("a:1")];
+        let results = cluster.cli.rebalance_everywhere(&seeds).await.unwrap();
+        assert_eq!((results.len(), failures(&results)), (16, vec![]));
+        assert_eq!(cluster.leader_counts(), [4; 5]);
+        assert!(cluster.cli.rebalance_everywhere(&seeds).await.unwrap().is_empty());
+
+        cluster.move_leaders_to("c:1").await;
+        let groups: Vec<_> = cluster.summaries().into_iter().map(|node| node.group).collect();
+        let conf = "a:1,d:1".parse().unwrap();
+        cluster.cli.rebalance(&groups, &conf, &mut BTreeMap::new()).await.unwrap();
+        assert_eq!(cluster.leader_counts(), [4; 5]);
+    });
+}
+
+#[test]
+fn periodic_rebalancing_gives_late_process_its_share() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.rebalance_interval = Some(Duration::from_secs(2));
+        let conf = "a:1,b:1";
+        cluster.start(0..12, conf, conf).await;
+        cluster.wait_until_healthy(12).await;
+        cluster.start(0..12, "c:1", "").await;
+        for node in cluster.summaries().iter().filter(|node| node.is_leader()) {
+            let new = "c:1".parse().unwrap();
+            // A transfer may be in progress.
+            while cluster.cli.add_peer(&node.group, &node.conf, &new).await.is_err() {
+                sleep_ms(100).await;
+            }
+        }
+        wait_until(|| cluster.leader_counts() == [4; 3]).await;
+        let terms = || cluster.summaries().iter().map(|node| node.term.0).sum::<u64>();
+        sleep_ms(500).await;
+        let terms_when_balanced = terms();
+        sleep_ms(10_000).await;
+        assert_eq!(terms(), terms_when_balanced, "balanced leaders must not move");
+    });
+}
+
+#[test]
+fn idle_group_records_no_load_samples_beside_busy_group() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        let engine = jraft_core::memory::MemoryLogEngine::new();
+        let engine = jraft_core::storage::SharedLogEngine::new(engine);
+        for group in ["busy", "idle"] {
+            let builder = cluster.builder(group, "a:1").initial_conf("a:1").log_engine(&engine);
+            cluster.services.push(builder.start(Sum::default()).await.unwrap());
+        }
+        cluster.wait_until_healthy(2).await;
+        for _ in 0..90 {
+            cluster.services[0].node().propose::<i64>(encode_number(1)).await.unwrap();
+            sleep_ms(500).await;
+        }
+        let samples = |service: &RaftGroupService| {
+            let records = service.node().recorder();
+            records.iter().filter(|record| record.text.contains("entries written")).count()
+        };
+        assert_eq!(cluster.services.iter().map(samples).collect::<Vec<_>>(), [4, 0]);
+    });
+}
