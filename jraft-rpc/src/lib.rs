@@ -10,8 +10,8 @@
 //! # Differences from SOFAJRaft
 //!
 //! - A server binds only the address of its endpoint, not all interfaces.
-//! - A client opens two connections per endpoint, so that heartbeats and votes do not queue behind
-//!   entries.
+//! - A client opens up to three connections per endpoint, so that heartbeats and votes, entries,
+//!   and application requests do not queue behind each other. All groups share them.
 //! - If a member's DNS record is stale, the client also tries the IP address from which that member
 //!   has sent vote requests.
 //! - Only protocol V1 is supported, which all SOFAJRaft nodes use. A V2 frame closes the

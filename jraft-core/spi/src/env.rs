@@ -111,6 +111,8 @@ pub enum SpawnTarget {
     Loop,
     /// On a dedicated worker thread with this name. The task may block.
     Thread(String),
+    /// On a pool of worker threads. The task may block, and occupies no thread while it awaits.
+    Pool,
 }
 
 /// Spawns tasks.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::entity::Endpoint;
-use crate::env::{BoxFuture, MonoTime, ready};
+use crate::env::{BoxFuture, Env, MonoTime, ready};
 use crate::error::{RaftError, Status};
 use crate::identity::{Access, Identity};
 use crate::message::{RaftRequest, RaftResponse};
@@ -94,7 +94,8 @@ fn round_timeout(timeout: Duration) -> Duration {
 
 /// Creates the clients and listeners of one transport. A runtime has one factory per transport.
 pub trait RaftRpcFactory: Send + Sync + 'static {
-    /// Creates a client with its own connections. As in SOFAJRaft, each node has its own client.
+    /// Creates a client. Each node calls this once. To share connections between groups, return
+    /// the same client to all of them.
     fn client(&self) -> Arc<dyn RaftClientService>;
 
     /// Starts listening on `endpoint`. The future completes when the listener accepts connections.
@@ -134,6 +135,9 @@ pub trait RpcListener: Send + Sync {
     }
 }
 
+/// Receives the result of [`RaftClientService::call_then`]. It does not block.
+pub type ResponseCallback = Box<dyn FnOnce(Result<RaftResponse, RpcError>) + Send>;
+
 /// The client side of a transport.
 pub trait RaftClientService: Send + Sync + 'static {
     /// Sends a Raft request. It is queued before `call` returns; the future only awaits the
@@ -159,6 +163,23 @@ pub trait RaftClientService: Send + Sync + 'static {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>>;
+
+    /// Sends a Raft request like [`call`](Self::call), and passes the result to `on_response`,
+    /// during this call or later.
+    ///
+    /// The default implementation awaits `call` in a task of `env`. Override it to save that task,
+    /// which is a large part of the cost of a heartbeat.
+    fn call_then(
+        &self,
+        to: &Endpoint,
+        request: RaftRequest,
+        timeout: Duration,
+        env: &Env,
+        on_response: ResponseCallback,
+    ) {
+        let response = self.call(to, request, timeout);
+        env.spawn_on_loop("rpc response", async move { on_response(response.await) });
+    }
 
     /// Sends an application request to the [`UserProcessor`] registered for its name.
     ///

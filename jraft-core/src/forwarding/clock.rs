@@ -16,11 +16,13 @@ use super::envelope;
 use crate::closure::Outcome;
 use crate::fsm::GroupTime;
 use crate::node::Node;
+use crate::sync::Notify;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The minimum interval between ticks. Also the maximum delay before the leader notices that the
-/// alarm has moved earlier.
+/// The minimum interval between ticks.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum time for which the alarm task sleeps, because the group time can be corrected.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
 /// The interval between ticks if the alarm is *stuck*: still set to the same past time after a tick
 /// was applied. It is longer than [`TICK_INTERVAL`], because each tick adds a log entry.
 const STUCK_ALARM_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,6 +36,8 @@ pub(super) struct LeaderClock {
     alarm: AtomicU64,
     /// The time at which the oldest request ID expires, or [`NO_ALARM`].
     id_expiry: AtomicU64,
+    /// Notified when `alarm` moves earlier.
+    alarm_moved: Notify,
     /// Whether a task is waiting for the alarm.
     has_alarm_task: AtomicBool,
     /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
@@ -47,6 +51,7 @@ impl LeaderClock {
         Self {
             alarm: AtomicU64::new(NO_ALARM),
             id_expiry: AtomicU64::new(NO_ALARM),
+            alarm_moved: Notify::new(),
             has_alarm_task: AtomicBool::new(false),
             is_protocol_version_recorded: AtomicBool::new(false),
             has_warned_of_stuck_alarm: AtomicBool::new(false),
@@ -86,7 +91,10 @@ impl LeaderClock {
         id_expiry: Option<GroupTime>,
     ) -> bool {
         self.id_expiry.store(id_expiry.map_or(NO_ALARM, |expiry| expiry.0), Ordering::Release);
-        self.alarm.store(wake_at.map_or(NO_ALARM, |wake_at| wake_at.0), Ordering::Release);
+        let alarm = wake_at.map_or(NO_ALARM, |wake_at| wake_at.0);
+        if alarm < self.alarm.swap(alarm, Ordering::AcqRel) {
+            self.alarm_moved.notify_one();
+        }
         wake_at.or(id_expiry).is_some() && !self.has_alarm_task.load(Ordering::Acquire)
     }
 
@@ -135,15 +143,28 @@ impl LeaderClock {
         }
     }
 
-    /// Appends a tick if the alarm is due. Otherwise sleeps until it is due, but for at most
-    /// [`TICK_INTERVAL`].
+    /// Sleeps for `duration`, or until the alarm moves earlier or the leadership changes.
+    async fn sleep(&self, node: &Node, duration: Duration) {
+        let mut leadership = node.watch_leader();
+        tokio::select! {
+            biased;
+            _ = leadership.until_or_shutdown(|status| !status.role.is_leader_like()) => {}
+            () = self.alarm_moved.notified() => {}
+            () = node.inner().env.sleep(duration) => {}
+        }
+    }
+
+    /// Appends a tick if the alarm is due. Otherwise sleeps until it is due or a request ID expires.
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
         let Some(now) = self.group_time(node) else { return env.sleep(TICK_INTERVAL).await };
         let alarm = self.alarm.load(Ordering::Acquire);
         let remaining = GroupTime(alarm) - now;
         if !remaining.is_zero() {
-            return env.sleep(remaining.min(TICK_INTERVAL)).await;
+            let wall_clock = now.min(GroupTime(env.wall_ms()));
+            let until_expiry = GroupTime(self.id_expiry.load(Ordering::Acquire)) - wall_clock;
+            let duration = remaining.min(until_expiry.clamp(TICK_INTERVAL, MAX_SLEEP));
+            return self.sleep(node, duration).await;
         }
         // If the tick is rejected or lost, the alarm stays set and the next call retries.
         let outcome = node.submit(envelope::tick(now).into()).await;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::LogIndex;
-use jraft_spi::env::MonoTime;
+use jraft_spi::env::{MonoTime, SpawnTarget};
 use jraft_spi::message::SupportedVersions;
 
 use super::batch::BATCHES_VERSION;
@@ -167,7 +167,7 @@ impl ForwardingState {
         }
     }
 
-    /// Hashes the state on a separate thread. `save` writes the application's state, and `metadata`
+    /// Hashes the state in the worker pool. `save` writes the application's state, and `metadata`
     /// is the replicated state that the library itself maintains.
     pub(super) fn spawn_hashing(&self, index: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
         let node = self.node.lock().clone();
@@ -175,10 +175,8 @@ impl ForwardingState {
         let hashes = Arc::clone(&self.hashes);
         hashes.put(index, StateHash::Pending);
         let own_version = self.app_info.version;
-        let thread_name = format!("hash {}", node.id());
-        node.inner().env.spawn_on_thread("state hash", thread_name, async move {
-            hashes.put(index, compute_hash(save, own_version, &metadata));
-        });
+        let task = async move { hashes.put(index, compute_hash(save, own_version, &metadata)) };
+        node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
     }
 
     /// Sets the group time at which the state machine is woken, even if no command arrives, and

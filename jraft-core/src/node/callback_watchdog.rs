@@ -10,36 +10,27 @@ use crate::node_status::Role;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
 
-/// Interval between checks.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Timeout for each step of a shutdown. Abandoning a step loses no acknowledged writes, because
 /// such writes are already in the log.
 const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
-    /// Spawns a task that runs once a second until shutdown. It checks for a slow state machine
+    /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
     /// callback, logs leader changes, and samples the node's load.
     pub(super) fn spawn_callback_watchdog(self: &Arc<Self>) {
-        let env = self.env.clone();
         let node = Arc::downgrade(self);
-        let watchdog = async move {
-            let mut was_long = false;
-            let mut leader_change = LeaderChangeLogger::default();
-            let mut load_sampler = LoadSampler::default();
-            loop {
-                env.sleep(POLL_INTERVAL).await;
-                match Weak::upgrade(&node) {
-                    Some(node) if node.view.role() != Role::Shutdown => {
-                        was_long = node.check_current_call(was_long);
-                        leader_change.poll(&node);
-                        load_sampler.poll(&node);
-                    }
-                    _ => return,
-                }
+        let mut was_long = false;
+        let mut leader_change = LeaderChangeLogger::default();
+        let mut load_sampler = LoadSampler::default();
+        self.event_loop.check_every_second(Box::new(move || match Weak::upgrade(&node) {
+            Some(node) if node.view.role() != Role::Shutdown => {
+                was_long = node.check_current_call(was_long);
+                leader_change.poll(&node);
+                load_sampler.poll(&node);
+                true
             }
-        };
-        self.env.spawn_on_loop("callback watchdog", watchdog);
+            _ => false,
+        }));
     }
 
     /// Returns the name of the state machine method that is currently running, and how long that

@@ -28,9 +28,11 @@ use jraft_spi::{LogIndex, PeerId, RaftError, Status, sim_point};
 use super::batching::Batching;
 use super::metrics::node_metrics::ProposalTracker;
 use super::node_impl::NodeImpl;
+use super::snapshot_slots::JobGuard;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
-use crate::raft::state::effect::{Effect, SentRequest, Step};
+use crate::raft::state::effect::{Effect, SentRequest, SnapshotWork, Step};
 use crate::raft::state::event::Event;
+use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::log_event::{Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
@@ -39,7 +41,7 @@ use crate::sync::panic_text;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand};
 use crate::worker::log::Writes;
 use crate::worker::log::reader::{Job, ReplicationReadJob};
-use crate::worker::snapshot::{SnapshotCommand, SnapshotThread};
+use crate::worker::snapshot::SnapshotCommand;
 
 /// The part of a node that its event loop task owns.
 pub(crate) struct NodeDriver {
@@ -64,6 +66,10 @@ pub(crate) struct NodeDriver {
     /// When the first task of the current batch was queued. Used for latency metrics.
     batch_queued_at: MonoTime,
     proposal_tracker: ProposalTracker,
+    /// The size of the in-memory log that is charged to the runtime's memory budget.
+    charged_bytes: usize,
+    /// Holds the slot of the running snapshot job.
+    snapshot_job: Option<JobGuard>,
 }
 
 /// Delay before a write to a full disk is retried.
@@ -78,8 +84,11 @@ enum Iteration {
 
 impl NodeDriver {
     pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
+        node.event_loop.add_node();
         Self {
             node,
+            charged_bytes: 0,
+            snapshot_job: None,
             events: Vec::new(),
             effects: Vec::new(),
             tasks: Vec::new(),
@@ -150,12 +159,17 @@ impl NodeDriver {
         let mut step = Step { now, wall_ms, effects: mem::take(&mut self.effects) };
         self.last_step_at = step.now;
         state.record_wall_clock(&step);
+        let memory = &self.node.event_loop.limits.memory;
+        state.set_memory_share(memory.share());
         change(&mut state, &mut step);
+        let bytes = state.bytes_in_memory();
+        memory.resize(mem::replace(&mut self.charged_bytes, bytes), bytes);
+        let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
         self.effects = step.effects;
         #[cfg(feature = "sim")]
         self.node.iterations.fetch_add(1, crate::sync::atomic::Ordering::Relaxed);
         let wakers = self.node.view.publish(&state, self.last_step_at);
-        drop(state);
+        drop((state, ended_job));
         wakers.wake();
     }
 
@@ -182,7 +196,8 @@ impl NodeDriver {
     /// backpressure.
     fn take_tasks(&mut self, iteration: Iteration) {
         let proposals = &self.node.proposals;
-        let queue_len = if self.has_concurrent_tasks {
+        let may_poll = proposals.len() > 0 && self.node.may_poll_for_proposals();
+        let queue_len = if may_poll && self.has_concurrent_tasks {
             self.batching.wait(&*self.node.env.clock, || proposals.len())
         } else {
             proposals.len()
@@ -231,12 +246,12 @@ impl NodeDriver {
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
             }
-            Effect::SaveSnapshot(job_id) => self.send_to_fsm(FsmCommand::SaveSnapshot(job_id)),
-            Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
-            Effect::Snapshot(job_id, work) => {
-                self.snapshots().thread.push(SnapshotCommand::Work(job_id, work));
+            Effect::SaveSnapshot(job_id) => {
+                self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id));
             }
-            Effect::CancelDownload(job_id) => self.snapshots().cancel_download(job_id),
+            Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
+            Effect::Snapshot(job_id, work) => self.start_snapshot_work(job_id, work),
+            Effect::CancelDownload(job_id) => self.node.snapshot_worker().cancel_download(job_id),
             // Sending fails if the caller has stopped waiting, which is harmless.
             Effect::RespondSnapshot { responder, result } => {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));
@@ -291,15 +306,17 @@ impl NodeDriver {
         timeout: Duration,
         sent: SentRequest,
     ) {
-        let response = self.node.client.call(to.endpoint(), request, timeout);
         let inbox = Arc::clone(&self.node.inbox);
-        let task = async move { inbox.send(Event::Response(sent, response.await)) };
-        self.node.env.spawn_on_loop("rpc response", task);
+        let on_response = Box::new(move |result| inbox.send(Event::Response(sent, result)));
+        self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
     }
 
-    fn snapshots(&self) -> &SnapshotThread {
-        let snapshots = self.node.storage.snapshots.as_ref();
-        snapshots.expect("snapshot effects require snapshot storage")
+    fn start_snapshot_work(&mut self, job_id: JobId, work: SnapshotWork) {
+        if matches!(work, SnapshotWork::Fetch { .. }) {
+            self.snapshot_job = Some(self.node.fetch_snapshot_in_slot(job_id, work));
+        } else {
+            self.node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, work));
+        }
     }
 
     /// Schedules a retry of the writes that failed on a full disk.
@@ -429,6 +446,8 @@ impl Drop for NodeDriver {
     /// Completes the pending tasks with an unknown outcome, and fails all waiters, if the event
     /// loop is dropped before the node has shut down.
     fn drop(&mut self) {
+        self.node.event_loop.remove_node();
+        self.node.event_loop.limits.memory.resize(self.charged_bytes, 0);
         drop(self.node.inbox.close_and_drain());
         let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");
         self.abandon_pending(&status);

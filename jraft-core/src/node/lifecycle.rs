@@ -1,5 +1,7 @@
 //! Opening, starting and shutting down a node.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
+use super::event_loop::EventLoop;
 use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::recovery::recover_meta;
@@ -29,7 +32,6 @@ use crate::raft::state::setup::Setup;
 use crate::raft::state::snapshot::OpenedSnapshot;
 use crate::sync::atomic::Ordering;
 use crate::sync::thread;
-use crate::timer::Timer;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
@@ -47,7 +49,7 @@ pub(crate) struct NodeParts {
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) initial_conf: Configuration,
     pub(crate) env: Env,
-    pub(crate) timer: Timer,
+    pub(crate) event_loop: Arc<EventLoop>,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) log: Arc<LogThread>,
     pub(crate) reader: Arc<ReadThread>,
@@ -63,12 +65,12 @@ pub(crate) struct NodeParts {
 impl NodeImpl {
     /// Opens the storage and builds the node, without starting it.
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
-        let NodeParts { id, options, initial_conf, env, timer, client, log, .. } = parts;
+        let NodeParts { id, options, initial_conf, env, event_loop, client, log, .. } = parts;
         let (group, sync) = (id.group.clone(), options.raft.sync);
         let budget = LogBudget::new(&options.raft);
         let opened = log.open(OpenGroup { group, meta: parts.meta, sync, budget }).await?;
         // Open the snapshots after the log, because opening the log locks the data directory.
-        let start_worker = |storage| SnapshotThread::start(&env, id.group.as_str(), storage);
+        let start_worker = |storage| SnapshotThread::start(&env, storage);
         let snapshots = parts.snapshots.map(start_worker);
         let snapshot = match &snapshots {
             Some(snapshots) => snapshots.open().await.map(OpenedSnapshot::from),
@@ -114,7 +116,8 @@ impl NodeImpl {
         let has_group_time = parts.extract_command.is_some();
         let setup = Setup { app_version, has_group_time, ..Setup::new(id, Arc::clone(&options)) };
         let state = NodeState::new(setup, state, env.clock.now());
-        let node = Self::new(state, options, env, &timer, client, storage, parts.extract_command);
+        let node =
+            Self::new(state, options, env, event_loop, client, storage, parts.extract_command);
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
         node.start_fsm(parts.machine, reader);
@@ -134,6 +137,7 @@ impl NodeImpl {
                 client: Arc::clone(&self.client),
                 chunk_bytes: self.options.raft.max_byte_count_per_rpc.into(),
                 bytes_per_sec: self.options.raft.snapshot_bytes_per_sec,
+                process_rate: Arc::clone(&self.event_loop.limits.fetch_rate),
                 reuse_files: self.options.filter_before_copy_remote,
             };
             snapshots.thread.push(SnapshotCommand::Attach(Arc::clone(&self.inbox), fetcher));
@@ -164,12 +168,18 @@ impl NodeImpl {
         let worker_task = self.fsm.thread.run(worker);
         let target = match self.options.apply_mode {
             ApplyMode::Inline => SpawnTarget::Loop,
-            _ => SpawnTarget::Thread(format!("fsm {}", self.id.group)),
+            _ => SpawnTarget::Pool,
         };
-        let threads = Arc::clone(&self.lifecycle.loop_and_fsm_threads);
+        let fsm_thread = Arc::clone(&self.lifecycle.fsm_thread);
         let task = async move {
-            threads.lock().push(thread::current().id());
-            worker_task.await;
+            let mut worker_task = pin!(worker_task);
+            poll_fn(|context| {
+                *fsm_thread.lock() = Some(thread::current().id());
+                let poll = worker_task.as_mut().poll(context);
+                *fsm_thread.lock() = None;
+                poll
+            })
+            .await;
         };
         self.env.spawn.spawn("fsm", &target, Box::pin(task));
         self.spawn_callback_watchdog();
@@ -182,9 +192,8 @@ impl NodeImpl {
         }
         self.inbox.send(Event::Start);
         let driver = NodeDriver::new(Arc::clone(self));
-        let threads = Arc::clone(&self.lifecycle.loop_and_fsm_threads);
         self.env.spawn_on_loop("node", async move {
-            threads.lock().push(thread::current().id());
+            *driver.node.lifecycle.loop_thread.lock() = Some(thread::current().id());
             driver.run().await;
         });
         self.watch_leader().until_or_shutdown(|status| status.role != Role::Uninitialized).await;
@@ -193,7 +202,9 @@ impl NodeImpl {
     /// Returns whether the current thread is this node's event loop or FSM worker. These threads
     /// must not block on the node.
     pub(crate) fn is_on_event_loop_or_fsm_worker(&self) -> bool {
-        self.lifecycle.loop_and_fsm_threads.lock().contains(&thread::current().id())
+        let current = Some(thread::current().id());
+        *self.lifecycle.loop_thread.lock() == current
+            || *self.lifecycle.fsm_thread.lock() == current
     }
 
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.

@@ -13,6 +13,7 @@ use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
 
+use super::event_loop::EventLoop;
 use super::file_service::FileService;
 use super::metrics::node_metrics::NodeMetrics;
 use super::metrics::recorder::Recorder;
@@ -27,7 +28,6 @@ use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
 use crate::sync::RwLock;
 use crate::sync::atomic::AtomicUsize;
-use crate::timer::Timer;
 use crate::worker::Inbox;
 use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
@@ -67,6 +67,7 @@ pub(crate) struct NodeImpl {
     /// `None` unless the group was started with `start_app` or `start_forwarding`.
     pub(crate) extract_command: Option<ExtractCommand>,
     pub(crate) env: Env,
+    pub(crate) event_loop: Arc<EventLoop>,
     pub(crate) client: Arc<dyn RaftClientService>,
     pub(crate) storage: NodeStorage,
     pub(crate) fsm: Arc<FsmThread>,
@@ -96,7 +97,7 @@ impl NodeImpl {
         state: NodeState,
         options: Arc<NodeOptions>,
         env: Env,
-        timer: &Timer,
+        event_loop: Arc<EventLoop>,
         client: Arc<dyn RaftClientService>,
         storage: NodeStorage,
         extract_command: Option<ExtractCommand>,
@@ -113,13 +114,14 @@ impl NodeImpl {
             storage.snapshots.as_ref().map(|snapshots| Arc::clone(&snapshots.written_bytes));
         let inbox = Arc::new(Inbox::default());
         Arc::new(Self {
-            timers: NodeTimers::new(&inbox, &id, &options, &env, timer),
+            timers: NodeTimers::new(&inbox, &id, &options, &event_loop),
             proposals: ProposalQueue::new(capacity, done_queue, Arc::clone(&env.clock)),
             metrics: NodeMetrics::new(env.clock.now()),
             id,
             options,
             extract_command,
             env,
+            event_loop,
             client,
             storage,
             fsm,
@@ -133,6 +135,17 @@ impl NodeImpl {
             #[cfg(feature = "sim")]
             iterations: crate::sync::atomic::AtomicU64::new(0),
         })
+    }
+
+    /// Returns the snapshot worker of a node that has snapshot storage.
+    pub(super) fn snapshot_worker(&self) -> &SnapshotThread {
+        self.storage.snapshots.as_ref().expect("snapshot effects require snapshot storage")
+    }
+
+    /// Records that this node is about to take proposals. Returns whether it may poll for more
+    /// (see `Batching`), which it must not do while other groups need the event loop.
+    pub(crate) fn may_poll_for_proposals(&self) -> bool {
+        self.event_loop.record_proposer(self) || !self.event_loop.is_shared()
     }
 
     /// Checks the size of a task (a proposal), adds its checksum if enabled, and queues it.

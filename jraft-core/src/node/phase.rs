@@ -22,9 +22,10 @@ pub(super) struct Lifecycle {
     pub(super) is_stopping: AtomicBool,
     /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
     pub(super) shutdown_deadline_nanos: AtomicU64,
-    /// The threads of the node's event loop and FSM worker. Code on these threads must not make a
-    /// blocking call to the node, because that would deadlock.
-    pub(super) loop_and_fsm_threads: Arc<Mutex<Vec<ThreadId>>>,
+    /// The thread of the node's event loop. A blocking call to the node would deadlock there.
+    pub(super) loop_thread: Mutex<Option<ThreadId>>,
+    /// The thread on which the FSM worker is running right now, which must not block either.
+    pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
     /// The name of the state machine method that the FSM worker is running, and when the call
     /// started.
     pub(super) running_fsm_call: Mutex<Option<(&'static str, MonoTime)>>,

@@ -15,6 +15,7 @@ use super::driver::NodeDriver;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
 use super::served_snapshot::ServedSnapshot;
+use super::snapshot_slots::hold_while_progressing;
 use crate::closure::NODE_SHUT_DOWN;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
@@ -46,9 +47,7 @@ impl NodeImpl {
 }
 
 impl NodeDriver {
-    /// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a
-    /// URI from which the peer downloads the snapshot's files. The files stay available until the
-    /// peer responds or stops downloading.
+    /// Sends InstallSnapshot once a slot is free. The response returns to the driver as an event.
     pub(super) fn send_snapshot(
         &self,
         to: &PeerId,
@@ -56,50 +55,64 @@ impl NodeDriver {
         mut sent: SentRequest,
         cluster_id: ClusterId,
     ) {
-        let node = Arc::clone(&self.node);
-        let Some(snapshots) = node.storage.snapshots.clone() else { return };
-        let Some(files) = snapshots.newest() else {
-            let status = Status::new(RaftError::ENOENT, "there is no snapshot");
-            return node.inbox.send(Event::Response(sent, Err(RpcError::Remote(status))));
-        };
-        // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that
-        // the snapshot covers, and the configuration at that entry.
-        let last = files.table().last.clone();
-        // Record which snapshot is actually sent, for the handler of the response.
-        if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
-            *last_index = last.id.index;
-        }
-        let index = last.id.index;
-        let files = Arc::new(ServedSnapshot::new(files));
-        let read_thread = Arc::clone(&node.storage.file_read_thread);
-        // The peer can download the files until `reader` is dropped.
-        let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
-        let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
-        let request = InstallSnapshotRequest {
-            group: node.id.group.clone(),
-            server: node.id.peer.clone(),
-            peer: to.clone(),
-            term: sent.term,
-            cluster_id,
-            last: last.into(),
-            uri,
-        };
-        let env = node.env.clone();
-        let to = to.endpoint().clone();
-        let task = async move {
-            let result = install_with_retries(&node, &to, (request, &sent), &reader, timeout).await;
-            // If the peer installed the snapshot despite a read error, that error was transient.
-            let is_installed =
-                matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
-            if let Some(reason) = files.first_error().filter(|_| !is_installed) {
-                node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
+        let (node, to) = (Arc::clone(&self.node), to.clone());
+        self.node.env.spawn_on_loop("install response", async move {
+            let slot = node.event_loop.limits.sends.acquire().await;
+            // The leader may have changed in the meantime, or the peer may have been removed.
+            if node.with_state(|state| state.is_install_in_flight(&sent)) {
+                let result = send_newest(&node, (to, cluster_id), &mut sent, timeout, slot).await;
+                node.inbox.send(Event::Response(sent, result));
             }
-            drop((reader, files));
-            snapshots.thread.push(SnapshotCommand::Prune);
-            node.inbox.send(Event::Response(sent, result));
-        };
-        env.spawn_on_loop("install response", task);
+        });
     }
+}
+
+/// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a URI
+/// from which the peer downloads the snapshot's files. The files stay available until the peer
+/// responds or stops downloading.
+async fn send_newest(
+    node: &NodeImpl,
+    (to, cluster_id): (PeerId, ClusterId),
+    sent: &mut SentRequest,
+    timeout: Duration,
+    slot: impl Send,
+) -> Result<RaftResponse, RpcError> {
+    let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest()) else {
+        return Err(RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot")));
+    };
+    // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that the
+    // snapshot covers, and the configuration at that entry.
+    let last = files.table().last.clone();
+    let index = last.id.index;
+    // Record which snapshot is actually sent, for the handler of the response.
+    if let RequestKind::Snapshot { last: last_index, .. } = &mut sent.kind {
+        *last_index = index;
+    }
+    let files = Arc::new(ServedSnapshot::new(files));
+    let read_thread = Arc::clone(&node.storage.file_read_thread);
+    // The peer can download the files until `reader` is dropped.
+    let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
+    let uri = SnapshotUri { endpoint: node.id.peer.endpoint().clone(), reader_id: reader.id };
+    let request = InstallSnapshotRequest {
+        group: node.id.group.clone(),
+        server: node.id.peer.clone(),
+        peer: to.clone(),
+        term: sent.term,
+        cluster_id,
+        last: last.into(),
+        uri,
+    };
+    let install = install_with_retries(node, to.endpoint(), (request, sent), &reader, timeout);
+    let result = hold_while_progressing(&node.env, slot, || reader.last_read_at(), install).await;
+    // If the peer installed the snapshot despite a read error, that error was transient.
+    let is_installed =
+        matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
+    if let Some(reason) = files.first_error().filter(|_| !is_installed) {
+        node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
+    }
+    drop((reader, files));
+    node.snapshot_worker().thread.push(SnapshotCommand::Prune);
+    result
 }
 
 /// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`. The

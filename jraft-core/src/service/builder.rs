@@ -382,9 +382,8 @@ impl RaftGroupBuilder {
         let mut options = self.options;
         self.option_changes.into_iter().for_each(|change| change(&mut options));
         options.validate()?;
-        let event_loop = runtime.next_loop();
+        let event_loop = Arc::clone(&runtime.next_loop().shared);
         let mut env = event_loop.env.clone();
-        let timer = event_loop.timer.clone();
         env.log = match self.logger {
             Some(logger) => runtime.wrap_user_logger(logger),
             None => runtime.inner().repeats.group_logger(&id.group),
@@ -432,7 +431,7 @@ impl RaftGroupBuilder {
             extract_command: self.extract_command,
             runtime,
             env,
-            timer,
+            event_loop,
             processors: self.processors,
             #[cfg(feature = "wal")]
             snapshot_recovery: self.data_dir.zip(self.recover_from),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::env::Env;
-use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, UserProcessor};
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
@@ -18,7 +18,7 @@ use super::runtime::listeners::Transport;
 #[cfg(feature = "wal")]
 use super::storages::Storages;
 use crate::fsm::StateMachine;
-use crate::node::{ExtractCommand, Node, NodeImpl, NodeParts};
+use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
 use crate::worker::log::MetaLocation;
 
@@ -57,7 +57,7 @@ pub(super) struct StartPlan {
     pub(super) extract_command: Option<ExtractCommand>,
     pub(super) runtime: Runtime,
     pub(super) env: Env,
-    pub(super) timer: crate::timer::Timer,
+    pub(super) event_loop: Arc<EventLoop>,
     pub(super) engine: SharedLogEngine,
     pub(super) meta: MetaLocation,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
@@ -72,11 +72,19 @@ pub(super) struct StartPlan {
 }
 
 impl StartPlan {
+    fn client(&self) -> Arc<dyn RaftClientService> {
+        let (net, endpoint) = (&self.runtime.inner().net, self.id.peer.endpoint());
+        let shared = matches!(self.transport, Transport::BuiltIn)
+            .then(|| net.member_client(&self.event_loop, endpoint, &self.options.rpc));
+        shared.flatten().unwrap_or_else(|| self.rpc.client())
+    }
+
     /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
     pub(super) async fn execute(
         self,
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
+        let client = self.client();
         #[cfg(feature = "wal")]
         if let Some((path, snapshot_dir)) = self.snapshot_recovery {
             let group = (self.id.group.clone(), self.initial_conf.clone());
@@ -91,8 +99,8 @@ impl StartPlan {
             extract_command: self.extract_command,
             initial_conf: self.initial_conf,
             env: self.env,
-            timer: self.timer,
-            client: self.rpc.client(),
+            event_loop: self.event_loop,
+            client,
             log: workers.log,
             reader: workers.read,
             file_reader: workers.file_read,

@@ -22,7 +22,7 @@ impl Spawner for Lockstep {
     fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
         let task = match target {
             SpawnTarget::Loop => task,
-            SpawnTarget::Thread(_) => Box::pin(proxy(task)),
+            SpawnTarget::Thread(_) | SpawnTarget::Pool => Box::pin(proxy(task)),
         };
         self.0.spawn(name, target, task);
     }

@@ -2,7 +2,7 @@
 //! `ReconnectManager` in SOFABolt, the RPC library of SOFAJRaft.
 //!
 //! A *session* is one connection attempt and, if it succeeds, the lifetime of its socket. A client
-//! has two connections to each endpoint, one per traffic class. Each is the other's *sibling*.
+//! has one connection to each endpoint per traffic class. These connections are *siblings*.
 //!
 //! Calls are queued while the connection is up, and during the first attempt to connect after the
 //! connection was idle or lost. The first vote requests after startup therefore wait for the
@@ -67,8 +67,8 @@ pub(super) struct Connection {
     pub(super) failures: FailureCounters,
     written_at_last_read: AtomicU64,
     pub(super) signals: Arc<LivenessSignals>,
-    /// The signals of the sibling, which is the other connection to the same endpoint.
-    pub(super) sibling_signals: Arc<LivenessSignals>,
+    /// The signals of the siblings, which are the other connections to the same endpoint.
+    pub(super) sibling_signals: [Arc<LivenessSignals>; 2],
 }
 
 /// Counts of calls that ended without a response.
@@ -79,7 +79,7 @@ pub(super) struct FailureCounters {
     pub(super) lost: Counter,
 }
 
-/// Liveness information that the two connections to an endpoint exchange.
+/// Liveness information that the connections to an endpoint exchange.
 #[derive(Debug, Default)]
 pub(super) struct LivenessSignals {
     /// Notified when the endpoint may be unreachable. The connection that owns these signals then
@@ -122,7 +122,7 @@ impl Connection {
         shared: Arc<Shared>,
         to: Endpoint,
         traffic_class: &'static str,
-        [signals, sibling_signals]: [&Arc<LivenessSignals>; 2],
+        [signals, sibling_signals @ ..]: [&Arc<LivenessSignals>; 3],
         resolver: Resolver,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -147,7 +147,7 @@ impl Connection {
             failures: FailureCounters::default(),
             written_at_last_read: AtomicU64::new(0),
             signals: Arc::clone(signals),
-            sibling_signals: Arc::clone(sibling_signals),
+            sibling_signals: sibling_signals.map(Arc::clone),
         })
     }
 

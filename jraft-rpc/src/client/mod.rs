@@ -1,6 +1,6 @@
 //! The RPC client (SOFAJRaft's `BoltRpcClient`).
 //!
-//! The client keeps up to two connections per endpoint, one for bulk and one for urgent traffic
+//! The client keeps up to three connections per endpoint, one for each class of traffic
 //! (module `peer`). It reconnects in the background (module `connection`), and detects dead
 //! connections with timeouts and with the heartbeats of bolt, SOFAJRaft's wire protocol (module
 //! `session`).
@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::message::{RaftRequest, RaftResponse};
-use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
+use jraft_spi::rpc::{RaftClientService, ResponseCallback, RpcError, UserMessage};
 use jraft_spi::stats::PeerStats;
 use jraft_spi::{Endpoint, RpcOptions};
 use parking_lot::Mutex;
@@ -75,12 +75,26 @@ impl RaftClientService for BoltClient {
         request: RaftRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        let class = TrafficClass::for_request(&request);
-        let encoded = encode_request(&request, self.shared.env.wall_ms().cast_signed());
         let (sender, receiver) = oneshot::channel();
-        let waiter = Waiter::Raft(Expected::for_request(&request), sender);
-        self.peer(to).send(class, encoded, waiter, timeout);
+        // The caller may have stopped waiting.
+        let on_response = Box::new(move |result| drop(sender.send(result)));
+        self.call_then(to, request, timeout, &self.shared.env, on_response);
         await_response(to.clone(), receiver)
+    }
+
+    fn call_then(
+        &self,
+        to: &Endpoint,
+        request: RaftRequest,
+        timeout: Duration,
+        _: &Env,
+        on_response: ResponseCallback,
+    ) {
+        let class = TrafficClass::for_request(&request);
+        let is_ping = matches!(request, RaftRequest::Ping);
+        let wall_ms = if is_ping { self.shared.env.wall_ms().cast_signed() } else { 0 };
+        let waiter = Waiter::Raft(Expected::for_request(&request), on_response);
+        self.peer(to).send(class, encode_request(&request, wall_ms), waiter, timeout);
     }
 
     fn invoke(
@@ -91,7 +105,7 @@ impl RaftClientService for BoltClient {
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
         let (sender, receiver) = oneshot::channel();
         let encoded = encode_user_request(request);
-        self.peer(to).send(TrafficClass::Bulk, encoded, Waiter::User(sender), timeout);
+        self.peer(to).send(TrafficClass::Requests, encoded, Waiter::User(sender), timeout);
         await_response(to.clone(), receiver)
     }
 

@@ -1,4 +1,4 @@
-//! The two connections to one endpoint.
+//! The three connections to one endpoint. All groups that use the client share them.
 //!
 //! Heartbeats and votes must not queue behind megabytes of entries: on a slow link they would time
 //! out, and a healthy leader would step down. They therefore use the *urgent* connection.
@@ -7,6 +7,12 @@
 //! connection. They cannot be spread over several connections, because a SOFAJRaft follower
 //! preserves the order of these requests only within a connection, and discards its pending
 //! responses when a connection closes.
+//!
+//! Application requests use the *requests* connection. A forwarded command is answered only after
+//! it commits, and a server stops reading from a connection with too many requests in flight. If
+//! such commands shared the bulk connection, two processes that each lead some groups could block
+//! the entries that the other one waits for. Snapshot files use it too, so that they do not delay
+//! the entries of other groups.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +28,12 @@ use crate::convert::EncodedRequest;
 
 /// A remote endpoint and the connections to it.
 pub(super) struct Peer {
-    /// Carries entries, probes, snapshots and application requests.
+    /// Carries entries, probes and InstallSnapshot.
     bulk: Arc<Connection>,
     /// Carries short requests: heartbeats, votes, pings, TimeoutNow, ReadIndex and CLI requests.
     urgent: Arc<Connection>,
+    /// Carries application requests and snapshot files.
+    requests: Arc<Connection>,
 }
 
 /// Selects the connection that carries a request.
@@ -33,6 +41,7 @@ pub(super) struct Peer {
 pub(super) enum TrafficClass {
     Bulk,
     Urgent,
+    Requests,
 }
 
 impl TrafficClass {
@@ -48,24 +57,25 @@ impl TrafficClass {
             | RaftRequest::GetLeader(_)
             | RaftRequest::ReadIndex(_)
             | RaftRequest::Cli(_) => Self::Urgent,
-            RaftRequest::InstallSnapshot(_) | RaftRequest::GetFile(_) => Self::Bulk,
+            RaftRequest::InstallSnapshot(_) => Self::Bulk,
+            RaftRequest::GetFile(_) => Self::Requests,
         }
     }
 }
 
 impl Peer {
     pub(super) fn new(shared: &Arc<Shared>, to: &Endpoint) -> Self {
-        // The two connections notify each other when the endpoint seems to fail or recover. Each
-        // gets the array `[own signals, the other connection's signals]`.
-        let bulk_signals = Arc::<LivenessSignals>::default();
-        let urgent_signals = Arc::<LivenessSignals>::default();
-        let [bulk_resolver, urgent_resolver] = Resolver::pair();
-        let connection = |label, signals, resolver| {
-            Connection::new(Arc::clone(shared), to.clone(), label, signals, resolver)
+        // The connections notify each other when the endpoint seems to fail or recover. Each gets
+        // its own signals first, followed by those of its siblings.
+        let [bulk, urgent, requests] = &<[Arc<LivenessSignals>; 3]>::default();
+        let resolver = Resolver::default();
+        let connection = |label, signals| {
+            Connection::new(Arc::clone(shared), to.clone(), label, signals, resolver.sibling())
         };
         Self {
-            bulk: connection("entries", [&bulk_signals, &urgent_signals], bulk_resolver),
-            urgent: connection("heartbeats", [&urgent_signals, &bulk_signals], urgent_resolver),
+            bulk: connection("entries", [bulk, urgent, requests]),
+            urgent: connection("heartbeats", [urgent, bulk, requests]),
+            requests: connection("requests", [requests, bulk, urgent]),
         }
     }
 
@@ -80,6 +90,7 @@ impl Peer {
         let connection = match class {
             TrafficClass::Bulk => &self.bulk,
             TrafficClass::Urgent => &self.urgent,
+            TrafficClass::Requests => &self.requests,
         };
         connection.send(request, waiter, timeout);
     }
@@ -88,12 +99,12 @@ impl Peer {
         self.connections().all(|connection| connection.is_idle())
     }
 
-    /// Closes both connections permanently.
+    /// Closes all connections permanently.
     pub(super) fn close(&self) {
         self.connections().for_each(|connection| connection.close());
     }
 
-    /// Returns the combined statistics of both connections.
+    /// Returns the combined statistics of all connections.
     pub(super) fn stats(&self) -> PeerStats {
         let mut stats = PeerStats::new(self.bulk.to.clone());
         for connection in self.connections() {
@@ -107,6 +118,6 @@ impl Peer {
     }
 
     fn connections(&self) -> impl Iterator<Item = &Arc<Connection>> {
-        [&self.bulk, &self.urgent].into_iter()
+        [&self.bulk, &self.urgent, &self.requests].into_iter()
     }
 }

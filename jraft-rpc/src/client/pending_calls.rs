@@ -5,19 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::RaftResponse;
-use jraft_spi::rpc::{RpcError, UserMessage};
+use jraft_spi::rpc::{ResponseCallback, RpcError, UserMessage};
 use jraft_spi::{Endpoint, RaftError};
 use tokio::sync::oneshot::Sender;
 
 use crate::bolt::ResponseFrame;
 use crate::convert::{Expected, ResponseError, decode_response, decode_user_response};
 
-/// The channel to the caller that awaits a response.
-#[derive(Debug)]
+/// The caller that awaits a response.
 pub(super) enum Waiter {
     /// A Raft call, with the type of response that it expects.
-    Raft(Expected, Sender<Result<RaftResponse, RpcError>>),
+    Raft(Expected, ResponseCallback),
     /// An application call.
     User(Sender<Result<UserMessage, RpcError>>),
 }
@@ -30,7 +28,7 @@ impl Waiter {
     /// Fails the call. Does nothing if the caller has stopped waiting.
     pub(super) fn fail(self, error: RpcError) {
         match self {
-            Self::Raft(_, sender) => drop(sender.send(Err(error))),
+            Self::Raft(_, on_response) => on_response(Err(error)),
             Self::User(sender) => drop(sender.send(Err(error))),
         }
     }
@@ -45,26 +43,26 @@ impl Waiter {
             }
         };
         match self {
-            Self::Raft(expected, sender) => {
-                deliver(sender, decode_response(expected, frame).map_err(to_rpc_error))
+            Self::Raft(expected, on_response) => {
+                deliver(on_response, decode_response(expected, frame).map_err(to_rpc_error))
             }
             Self::User(sender) => {
-                deliver(sender, decode_user_response(frame).map_err(to_rpc_error))
+                // The caller may have stopped waiting.
+                let on_response = |result| drop(sender.send(result));
+                deliver(on_response, decode_user_response(frame).map_err(to_rpc_error))
             }
         }
     }
 }
 
 /// Sends the result to the caller. Returns whether it is a remote `ENOENT`.
-fn deliver<T>(sender: Sender<Result<T, RpcError>>, result: Result<T, RpcError>) -> bool {
+fn deliver<T>(on_response: impl FnOnce(Result<T, RpcError>), result: Result<T, RpcError>) -> bool {
     let is_not_found =
         matches!(&result, Err(RpcError::Remote(reason)) if reason.is(RaftError::ENOENT));
-    // The caller may have stopped waiting.
-    drop(sender.send(result));
+    on_response(result);
     is_not_found
 }
 
-#[derive(Debug)]
 pub(super) struct Call {
     pub(super) sent_at: MonoTime,
     pub(super) timeout: Duration,
@@ -78,7 +76,7 @@ impl Call {
 }
 
 /// The calls in flight on one connection.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct PendingCalls {
     calls: BTreeMap<i32, Call>,
     deadlines: BTreeSet<(MonoTime, i32)>,
@@ -192,7 +190,7 @@ mod tests {
         let mut pending = PendingCalls::default();
         let at = |secs: u64| MonoTime::from_nanos(secs * 1_000_000_000);
         let send = |pending: &mut PendingCalls, id, secs, timeout| {
-            let waiter = Waiter::Raft(Expected::Ping, tokio::sync::oneshot::channel().0);
+            let waiter = Waiter::Raft(Expected::Ping, Box::new(drop));
             pending.insert(id, at(secs), Duration::from_secs(timeout), waiter)
         };
         // The arguments are the call's ID, its send time in seconds, and its timeout in seconds.

@@ -23,17 +23,15 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
 /// Runs the DNS lookups of one connection. Only that connection's task uses the resolver.
 #[derive(Default)]
 pub(super) struct Resolver {
-    /// The result of the last successful lookup. An endpoint has two connections, which share it.
+    /// The result of the last successful lookup. The connections to an endpoint share it.
     last_addresses: Arc<Mutex<Vec<SocketAddr>>>,
     lookup: Mutex<Option<BoxFuture<'static, io::Result<Vec<SocketAddr>>>>>,
 }
 
 impl Resolver {
-    /// Creates the resolvers of the two connections to one endpoint.
-    pub(super) fn pair() -> [Self; 2] {
-        let first = Self::default();
-        let last_addresses = Arc::clone(&first.last_addresses);
-        [first, Self { last_addresses, lookup: Mutex::default() }]
+    /// Creates the resolver of another connection to the same endpoint.
+    pub(super) fn sibling(&self) -> Self {
+        Self { last_addresses: Arc::clone(&self.last_addresses), lookup: Mutex::default() }
     }
 
     /// Returns the last addresses that were found. Empty if there are none, or if the endpoint

@@ -6,8 +6,7 @@
 //! unreachable. An endpoint is suspected when calls get no response for [`SUSPECT_TIMEOUT`]. In
 //! this module, heartbeats are bolt heartbeats, not Raft heartbeats.
 //!
-//! The client has two connections to each endpoint, one for bulk requests and one for urgent ones.
-//! Each is the *sibling* of the other.
+//! The other connections of the client to the same endpoint are a connection's *siblings*.
 
 use std::future::Future;
 use std::io;
@@ -191,11 +190,7 @@ impl Connection {
                         // the sibling before delivering the response, because the caller may send a
                         // request on the sibling right afterwards.
                         if !self.has_received_frame.swap(true, Ordering::Relaxed) {
-                            self.sibling_signals.reachable_again.store(true, Ordering::Relaxed);
-                            self.sibling_signals.reachable.notify_one();
-                            // The member may have moved to a new host while the sibling is still
-                            // connected to the old one, so make the sibling check its connection.
-                            self.sibling_signals.suspect.notify_one();
+                            self.report_reachable();
                         }
                         self.handle_frame(&frame);
                     }
@@ -217,6 +212,16 @@ impl Connection {
                 Err(error) => return error.into(),
             }
             self.record_data_received(self.now());
+        }
+    }
+
+    fn report_reachable(&self) {
+        for sibling in &self.sibling_signals {
+            sibling.reachable_again.store(true, Ordering::Relaxed);
+            sibling.reachable.notify_one();
+            // The member may have moved to a new host while the sibling is still connected to the
+            // old one, so make the sibling check its connection.
+            sibling.suspect.notify_one();
         }
     }
 
@@ -271,11 +276,11 @@ impl Connection {
         }
     }
 
-    /// Triggers a liveness check on both connections, so that the sibling detects a partition
+    /// Triggers a liveness check on all connections, so that a sibling detects a partition
     /// without waiting for its own timeout.
     fn mark_suspect(&self) {
         self.signals.suspect.notify_one();
-        self.sibling_signals.suspect.notify_one();
+        self.sibling_signals.iter().for_each(|sibling| sibling.suspect.notify_one());
     }
 
     /// Sends heartbeats while nothing is received. Returns the reason for closing the connection
@@ -315,7 +320,7 @@ impl Connection {
             // A peer that is merely slow to handle a request still acknowledges heartbeats, so its
             // connection stays open.
             if !has_recent_read && !self.check_liveness().await {
-                self.sibling_signals.sibling_dead.notify_one();
+                self.sibling_signals.iter().for_each(|sibling| sibling.sibling_dead.notify_one());
                 return "no response to calls or heartbeats".to_owned();
             }
         }

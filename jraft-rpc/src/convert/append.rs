@@ -26,6 +26,10 @@ pub const MAX_ENTRIES: usize = 65_536;
 /// Maximum number of peers per entry, counting old and new voters and learners.
 pub const MAX_PEERS: usize = 4096;
 
+/// Smaller payloads are copied out of the read buffer, which also holds the requests of other
+/// groups. Otherwise each small entry of a stuck group would keep a whole buffer in memory.
+const MIN_SHARED_DATA_BYTES: usize = 8 << 10;
+
 /// Encodes a request. Entry metadata and payloads are encoded once and shared by all peers.
 pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     let mut fields = Vec::with_capacity(256);
@@ -159,7 +163,7 @@ fn put_extension(out: &mut Vec<u8>, key: [u8; 2], number: u64) {
     put_varint(out, number);
 }
 
-/// Decodes a request and checks it against its bolt header. Payloads are slices of `content`.
+/// Decodes a request and checks it against its bolt header. Large payloads are slices of `content`.
 pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequest, DecodeError> {
     let raw_request = RawRequest::read(content)?;
     let [group_id, server_id, peer_id] = raw_request.ids;
@@ -176,7 +180,10 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
         (true, Some(_)) => AppendKind::Probe,
         (true, None) => AppendKind::Heartbeat,
     };
-    let data = raw_request.data.map_or_else(Bytes::new, |range| content.slice(range));
+    let data = match raw_request.data {
+        Some(range) if range.len() >= MIN_SHARED_DATA_BYTES => content.slice(range),
+        range => Bytes::copy_from_slice(&content[range.unwrap_or_default()]),
+    };
     let mut entries = raw_request.entries;
     assign_indexes_and_data(&mut entries, &raw_request.data_lens, prev, &data)?;
     Ok(AppendEntriesRequest {

@@ -8,7 +8,11 @@ use bytes::Bytes;
 /// The response queues of one connection. In Bolt, SOFAJRaft's RPC protocol, the header of an
 /// AppendEntries frame identifies the leader and the follower. That header is the key of this map.
 #[derive(Debug)]
-pub(super) struct ResponseOrder<T>(BTreeMap<Bytes, PairQueue<T>>);
+pub(super) struct ResponseOrder<T> {
+    pairs: BTreeMap<Bytes, PairQueue<T>>,
+    /// At this many pairs, the empty queues are removed before another is added.
+    cleanup_len: usize,
+}
 
 #[derive(Debug)]
 struct PairQueue<T> {
@@ -26,22 +30,24 @@ pub(super) struct Position {
 
 impl<T> ResponseOrder<T> {
     pub(super) const fn new() -> Self {
-        Self(BTreeMap::new())
+        Self { pairs: BTreeMap::new(), cleanup_len: MAX_IDLE_PAIRS }
     }
 
     /// Reserves the position for the response to a new request.
     pub(super) fn reserve(&mut self, header: &Bytes) -> Position {
-        if let Some(pair) = self.0.get_mut(header) {
+        if let Some(pair) = self.pairs.get_mut(header) {
             pair.responses.push_back(None);
             let sequence = pair.first_sequence + pair.responses.len() as u64 - 1;
             return Position { pair: header.clone(), sequence };
         }
-        if self.0.len() >= MAX_IDLE_PAIRS {
-            self.0.retain(|_, pair| !pair.responses.is_empty());
+        if self.pairs.len() >= self.cleanup_len {
+            self.pairs.retain(|_, pair| !pair.responses.is_empty());
+            // Doubling keeps the cost per request constant when many groups are busy.
+            self.cleanup_len = MAX_IDLE_PAIRS.max(2 * self.pairs.len());
         }
         // Copy the key, so that it does not keep the entire frame in memory.
         let key = Bytes::copy_from_slice(header);
-        self.0.insert(
+        self.pairs.insert(
             key.clone(),
             PairQueue { first_sequence: 0, responses: VecDeque::from([None]) },
         );
@@ -51,7 +57,7 @@ impl<T> ResponseOrder<T> {
     /// Stores a response, and calls `send` for each response that no longer waits for an earlier
     /// one.
     pub(super) fn fill(&mut self, position: &Position, response: T, mut send: impl FnMut(T)) {
-        let Some(pair) = self.0.get_mut(&position.pair) else { return };
+        let Some(pair) = self.pairs.get_mut(&position.pair) else { return };
         let cell = position
             .sequence
             .checked_sub(pair.first_sequence)
@@ -67,7 +73,7 @@ impl<T> ResponseOrder<T> {
     }
 }
 
-/// When this many pairs have a queue, the empty queues are removed before another is added.
+/// Up to this many pairs always keep their queues.
 const MAX_IDLE_PAIRS: usize = 64;
 
 #[cfg(test)]
@@ -99,7 +105,7 @@ mod tests {
             let position = order.reserve(&Bytes::copy_from_slice(&i.to_be_bytes()));
             order.fill(&position, 0, drop);
         }
-        assert!(order.0.len() <= MAX_IDLE_PAIRS + 1, "{}", order.0.len());
+        assert!(order.pairs.len() <= MAX_IDLE_PAIRS + 1, "{}", order.pairs.len());
         let mut sent = 0;
         order.fill(&pending_position, 7, |response| sent = response);
         assert_eq!(sent, 7);

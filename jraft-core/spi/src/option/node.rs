@@ -74,8 +74,8 @@ options! {
         /// pending commands, and `blocking` makes the future wait, not the thread (SOFAJRaft:
         /// NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
-        /// Where the state machine runs: `thread` for a dedicated worker thread, or `inline` for
-        /// the node's event loop (not in SOFAJRaft).
+        /// Where the state machine runs: `thread` for a pool of worker threads, where it may block,
+        /// or `inline` for the node's event loop (not in SOFAJRaft).
         apply_mode: ApplyMode = ApplyMode::Thread, Any;
         /// How long a node keeps applying accepted tasks (proposals) during shutdown. The remaining
         /// tasks get an unknown outcome, and are applied after the next start if they commit. A

@@ -64,8 +64,13 @@ pub(in crate::forwarding) fn spawn_periodic_check(member: Member, term: Term) {
         return;
     }
     env.clone().spawn_on_loop("periodic hash check", async move {
-        let mut watch = member.node.watch();
+        let mut watch = member.node.watch_leader();
         let mut delay = interval.min(MAX_RECHECK_DELAY);
+        // Groups that elect their leaders together must not all hash their states together.
+        if member.node.inner().event_loop.is_shared() {
+            let stream = env.rng.stream(&format!("hash check of {}", member.node.inner().id));
+            delay = crate::timer::random_in(delay, delay, stream);
+        }
         loop {
             let leadership_lost =
                 watch.until_or_shutdown(|node| !node.role.is_leader_like() || node.term != term);

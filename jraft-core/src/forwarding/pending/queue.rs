@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 
+use jraft_spi::ApplyTaskMode;
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ApplyTaskMode, NodeOptions};
 use tokio::sync::oneshot;
 
 use crate::forwarding::command_result::AppliedReply;
@@ -77,15 +77,21 @@ struct State {
 }
 
 impl State {
-    const fn has_capacity(&self, options: &NodeOptions) -> bool {
-        self.pending_commands < options.raft.disruptor_buffer_size as usize
+    fn has_capacity(&self, node: &NodeImpl) -> bool {
+        self.pending_commands < node.options.raft.disruptor_buffer_size as usize
             && self.pending_bytes < MAX_PENDING_BYTES
+            && node.event_loop.limits.memory.share().is_none_or(|share| self.pending_bytes <= share)
     }
 
-    fn admit(&mut self, command: Command) {
+    fn admit(&mut self, command: Command, node: &NodeImpl) {
         self.pending_commands += 1;
-        self.pending_bytes += command.envelope.len();
+        self.set_pending_bytes(self.pending_bytes + command.envelope.len(), node);
         self.ready.push(command);
+    }
+
+    fn set_pending_bytes(&mut self, bytes: usize, node: &NodeImpl) {
+        let old_bytes = std::mem::replace(&mut self.pending_bytes, bytes);
+        node.event_loop.limits.memory.resize(old_bytes, bytes);
     }
 }
 
@@ -103,8 +109,8 @@ impl CommandQueue {
             command.number = state.last_number;
             if state.is_closed {
                 Pushed::Closed
-            } else if state.has_capacity(&node.options) {
-                state.admit(command);
+            } else if state.blocked.is_empty() && state.has_capacity(node) {
+                state.admit(command, node);
                 node.record_pending_commands(state.pending_commands);
                 Pushed::Queued
             } else if mode == ApplyTaskMode::Blocking {
@@ -132,11 +138,11 @@ impl CommandQueue {
         let bytes: usize = results.iter().map(|(command, _)| command.envelope.len()).sum();
         self.update(|state| {
             state.pending_commands -= results.len();
-            state.pending_bytes -= bytes;
-            while state.has_capacity(&node.options)
+            state.set_pending_bytes(state.pending_bytes - bytes, node);
+            while state.has_capacity(node)
                 && let Some((_, command)) = state.blocked.pop_first()
             {
-                state.admit(Command { queued_at: node.env.clock.now(), ..command });
+                state.admit(Command { queued_at: node.env.clock.now(), ..command }, node);
             }
             node.record_pending_commands(state.pending_commands);
         });
@@ -147,11 +153,11 @@ impl CommandQueue {
     }
 
     /// Rejects further commands. The blocked ones become ready, so that they get a result.
-    pub(in crate::forwarding) fn close(&self) {
+    pub(in crate::forwarding) fn close(&self, node: &NodeImpl) {
         self.update(|state| {
             state.is_closed = true;
             while let Some((_, command)) = state.blocked.pop_first() {
-                state.admit(command);
+                state.admit(command, node);
             }
         });
     }

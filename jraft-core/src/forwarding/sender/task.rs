@@ -130,7 +130,7 @@ impl Sender {
             && let Poll::Ready(guard) = request.poll_unpin(context)
         {
             (self.drain_request, self.drain_guard, has_events) = (None, guard.ok(), true);
-            self.member.forwarding.queue.close();
+            self.member.forwarding.queue.close(self.member.node.inner());
         }
         has_events | self.timer.poll_fired(context)
     }
@@ -182,7 +182,10 @@ impl Sender {
     /// Moves the queued commands to `unsent`.
     fn take_commands(&mut self) {
         let forwarding = &self.member.forwarding;
-        if self.has_concurrent_callers && self.stream.as_ref().is_some_and(Stream::can_send) {
+        let may_poll =
+            forwarding.queue.ready_len() > 0 && self.member.node.inner().may_poll_for_proposals();
+        let can_send = self.stream.as_ref().is_some_and(Stream::can_send);
+        if may_poll && self.has_concurrent_callers && can_send {
             let clock = &*self.member.node.inner().env.clock;
             self.batching.wait(clock, || forwarding.queue.ready_len());
         }
@@ -425,7 +428,7 @@ impl Drop for Sender {
     /// Fails the remaining commands once the node has shut down, or its event loop has stopped.
     fn drop(&mut self) {
         let forwarding = &self.member.forwarding;
-        forwarding.queue.close();
+        forwarding.queue.close(self.member.node.inner());
         forwarding.queue.take(&mut self.taken);
         self.abandon(forwarding.tracker.take(..), &shutdown_status());
         let unsent = self.unsent.drain(..).chain(self.taken.drain(..)).collect();

@@ -16,9 +16,8 @@ use super::runtime::members::Members;
 use super::runtime::net::{NetSettings, SharedNet};
 use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
-use crate::node::NodeManager;
+use crate::node::{EventLoop, LimitSettings, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
-use crate::timer::Timer;
 use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
@@ -68,10 +67,10 @@ pub(super) struct Inner {
 /// How long a stopping node waits for its last log lines to be written.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// An event loop and its timer.
+/// An event loop, and the state that its nodes share.
 pub(super) struct Loop {
     pub(super) env: Env,
-    pub(super) timer: Timer,
+    pub(super) shared: Arc<EventLoop>,
     /// The loop's thread, and a sender that stops its watchdog when dropped.
     _thread: Option<(LoopThread, Sender<()>)>,
 }
@@ -87,6 +86,7 @@ pub struct RuntimeBuilder {
     env: Option<Env>,
     pub(super) net: NetSettings,
     pub(super) rebalance_interval: Option<Duration>,
+    limits: LimitSettings,
 }
 
 impl RuntimeBuilder {
@@ -94,6 +94,35 @@ impl RuntimeBuilder {
     /// Additional threads help only with many groups.
     pub const fn loops(mut self, loops: usize) -> Self {
         self.loops = loops;
+        self
+    }
+
+    /// Sets the memory that all groups together may use for log entries and pending commands, in
+    /// bytes. Default: 512 MiB.
+    ///
+    /// Above it, each group that uses more than an equal share gets backpressure, as if it had
+    /// reached `max_logs_in_memory_bytes`. The other groups may still fill their shares, and a group
+    /// that holds nothing always accepts one batch, so the total can exceed this value. It has no
+    /// effect on a runtime with a single group.
+    pub const fn log_memory_bytes(mut self, bytes: usize) -> Self {
+        self.limits.log_memory_bytes = bytes;
+        self
+    }
+
+    /// Sets how many snapshots are saved at a time, how many are sent, and how many are fetched.
+    /// Further groups wait in FIFO order. Default: 2. A value of 0 counts as 1.
+    ///
+    /// An operation that has made no progress for a few seconds no longer counts, so that a stuck
+    /// state machine or a hung peer does not block the snapshots of other groups.
+    pub const fn snapshot_transfers(mut self, count: usize) -> Self {
+        self.limits.snapshot_transfers = count;
+        self
+    }
+
+    /// Sets the maximum rate at which all groups together fetch snapshots, in bytes per second.
+    /// Default: 0, which means unlimited. The option of the same name limits a single group.
+    pub const fn snapshot_bytes_per_sec(mut self, bytes: u64) -> Self {
+        self.limits.snapshot_bytes_per_sec = bytes;
         self
     }
 
@@ -127,12 +156,13 @@ impl RuntimeBuilder {
     /// Returns [`StartError::Threads`] if a thread cannot be spawned, or [`StartError::Tls`] if the
     /// TLS files are invalid.
     pub fn build(self) -> Result<Runtime, StartError> {
+        let limits = ProcessLimits::new(self.limits);
         let (loops, log) = match self.env {
-            Some(env) => (vec![Loop::new(env)], None),
+            Some(env) => (vec![Loop::new(env, &limits)], None),
             None => {
                 let log_thread = LogThread::start()?;
                 let log = log_thread.wrap_logger(self.logger.unwrap_or_else(default_logger));
-                let loops = (0..self.loops.max(1)).map(|number| Loop::start(number, &log));
+                let loops = (0..self.loops.max(1)).map(|number| Loop::start(number, &log, &limits));
                 (loops.collect::<Result<_, _>>()?, Some(log_thread))
             }
         };
@@ -158,16 +188,20 @@ impl RuntimeBuilder {
 }
 
 impl Loop {
-    fn new(env: Env) -> Self {
-        Self { timer: Timer::start(&env), env, _thread: None }
+    fn new(env: Env, limits: &Arc<ProcessLimits>) -> Self {
+        Self { shared: EventLoop::new(env.clone(), Arc::clone(limits)), env, _thread: None }
     }
 
     /// Starts an event loop on its own thread.
-    fn start(number: usize, log: &slog::Logger) -> std::io::Result<Self> {
+    fn start(
+        number: usize,
+        log: &slog::Logger,
+        limits: &Arc<ProcessLimits>,
+    ) -> std::io::Result<Self> {
         let thread = LoopThread::start(number, log)?;
         let (stop_sender, stop_signal) = channel();
         start_loop_watchdog(thread.env.clone(), LOOP_STALL_THRESHOLD, stop_signal)?;
-        let event_loop = Self::new(thread.env.clone());
+        let event_loop = Self::new(thread.env.clone(), limits);
         Ok(Self { _thread: Some((thread, stop_sender)), ..event_loop })
     }
 }
@@ -210,7 +244,7 @@ impl Runtime {
 
     /// Returns a histogram of timer lateness for each event loop.
     pub(crate) fn event_loop_lag(&self) -> Vec<HistogramSnapshot> {
-        self.inner.loops.iter().map(|event_loop| event_loop.timer.lag()).collect()
+        self.inner.loops.iter().map(|event_loop| event_loop.shared.timer.lag()).collect()
     }
 
     /// Returns a client that sends application requests to any address.
@@ -385,5 +419,7 @@ pub(crate) mod loop_watchdog;
 mod members;
 pub(crate) mod net;
 pub(crate) mod os_env;
+mod pool;
+mod relay;
 #[cfg(feature = "tls")]
 pub(crate) mod tls;

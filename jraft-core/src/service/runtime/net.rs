@@ -1,15 +1,17 @@
 //! The network shared by a runtime's listeners and clients: TCP, with TLS if it is configured. The
 //! `bolt` feature enables the built-in transport, which uses SOFAJRaft's RPC protocol.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 #[cfg(feature = "bolt")]
 use jraft_rpc::io::{Net, TcpNet};
-use jraft_spi::RpcOptions;
 use jraft_spi::env::Env;
-use jraft_spi::rpc::RaftRpcFactory;
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
+use jraft_spi::{Endpoint, RpcOptions};
 
+use crate::node::EventLoop;
 use crate::service::error::StartError;
+use crate::sync::Mutex;
 
 /// The network settings of a `RuntimeBuilder`.
 #[derive(Default)]
@@ -37,6 +39,7 @@ impl NetSettings {
             base,
             #[cfg(feature = "bolt")]
             observed_addrs: jraft_rpc::ObservedAddrs::default(),
+            member_clients: Mutex::default(),
         })
     }
 }
@@ -51,9 +54,34 @@ pub(in crate::service) struct SharedNet {
     /// stale.
     #[cfg(feature = "bolt")]
     observed_addrs: jraft_rpc::ObservedAddrs,
+    /// The clients of the nodes. Each closes its connections when its last node is dropped.
+    member_clients: Mutex<Vec<(ClientKey, Weak<dyn RaftClientService>)>>,
 }
 
+/// What nodes must have in common to share a client: the event loop (by address), their own
+/// endpoint and the options. A peer infers from a closed connection that the endpoint may be gone.
+type ClientKey = (usize, Endpoint, RpcOptions);
+
 impl SharedNet {
+    /// Returns the built-in client for a node at `endpoint`. Sharing it lets the messages of all
+    /// groups to one peer travel in the same socket writes.
+    pub(in crate::service) fn member_client(
+        &self,
+        event_loop: &Arc<EventLoop>,
+        endpoint: &Endpoint,
+        options: &RpcOptions,
+    ) -> Option<Arc<dyn RaftClientService>> {
+        let key = (Arc::as_ptr(event_loop).addr(), endpoint.clone(), options.clone());
+        let mut clients = self.member_clients.lock();
+        clients.retain(|(_, client)| client.strong_count() > 0);
+        let mut matching = clients.iter().filter(|(other, _)| *other == key);
+        matching.find_map(|(_, client)| client.upgrade()).or_else(|| {
+            let client = self.default_transport(&event_loop.env, options)?.client();
+            clients.push((key, Arc::downgrade(&client)));
+            Some(client)
+        })
+    }
+
     /// Registers the host of a local member, which renewed certificates must be valid for. Warns if
     /// the TLS settings are likely to be wrong for that member.
     #[cfg(feature = "tls")]

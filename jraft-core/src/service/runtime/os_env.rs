@@ -14,13 +14,16 @@ use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Sp
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 
+use super::pool::Pool;
+use super::relay::{Relay, Side};
 use crate::service::block_on::block_on;
 use crate::sync::panic_text;
 
-/// A thread that runs one event loop until this value is dropped.
+/// A thread that runs one event loop, and the loop's worker pool. Both stop when this is dropped.
 pub(in crate::service) struct LoopThread {
     pub(in crate::service) env: Env,
     stop: Arc<Notify>,
+    pool: Arc<Pool>,
 }
 
 impl LoopThread {
@@ -29,19 +32,24 @@ impl LoopThread {
         let handle = runtime.handle().clone();
         let stop = Arc::new(Notify::new());
         let stopped = Arc::clone(&stop);
-        std::thread::Builder::new()
-            .name(format!("jraft-loop-{number}"))
-            .spawn(move || runtime.block_on(stopped.notified()))?;
+        let relay = Arc::<Relay>::default();
+        drop(handle.spawn(relay.deliver()));
+        let loop_relay = Arc::clone(&relay);
+        std::thread::Builder::new().name(format!("jraft-loop-{number}")).spawn(move || {
+            loop_relay.enter_loop();
+            runtime.block_on(stopped.notified());
+        })?;
+        let pool = Pool::start(log).inspect_err(|_| stop.notify_one())?;
         let log = log.clone();
         let event_loop = handle.clone();
-        let spawner = OsSpawner { handle, log: log.clone() };
+        let spawner = OsSpawner { handle, relay, pool: Arc::clone(&pool), log: log.clone() };
         let env = Env::new(
             Arc::new(OsClock { start: uptime(), event_loop }),
             Arc::new(SeededRng::new(entropy())),
             Arc::new(spawner),
             log,
         );
-        Ok(Self { env, stop })
+        Ok(Self { env, stop, pool })
     }
 }
 
@@ -50,6 +58,7 @@ impl Drop for LoopThread {
     /// must not be dropped in async code.
     fn drop(&mut self) {
         self.stop.notify_one();
+        self.pool.close();
     }
 }
 
@@ -142,15 +151,21 @@ impl Clock for OsClock {
 
 struct OsSpawner {
     handle: Handle,
+    relay: Arc<Relay>,
+    pool: Arc<Pool>,
     log: slog::Logger,
 }
 
 impl Spawner for OsSpawner {
     fn spawn(&self, name: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
-        let task = log_panic(task, name, self.log.clone());
+        let log = self.log.clone();
         match target {
-            SpawnTarget::Loop => drop(self.handle.spawn(task)),
+            SpawnTarget::Loop => {
+                drop(self.handle.spawn(log_panic(self.relay.wrap(task, Side::Loop), name, log)));
+            }
+            SpawnTarget::Pool => self.pool.spawn(&self.relay, log_panic(task, name, log)),
             SpawnTarget::Thread(thread_name) => {
+                let task = log_panic(self.relay.wrap(task, Side::Worker), name, log);
                 if let Err(error) = start_thread(thread_name, task) {
                     slog::error!(self.log, "cannot spawn a worker thread"; "thread" => thread_name, "error" => %error);
                 }
@@ -160,7 +175,7 @@ impl Spawner for OsSpawner {
 }
 
 /// Runs `task`. If it panics, logs the panic, which tokio would otherwise swallow.
-async fn log_panic(task: BoxFuture<'static, ()>, name: &'static str, log: slog::Logger) {
+async fn log_panic(task: impl Future<Output = ()>, name: &'static str, log: slog::Logger) {
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic_text(&*panic);
         slog::error!(log, "internal task panicked"; "task" => name, "panic" => text);

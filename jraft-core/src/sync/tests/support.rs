@@ -121,7 +121,9 @@ impl Spawner for ThreadSpawner {
     fn spawn(&self, _: &'static str, target: &SpawnTarget, task: BoxFuture<'static, ()>) {
         match target {
             SpawnTarget::Loop => drop(future::spawn(task)),
-            SpawnTarget::Thread(_) => drop(thread::spawn(|| future::block_on(task))),
+            SpawnTarget::Thread(_) | SpawnTarget::Pool => {
+                drop(thread::spawn(|| future::block_on(task)))
+            }
         }
     }
 }

@@ -17,9 +17,9 @@ use jraft_spi::snapshot::{
 use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
+use super::throttle::RateLimit;
 use super::{Draft, Fetcher, SnapshotThread};
 use crate::raft::state::ids::JobId;
-use crate::sync::atomic::Ordering;
 use crate::worker::storage_error_status;
 
 /// Resolves to the response to a GetFile request, or to `None` if the event loop has stopped.
@@ -39,7 +39,7 @@ struct Download<'a> {
     snapshot_thread: &'a SnapshotThread,
     job_id: JobId,
     source: SnapshotUri,
-    started_at: MonoTime,
+    rate: RateLimit,
 }
 
 impl Fetcher {
@@ -57,7 +57,7 @@ impl Fetcher {
             snapshot_thread,
             job_id,
             source,
-            started_at: self.env.clock.now(),
+            rate: RateLimit::new(self.bytes_per_sec),
         };
         let mut table = download.fetch_table(&last).await?;
         // `resume` returns a draft that keeps the complete files of an interrupted download.
@@ -199,22 +199,18 @@ impl Download<'_> {
             }
             on_chunk(&chunk.data)?;
             eof = chunk.eof;
-            self.throttle().await?;
+            self.throttle(chunk.data.len(), sent_at).await?;
         }
         Ok(())
     }
 
-    /// Sleeps to enforce the rate limit, like SOFAJRaft's `ThroughputSnapshotThrottle`.
-    async fn throttle(&self) -> Result<(), Status> {
+    /// Sleeps after a chunk to enforce the rate limits of the group and the process, like
+    /// SOFAJRaft's `ThroughputSnapshotThrottle`.
+    async fn throttle(&self, bytes: usize, requested_at: MonoTime) -> Result<(), Status> {
         let env = self.fetcher.env.clone();
-        let bytes_per_sec = self.fetcher.bytes_per_sec;
-        if bytes_per_sec == 0 {
-            return Ok(());
-        }
-        let min_elapsed = Duration::from_millis(
-            self.snapshot_thread.written_bytes.load(Ordering::Relaxed) * 1000 / bytes_per_sec,
-        );
-        let delay = min_elapsed.saturating_sub(env.clock.now().since(self.started_at));
+        let limits = [&self.rate, &*self.fetcher.process_rate];
+        let [group, process] = limits.map(|limit| limit.record(bytes, requested_at));
+        let delay = group.max(process).since(env.clock.now());
         if delay.is_zero() {
             return Ok(());
         }

@@ -24,7 +24,7 @@ use jraft_spi::{ConfigurationEntry, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
 use super::log::LogThread;
-use super::snapshot::throttle::Throttle;
+use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
 use crate::fsm::{SaveSnapshot, SnapshotWriter};
@@ -75,12 +75,12 @@ pub(crate) struct SnapshotThread {
 }
 
 impl SnapshotThread {
-    /// Starts the snapshot worker on its own thread.
-    pub(crate) fn start(env: &Env, name: &str, storage: Box<dyn SnapshotStorage>) -> Arc<Self> {
+    /// Starts the snapshot worker in the worker pool.
+    pub(crate) fn start(env: &Env, storage: Box<dyn SnapshotStorage>) -> Arc<Self> {
         let handle = Arc::<Self>::default();
         let worker =
             SnapshotWorker { handle: Arc::clone(&handle), storage, draft: None, attached: None };
-        handle.thread.start(env, "snapshots", &SpawnTarget::Thread(format!("snap {name}")), worker);
+        handle.thread.start(env, "snapshots", &SpawnTarget::Pool, worker);
         handle
     }
 
@@ -144,6 +144,8 @@ pub(crate) struct Fetcher {
     pub(crate) chunk_bytes: u64,
     /// Rate limit in bytes per second; 0 is unlimited.
     pub(crate) bytes_per_sec: u64,
+    /// The rate limit for the downloads of all nodes of the runtime.
+    pub(crate) process_rate: Arc<RateLimit>,
     /// Whether to copy unchanged files from the latest local snapshot instead of downloading them.
     pub(crate) reuse_files: bool,
 }

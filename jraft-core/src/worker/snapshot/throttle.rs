@@ -5,7 +5,33 @@ use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
 
+use crate::sync::Mutex;
 use crate::worker::log::LogThread;
+
+/// Limits the rate of one or more downloads.
+pub(crate) struct RateLimit {
+    /// 0 means unlimited.
+    bytes_per_sec: u64,
+    /// The time by which the limit allows all bytes that were recorded so far.
+    allowed_at: Mutex<MonoTime>,
+}
+
+impl RateLimit {
+    pub(crate) fn new(bytes_per_sec: u64) -> Self {
+        Self { bytes_per_sec, allowed_at: Mutex::default() }
+    }
+
+    /// Records `bytes` that were requested at `requested_at`, and returns when the next ones may be
+    /// requested.
+    pub(super) fn record(&self, bytes: usize, requested_at: MonoTime) -> MonoTime {
+        let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_sec) else {
+            return requested_at;
+        };
+        let mut allowed_at = self.allowed_at.lock();
+        *allowed_at = requested_at.max(*allowed_at) + Duration::from_nanos(nanos);
+        *allowed_at
+    }
+}
 
 /// Pauses a worker after each MiB of I/O, but only if the Raft log was fsynced during that I/O. An
 /// idle log needs no disk bandwidth.

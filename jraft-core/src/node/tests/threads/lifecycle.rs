@@ -12,10 +12,9 @@ use super::{id, unreachable_client};
 use crate::closure::Task;
 use crate::fsm::{ApplyError, Entries, StateMachine};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
-use crate::node::{Node, NodeImpl, NodeParts};
+use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
 use crate::node_status::Role;
 use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
-use crate::timer::Timer;
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};
 
@@ -60,7 +59,7 @@ impl Fixture {
             id: id(),
             options: NodeOptions::default(),
             initial_conf: "a:1".parse().unwrap(),
-            timer: Timer::start(&env),
+            event_loop: EventLoop::new(env.clone(), ProcessLimits::new(LimitSettings::default())),
             env,
             client: unreachable_client(),
             log: Arc::clone(&log),

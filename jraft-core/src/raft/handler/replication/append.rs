@@ -257,8 +257,18 @@ impl NodeState {
     /// senders.
     pub(in crate::raft) fn is_log_full(&self) -> bool {
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
-        usize::try_from(budget).is_ok_and(|budget| self.log.bytes_in_memory() > budget)
-            || self.disk_full_status().is_some()
+        let mut limits = usize::try_from(budget).into_iter().chain(self.health.memory_share);
+        limits.any(|limit| self.bytes_in_memory() > limit) || self.disk_full_status().is_some()
+    }
+
+    /// Returns the estimated size of the entries in memory.
+    pub(crate) const fn bytes_in_memory(&self) -> usize {
+        self.log.bytes_in_memory()
+    }
+
+    /// Limits the in-memory log to `share` bytes, because the process is short of memory.
+    pub(crate) const fn set_memory_share(&mut self, share: Option<usize>) {
+        self.health.memory_share = share;
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.

@@ -1,0 +1,276 @@
+//! The thread pool that runs the state machines and snapshot workers of an event loop's groups.
+//!
+//! These tasks may block, but most of them run for microseconds. The pool therefore lets one thread
+//! drain the queue, and adds another only when that thread is blocked or the queue backs up. A
+//! blocked state machine occupies one thread and delays the other tasks by a few milliseconds.
+//!
+//! General-purpose pools do not fit: they either have a fixed size, or wake a thread for each task.
+
+#![allow(clippy::disallowed_methods, reason = "this is part of the production `Env`")]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::Future;
+use std::io;
+use std::num::NonZero;
+use std::sync::{Arc, OnceLock};
+use std::task::{Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::{Duration, Instant};
+
+use async_task::Runnable;
+
+use super::relay::{Relay, Side};
+use crate::sync::{Mutex, MutexGuard};
+
+/// A thread counts as blocked once it has run one task for this long, and the queue as backed up
+/// once a task has waited for this long. Also the interval at which the monitor checks both.
+const SLOW: Duration = Duration::from_millis(2);
+/// With this many busy threads, another is added only after a task has waited for [`LONG_WAIT`].
+/// On an overloaded machine, threads that merely wait for a CPU also look blocked.
+const MANY_THREADS: usize = 16;
+const LONG_WAIT: Duration = Duration::from_millis(10);
+/// A thread exits after this long without a task, unless it is the only idle one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Pool {
+    state: Mutex<State>,
+    /// The thread that repeats [`Self::dispatch`] while tasks wait behind busy threads.
+    monitor: OnceLock<Thread>,
+    cpus: usize,
+    log: slog::Logger,
+}
+
+#[derive(Default)]
+struct State {
+    /// The runnable tasks, and since when they wait. A task is queued at most once.
+    queue: VecDeque<(Runnable, Instant)>,
+    /// For each thread that runs a task, by thread number: when it took the task.
+    busy: BTreeMap<u64, Instant>,
+    /// The idle threads. The last one is woken first, so that surplus threads time out.
+    idle: Vec<(u64, Thread)>,
+    /// Whether a thread was woken or spawned, and has not looked at the queue yet.
+    is_waking: bool,
+    last_thread_number: u64,
+    is_monitor_active: bool,
+    has_spawn_failed: bool,
+    is_closed: bool,
+}
+
+impl State {
+    /// Returns whether a task that has waited for `waited` needs another thread.
+    fn needs_thread(&self, waited: Duration, now: Instant, cpus: usize) -> bool {
+        let unblocked = self.busy.values().filter(|since| now - **since < SLOW).count();
+        let has_idle_cpu = unblocked == 0 || (waited >= SLOW && unblocked < cpus);
+        // A closed pool has no monitor that could add the thread later.
+        self.is_closed || has_idle_cpu && (self.busy.len() < MANY_THREADS || waited >= LONG_WAIT)
+    }
+}
+
+impl Pool {
+    /// Starts the monitor and the first thread.
+    pub(super) fn start(log: &slog::Logger) -> io::Result<Arc<Self>> {
+        let pool = Arc::new(Self {
+            state: Mutex::new(State { is_waking: true, ..State::default() }),
+            monitor: OnceLock::new(),
+            cpus: thread::available_parallelism().map_or(1, NonZero::get),
+            log: log.clone(),
+        });
+        let monitored = Arc::clone(&pool);
+        let builder = thread::Builder::new().name("jraft-pool".to_owned());
+        let monitor = builder.spawn(move || monitored.run_monitor())?;
+        pool.monitor.get_or_init(|| monitor.thread().clone());
+        pool.spawn_thread(0).inspect_err(|_| pool.close())?;
+        Ok(pool)
+    }
+
+    /// Runs `task` to completion. It must not panic.
+    pub(super) fn spawn(
+        self: &Arc<Self>,
+        relay: &Arc<Relay>,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (pool, relay) = (Arc::clone(self), Arc::clone(relay));
+        let dispatch = Waker::from(Arc::clone(self));
+        let schedule = move |runnable| {
+            let mut state = pool.state.lock();
+            state.queue.push_back((runnable, Instant::now()));
+            let is_first = state.queue.len() == 1;
+            drop(state);
+            if is_first {
+                relay.wake(&dispatch, Side::Worker);
+            }
+        };
+        let (runnable, task) = async_task::spawn(task, schedule);
+        task.detach();
+        runnable.schedule();
+    }
+
+    /// Makes idle threads exit. The remaining tasks still run to completion.
+    pub(super) fn close(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state
+            .idle
+            .iter()
+            .map(|(_, thread)| thread)
+            .chain(self.monitor.get())
+            .for_each(Thread::unpark);
+        self.dispatch(state);
+    }
+
+    /// Ensures that the first queued task will run: adds a thread now, or activates the monitor.
+    fn dispatch(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        let Some((_, queued_at)) = state.queue.front().filter(|_| !state.is_waking) else { return };
+        let now = Instant::now();
+        if !state.needs_thread(now - *queued_at, now, self.cpus) {
+            return self.activate_monitor(state);
+        }
+        state.is_waking = true;
+        if let Some((_, thread)) = state.idle.pop() {
+            drop(state);
+            return thread.unpark();
+        }
+        state.last_thread_number += 1;
+        let number = state.last_thread_number;
+        drop(state);
+        if let Err(error) = self.spawn_thread(number) {
+            let mut state = self.state.lock();
+            state.is_waking = false;
+            let is_first_failure = !std::mem::replace(&mut state.has_spawn_failed, true);
+            self.activate_monitor(state);
+            if is_first_failure {
+                slog::error!(self.log, "cannot spawn a worker thread, so a blocked state machine \
+                    delays the other groups"; "error" => %error);
+            }
+        }
+    }
+
+    fn activate_monitor(&self, mut state: MutexGuard<'_, State>) {
+        let was_active = std::mem::replace(&mut state.is_monitor_active, true);
+        drop(state);
+        self.monitor.get().filter(|_| !was_active).inspect(|monitor| monitor.unpark());
+    }
+
+    fn run_monitor(self: &Arc<Self>) {
+        loop {
+            let mut state = self.state.lock();
+            if state.is_closed {
+                return;
+            }
+            state.is_monitor_active = !state.queue.is_empty();
+            let is_active = state.is_monitor_active;
+            self.dispatch(state);
+            if !is_active {
+                thread::park();
+            }
+            thread::sleep(SLOW);
+        }
+    }
+
+    fn spawn_thread(self: &Arc<Self>, number: u64) -> io::Result<()> {
+        let pool = Arc::clone(self);
+        let run = move || {
+            pool.drain_queue(number);
+            while pool.wait_until_woken(number) {
+                pool.drain_queue(number);
+            }
+        };
+        thread::Builder::new().name("jraft-worker".to_owned()).spawn(run).map(drop)
+    }
+
+    /// Runs tasks until the queue is empty, and then registers the thread as idle.
+    fn drain_queue(self: &Arc<Self>, number: u64) {
+        let mut state = self.state.lock();
+        state.is_waking = false;
+        while let Some((task, _)) = state.queue.pop_front() {
+            state.busy.insert(number, Instant::now());
+            // The task may block, so the rest of the queue must not depend on this thread.
+            self.dispatch(state);
+            task.run();
+            state = self.state.lock();
+        }
+        state.busy.remove(&number);
+        state.idle.push((number, thread::current()));
+    }
+
+    /// Returns `false` if the thread should exit instead.
+    fn wait_until_woken(&self, number: u64) -> bool {
+        let idle_since = Instant::now();
+        loop {
+            let mut state = self.state.lock();
+            let position = state.idle.iter().rposition(|(idle, _)| *idle == number);
+            let Some(position) = position else { return true };
+            if state.is_closed || (state.idle.len() > 1 && idle_since.elapsed() >= IDLE_TIMEOUT) {
+                state.idle.remove(position);
+                return false;
+            }
+            drop(state);
+            thread::park_timeout(IDLE_TIMEOUT);
+        }
+    }
+}
+
+/// Waking the pool dispatches its queue.
+impl Wake for Pool {
+    fn wake(self: Arc<Self>) {
+        self.dispatch(self.state.lock());
+    }
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use std::sync::Barrier;
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    fn start() -> (Arc<Pool>, Arc<Relay>) {
+        (Pool::start(&slog::Logger::root(slog::Discard, slog::o!())).unwrap(), Arc::default())
+    }
+
+    /// Returns once `count` tasks are running at the same time.
+    fn block_tasks(pool: &Arc<Pool>, relay: &Arc<Relay>, count: usize) {
+        let barrier = Arc::new(Barrier::new(count + 1));
+        for _ in 0..count {
+            let barrier = Arc::clone(&barrier);
+            pool.spawn(relay, async move { drop(barrier.wait()) });
+        }
+        barrier.wait();
+    }
+
+    #[test]
+    fn blocked_tasks_do_not_block_others() {
+        let (pool, relay) = start();
+        block_tasks(&pool, &relay, 2 * MANY_THREADS);
+        pool.close();
+        block_tasks(&pool, &relay, 3);
+    }
+
+    #[test]
+    fn closed_pool_releases_its_threads() {
+        let (pool, relay) = start();
+        let (sender, finished) = channel();
+        pool.spawn(&relay, async move { sender.send(()).unwrap() });
+        finished.recv().unwrap();
+        pool.close();
+        // Each thread holds a reference.
+        while Arc::strong_count(&pool) > 1 {
+            thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn adds_thread_only_if_threads_are_blocked_or_queue_backs_up() {
+        let start = Instant::now();
+        let now = start + SLOW;
+        let needs_thread = |unblocked: usize, blocked: usize, waited| {
+            let starts = [vec![now; unblocked], vec![start; blocked]].concat();
+            let state = State { busy: (0..).zip(starts).collect(), ..State::default() };
+            state.needs_thread(waited, now, /* cpus */ 2)
+        };
+        assert!(needs_thread(0, 0, Duration::ZERO) && needs_thread(0, 1, Duration::ZERO));
+        assert!(!needs_thread(1, 0, Duration::ZERO) && needs_thread(1, 0, SLOW));
+        assert!(!needs_thread(2, 0, LONG_WAIT), "all CPUs are in use");
+        assert!(!needs_thread(0, MANY_THREADS, SLOW) && needs_thread(0, MANY_THREADS, LONG_WAIT));
+    }
+}

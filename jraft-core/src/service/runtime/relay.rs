@@ -1,0 +1,154 @@
+//! Batches the wake-ups between an event loop and other threads.
+//!
+//! Waking another thread costs a system call, and often a context switch. With many groups, that
+//! cost must be paid once for all groups that have work, not once for each. A wake-up that enters
+//! or leaves the event loop is therefore queued, and one task on the loop delivers the whole queue:
+//!
+//! - Wake-ups of the loop's tasks interrupt the loop once. The woken tasks then run back to back,
+//!   so their messages to a peer share one socket write.
+//! - Wake-ups of workers wait for the tasks that are already runnable on the loop, so the log
+//!   worker finds the writes of all those tasks in its queue.
+
+use std::cell::Cell;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+
+use crate::sync::WorkQueue;
+
+thread_local! {
+    /// The address of the relay whose event loop runs on this thread, or 0.
+    static CURRENT_RELAY: Cell<usize> = const { Cell::new(0) };
+}
+
+/// The queued wake-ups of one event loop. The number of tasks bounds the queue, because a task
+/// registers its waker again only after it has run.
+#[derive(Default)]
+pub(super) struct Relay(WorkQueue<Waker>);
+
+/// Where a task runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Side {
+    Loop,
+    Worker,
+}
+
+impl Relay {
+    /// Declares that the calling thread runs the event loop.
+    pub(super) fn enter_loop(&self) {
+        CURRENT_RELAY.set(std::ptr::from_ref(self).addr());
+    }
+
+    /// Returns the task that delivers the wake-ups. It must run on the event loop. Once it is
+    /// dropped, wake-ups are delivered directly.
+    pub(super) fn deliver(self: &Arc<Self>) -> impl Future<Output = ()> + Send + use<> {
+        let relay = CloseOnDrop(Arc::clone(self));
+        async move {
+            let mut wakers = Vec::new();
+            while relay.0.0.take(&mut wakers).await {
+                wakers.drain(..).for_each(Waker::wake);
+            }
+        }
+    }
+
+    /// Wakes something that runs on `side`.
+    pub(super) fn wake(&self, waker: &Waker, side: Side) {
+        let is_on_loop = CURRENT_RELAY.get() == std::ptr::from_ref(self).addr();
+        if is_on_loop == (side == Side::Loop) || self.0.push(waker.clone()).is_err() {
+            waker.wake_by_ref();
+        }
+    }
+
+    /// Makes the wake-ups of `task`, which runs on `side`, pass through this relay.
+    pub(super) fn wrap<F: Future + Unpin>(
+        self: &Arc<Self>,
+        mut task: F,
+        side: Side,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let relay = Arc::clone(self);
+        // An executor passes equivalent wakers to all polls of one task.
+        let mut relayed: Option<Waker> = None;
+        poll_fn(move |context| {
+            let waker = relayed.get_or_insert_with(|| {
+                let (relay, task) = (Arc::clone(&relay), context.waker().clone());
+                Arc::new(RelayedWaker { relay, task, side }).into()
+            });
+            Pin::new(&mut task).poll(&mut Context::from_waker(waker))
+        })
+    }
+}
+
+struct RelayedWaker {
+    relay: Arc<Relay>,
+    task: Waker,
+    side: Side,
+}
+
+impl Wake for RelayedWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.relay.wake(&self.task, self.side);
+    }
+}
+
+struct CloseOnDrop(Arc<Relay>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        self.0.0.close_and_drain().into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct WakeCount(AtomicUsize);
+
+    impl Wake for WakeCount {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    fn counting_waker() -> (Waker, impl Fn() -> usize) {
+        let count = Arc::<WakeCount>::default();
+        (Arc::clone(&count).into(), move || count.0.load(Ordering::Relaxed))
+    }
+
+    #[test]
+    fn many_wakeups_interrupt_loop_once() {
+        let relay = Arc::<Relay>::default();
+        let ((event_loop, loop_wakeups), (task, task_wakeups)) =
+            (counting_waker(), counting_waker());
+        let mut deliver = Box::pin(relay.deliver());
+        let mut poll =
+            || assert!(deliver.as_mut().poll(&mut Context::from_waker(&event_loop)).is_pending());
+        poll();
+        (0..100).for_each(|_| relay.wake(&task, Side::Loop));
+        assert_eq!((loop_wakeups(), task_wakeups()), (1, 0));
+        poll();
+        assert_eq!(task_wakeups(), 100);
+    }
+
+    #[test]
+    fn stopped_loop_loses_no_wakeup_of_worker() {
+        let relay = Arc::<Relay>::default();
+        relay.enter_loop();
+        let (worker, wakeups) = counting_waker();
+        let deliver = relay.deliver();
+        relay.wake(&worker, Side::Worker);
+        assert_eq!(wakeups(), 0);
+        drop(deliver);
+        assert_eq!(wakeups(), 1);
+        relay.wake(&worker, Side::Worker);
+        assert_eq!(wakeups(), 2);
+    }
+}
