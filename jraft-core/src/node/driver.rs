@@ -72,9 +72,6 @@ pub(crate) struct NodeDriver {
     snapshot_job: Option<JobGuard>,
 }
 
-/// Delay before a write to a full disk is retried.
-const FULL_DISK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Whether an iteration is the last one before the node closes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Iteration {
@@ -160,7 +157,7 @@ impl NodeDriver {
         self.last_step_at = step.now;
         state.record_wall_clock(&step);
         let memory = &self.node.event_loop.limits.memory;
-        state.set_memory_share(memory.share());
+        state.set_memory_shares(memory.share(), memory.retention_share());
         change(&mut state, &mut step);
         let bytes = state.bytes_in_memory();
         memory.resize(mem::replace(&mut self.charged_bytes, bytes), bytes);
@@ -289,7 +286,6 @@ impl NodeDriver {
             Effect::OrphanPendingTasks { reason } => self.orphan_pending_tasks(reason.status()),
             Effect::DropUnexecutedEffects(effects) => drop(effects),
             Effect::CampaignEarly { rank } => self.node.campaign_early(rank),
-            Effect::RetryDisk => self.schedule_disk_retry(),
             Effect::Timer(kind, action) => self.node.timers.apply(kind, action),
             Effect::LogEvent(time, event) => {
                 self.log_event(&event);
@@ -317,17 +313,6 @@ impl NodeDriver {
         } else {
             self.node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, work));
         }
-    }
-
-    /// Schedules a retry of the writes that failed on a full disk.
-    fn schedule_disk_retry(&self) {
-        let log = Arc::clone(&self.node.storage.log);
-        let delay = self.node.env.sleep(FULL_DISK_RETRY_INTERVAL);
-        let task = async move {
-            delay.await;
-            log.retry();
-        };
-        self.node.env.spawn_on_loop("full disk retry", task);
     }
 
     /// Adds tasks to `pending` after their entries were appended, and updates the metrics.

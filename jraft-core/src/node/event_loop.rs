@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::Env;
+use jraft_spi::env::{Env, Rng, SeededRng};
 
 use super::limits::ProcessLimits;
 use crate::sync::Mutex;
@@ -12,6 +12,14 @@ use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::timer::Timer;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Above this many nodes, a loop trades the latency of a single group for the efficiency of all.
+const MANY_NODES: usize = 16;
+
+/// Returns a hash of `text` that is the same in every process.
+pub(super) fn stable_hash(text: &str) -> u64 {
+    SeededRng::new(0).stream(text)()
+}
 
 /// A periodic check of one node. Returns `false` to unregister itself.
 type Check = Box<dyn FnMut() -> bool + Send>;
@@ -54,6 +62,10 @@ impl EventLoop {
     /// Returns whether more than one node runs on this loop.
     pub(crate) fn is_shared(&self) -> bool {
         self.nodes.load(Ordering::Relaxed) > 1
+    }
+
+    pub(super) fn has_many_nodes(&self) -> bool {
+        self.nodes.load(Ordering::Relaxed) > MANY_NODES
     }
 
     /// Records that `node` takes proposals. Returns whether no other node on this loop has done so

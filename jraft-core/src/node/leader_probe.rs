@@ -14,9 +14,10 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::Endpoint;
+use jraft_spi::{Endpoint, LogId, PeerId};
 
 use super::api::handle::Node;
+use super::event_loop::stable_hash;
 use super::node_impl::NodeImpl;
 use crate::raft::state::event::Event;
 use crate::sync::Mutex;
@@ -72,9 +73,32 @@ impl LeaderProbes {
 }
 
 impl NodeImpl {
+    /// Returns the number of voters that should campaign before this node, so that the leaders of
+    /// many groups are spread evenly. Otherwise the fastest process would win nearly all elections.
+    ///
+    /// The order is a rendezvous hash of the group and the voter. Election priorities override it.
+    fn spread_rank(&self) -> u32 {
+        if !self.event_loop.has_many_nodes() || self.options.election_priority >= 0 {
+            return 0;
+        }
+        let conf = self.view.status().conf;
+        if conf.peers().iter().any(|peer| peer.priority() >= 0) {
+            return 0;
+        }
+        let score = |peer: &PeerId| stable_hash(&format!("{} {peer}", self.id.group));
+        let own_score = score(&self.id.peer);
+        conf.peers().iter().filter(|peer| score(peer) > own_score).count() as u32
+    }
+
     /// Campaigns after a delay that grows with `rank` (see [`RANK_DELAY`]), and retries until a
     /// leader is known, at most [`MAX_ATTEMPTS`] times in total.
     pub(super) fn campaign_early(&self, rank: u32) {
+        let spread_rank = self.spread_rank();
+        // A new group needs the votes of all members, so it can wait for the preferred one.
+        if spread_rank > 0 && self.view.status().last_log == LogId::NONE {
+            return;
+        }
+        let rank = rank + spread_rank;
         let env = self.env.clone();
         let view = Arc::clone(&self.view);
         let inbox = Arc::clone(&self.inbox);

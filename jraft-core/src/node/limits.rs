@@ -72,10 +72,20 @@ impl MemoryBudget {
         }
     }
 
-    /// Returns the size above which a buffer must not grow, or `None` while the budget lasts. A
-    /// single node is limited only by its own options.
+    /// Returns the size above which a buffer must not grow, or `None` while the budget lasts.
     pub(crate) fn share(&self) -> Option<usize> {
+        self.share_of(self.limit)
+    }
+
+    /// Returns the size above which a log must not keep entries only for a lagging peer. This limit
+    /// is lower, so that a member that is down causes no backpressure.
+    pub(super) fn retention_share(&self) -> Option<usize> {
+        self.share_of(self.limit / 4)
+    }
+
+    fn share_of(&self, limit: usize) -> Option<usize> {
         let nodes = self.nodes.load(Ordering::Relaxed);
-        (nodes > 1 && self.used.load(Ordering::Relaxed) > self.limit).then(|| self.limit / nodes)
+        // A single node is limited only by its own options.
+        (nodes > 1 && self.used.load(Ordering::Relaxed) > limit).then(|| limit / nodes)
     }
 }

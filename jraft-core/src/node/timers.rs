@@ -13,20 +13,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::MonoTime;
 use jraft_spi::{NodeId, NodeOptions};
 
-use super::event_loop::EventLoop;
+use super::event_loop::{EventLoop, stable_hash};
 use crate::raft::state::effect::{TimerAction, TimerKind};
 use crate::raft::state::event::Event;
 use crate::raft::state::setup::Timing;
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 
-/// The number of grid points per heartbeat interval.
-const GRID_STEPS: u32 = 4;
-/// The minimum number of grid points within the random part of an election timeout.
-const MIN_JITTER_STEPS: u32 = 8;
+/// The groups of an event loop send their heartbeats in this many bursts per interval.
+const HEARTBEAT_PHASES: u32 = 4;
+/// The number of grid points within the random part of an election timeout.
+const JITTER_STEPS: u32 = 8;
 
 /// One repeated timer per [`TimerKind`].
 pub(crate) struct NodeTimers {
@@ -89,44 +88,55 @@ fn delay_adjuster(
     options: &NodeOptions,
     event_loop: Arc<EventLoop>,
 ) -> Adjust {
-    let grid = Timing::new(options).heartbeat_interval / GRID_STEPS;
+    let interval = Timing::new(options).heartbeat_interval;
+    let phase = (stable_hash(id.group.as_str()) % u64::from(HEARTBEAT_PHASES)) as u32;
+    let heartbeats = Grid { step: interval, offset: interval / HEARTBEAT_PHASES * phase };
     let purpose = match kind {
         TimerKind::Election => "election timeout",
         TimerKind::Vote => "vote timeout",
-        // Round down: a timer that has fired slightly late must keep its period.
+        // Round down, so that a timer that has fired slightly late keeps its period.
         TimerKind::StepDown | TimerKind::Heartbeat => {
-            return Box::new(move |period| align(&event_loop, period, grid, round_down));
+            return Box::new(move |period| match event_loop.is_shared() {
+                true => {
+                    Grid { step: interval.min(period), ..heartbeats }.shorten(period, &event_loop)
+                }
+                false => period,
+            });
         }
+        // With many groups, most commits are followed by a pause, and a broadcast for each would
+        // double the number of messages. The next heartbeat carries the commit index instead.
         TimerKind::CommitBroadcast => {
-            return Box::new(move |period| align(&event_loop, period, grid, round_up));
+            return Box::new(move |delay| match event_loop.has_many_nodes() {
+                true => heartbeats.extend(Duration::ZERO, &event_loop),
+                false => delay,
+            });
         }
     };
     let max_jitter = Duration::from_millis(options.raft.max_election_delay_ms);
-    let grid = grid.min(max_jitter / MIN_JITTER_STEPS);
+    let grid = Grid { step: max_jitter / JITTER_STEPS, offset: Duration::ZERO };
     let mut stream = event_loop.env.rng.stream(&format!("{purpose} of {id}"));
-    Box::new(move |period| {
-        align(&event_loop, random_in(period, max_jitter, &mut stream), grid, round_up)
+    Box::new(move |period| match event_loop.is_shared() {
+        true => grid.extend(random_in(period, max_jitter - grid.step, &mut stream), &event_loop),
+        false => random_in(period, max_jitter, &mut stream),
     })
 }
 
-/// Adjusts `delay` to end at a multiple of `grid`, if the event loop is shared.
-fn align(
-    event_loop: &EventLoop,
-    delay: Duration,
-    grid: Duration,
-    round: fn(MonoTime, Duration) -> MonoTime,
-) -> Duration {
-    if !event_loop.is_shared() {
-        return delay;
+/// The points in time `n * step - offset` on the event loop's clock.
+#[derive(Clone, Copy)]
+struct Grid {
+    step: Duration,
+    offset: Duration,
+}
+
+impl Grid {
+    /// Returns the longest delay of at most `delay` that ends on the grid.
+    fn shorten(self, delay: Duration, event_loop: &EventLoop) -> Duration {
+        let end = event_loop.env.clock.now() + delay + self.offset;
+        delay.saturating_sub(Duration::from_nanos(end.as_nanos() % self.step.as_nanos() as u64))
     }
-    let now = event_loop.env.clock.now();
-    round(now + delay, grid.min(delay * 4)).since(now)
-}
 
-fn round_down(time: MonoTime, grid: Duration) -> MonoTime {
-    time - Duration::from_nanos(time.as_nanos() % (grid.as_nanos() as u64).max(1))
-}
-
-fn round_up(time: MonoTime, grid: Duration) -> MonoTime {
-    round_down(time + grid, grid)
+    /// Returns the shortest delay of more than `delay` that ends on the grid.
+    fn extend(self, delay: Duration, event_loop: &EventLoop) -> Duration {
+        self.shorten(delay + self.step, event_loop)
+    }
 }

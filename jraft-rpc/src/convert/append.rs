@@ -13,6 +13,8 @@ use jraft_spi::message::{
 };
 use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 
+use smol_str::ToSmolStr;
+
 use super::DecodeError;
 use super::encoded::EncodedRequest;
 use super::fields::{negative_error, parse_group, parse_index, parse_peer, parse_term, required};
@@ -34,8 +36,8 @@ const MIN_SHARED_DATA_BYTES: usize = 8 << 10;
 pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
     let mut fields = Vec::with_capacity(256);
     put_string(&mut fields, 0x0a, request.group.as_str());
-    put_string(&mut fields, 0x12, &request.server.to_string());
-    put_string(&mut fields, 0x1a, &request.peer.to_string());
+    put_string(&mut fields, 0x12, &request.server.to_smolstr());
+    put_string(&mut fields, 0x1a, &request.peer.to_smolstr());
     // These three fields are also sent as the header of the frame in bolt, SOFAJRaft's RPC
     // protocol.
     let header_len = fields.len();
@@ -263,7 +265,7 @@ impl<'a> RawRequest<'a> {
         let mut raw_request = Self::default();
         let mut lease_number = None;
         let mut lease_ms = None;
-        let mut cluster_id = Vec::new();
+        let (mut cluster_id, mut cluster_id_len) = ([0; 4], 0);
         let mut reader = Reader::new(content);
         while let Some(key) = reader.key()? {
             match key.field {
@@ -288,12 +290,14 @@ impl<'a> RawRequest<'a> {
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
                     // A cluster ID has at most four numbers. Further values are ignored.
-                    cluster_id.extend((cluster_id.len() < 4).then_some(id));
+                    if let Some(number) = cluster_id.get_mut(cluster_id_len) {
+                        (*number, cluster_id_len) = (id, cluster_id_len + 1);
+                    }
                 }
                 _ => reader.skip(key)?,
             }
         }
-        raw_request.cluster_id = ClusterId::from_wire(&cluster_id);
+        raw_request.cluster_id = ClusterId::from_wire(&cluster_id[..cluster_id_len]);
         raw_request.lease =
             lease_number.zip(lease_ms).map(|(number, ms)| LeaseRequest { number, ms });
         Ok(raw_request)

@@ -3,7 +3,9 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
-use std::sync::Arc;
+
+use smallvec::SmallVec;
+use smol_str::SmolStr;
 
 use super::{ParseError, address_hint, text_conversions};
 
@@ -13,7 +15,7 @@ use super::{ParseError, address_hint, text_conversions};
 /// IPv6 host includes its brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Endpoint {
-    host: Arc<str>,
+    host: SmolStr,
     port: i32,
 }
 
@@ -22,8 +24,8 @@ impl Endpoint {
     pub const MAX_TEXT_LEN: usize = 1024;
 
     /// Creates an endpoint without validation. An IPv6 `host` must include its brackets.
-    pub fn new(host: impl Into<Arc<str>>, port: i32) -> Self {
-        Self { host: host.into(), port }
+    pub fn new(host: impl AsRef<str>, port: i32) -> Self {
+        Self { host: SmolStr::new(host), port }
     }
 
     /// Returns the host, as it was written.
@@ -90,7 +92,7 @@ const MAX_PARTS: usize = 4;
 pub(super) struct Parts<'a> {
     pub(super) host: &'a str,
     /// The parts after the host.
-    pub(super) rest: Vec<&'a str>,
+    pub(super) rest: SmallVec<[&'a str; MAX_PARTS]>,
     /// What is being parsed, such as "endpoint". Used in error messages.
     kind: &'static str,
     text: &'a str,

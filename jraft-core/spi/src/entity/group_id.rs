@@ -2,14 +2,15 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+
+use smol_str::SmolStr;
 
 use super::{ParseError, PeerId, text_conversions};
 
 /// The name of a Raft group: an ASCII letter followed by letters, digits, `-` and `_`. Cheap to
 /// clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupId(Arc<str>);
+pub struct GroupId(SmolStr);
 
 /// Identifies a node: one peer of one group. A process can host several nodes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -146,7 +146,7 @@ impl fmt::Display for PeerId {
 
 impl PartialEq for PeerId {
     fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
+        self.endpoint == other.endpoint && self.idx == other.idx
     }
 }
 

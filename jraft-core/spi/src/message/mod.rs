@@ -382,7 +382,13 @@ pub struct GetFileResponse {
 /// A transport can cache the encoded entries in the batch, so that entries sent to several peers
 /// are encoded only once.
 #[derive(Clone, Debug, Default)]
-pub struct EntryBatch {
+pub struct EntryBatch(
+    /// `None` if there are no entries, so that a heartbeat allocates nothing.
+    Option<NonEmptyBatch>,
+);
+
+#[derive(Clone, Debug)]
+struct NonEmptyBatch {
     entries: Arc<Vec<LogEntry>>,
     encoded: Arc<OnceLock<EncodedBatch>>,
 }
@@ -403,7 +409,8 @@ pub struct EncodedBatch {
 impl EntryBatch {
     /// Creates a batch of `entries`.
     pub fn new(entries: Vec<LogEntry>) -> Self {
-        Self { entries: Arc::new(entries), encoded: Arc::default() }
+        let entries = Some(entries).filter(|entries| !entries.is_empty()).map(Arc::new);
+        Self(entries.map(|entries| NonEmptyBatch { entries, encoded: Arc::default() }))
     }
 
     /// Returns a clone of the batch for use in a request.
@@ -417,27 +424,29 @@ impl EntryBatch {
             shared.0 = Arc::downgrade(&encoding);
             encoding
         });
-        Self { entries: Arc::clone(&self.entries), encoded }
+        let entries = self.0.as_ref().map(|batch| Arc::clone(&batch.entries));
+        Self(entries.map(|entries| NonEmptyBatch { entries, encoded }))
     }
 
     /// Returns the entries.
     pub fn entries(&self) -> &[LogEntry] {
-        &self.entries
+        self.0.as_ref().map_or(&[], |batch| &batch.entries)
     }
 
     /// Returns whether the batch has no entries.
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.0.is_none()
     }
 
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.entries().len()
     }
 
     /// Returns the cached encoding, calling `encode` if there is none yet.
     pub fn encoded(&self, encode: impl FnOnce(&[LogEntry]) -> EncodedBatch) -> &EncodedBatch {
-        self.encoded.get_or_init(|| encode(&self.entries))
+        static EMPTY: EncodedBatch = EncodedBatch { metas: Bytes::new(), data: Bytes::new() };
+        self.0.as_ref().map_or(&EMPTY, |batch| batch.encoded.get_or_init(|| encode(&batch.entries)))
     }
 }
 

@@ -7,6 +7,8 @@ use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::RaftServerService;
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
+use smallvec::SmallVec;
+
 use super::handle::Node;
 use crate::node::file_service::FileService;
 use crate::node::leader_probe::LeaderProbes;
@@ -14,12 +16,16 @@ use crate::node::metrics::recorder::RecorderBudget;
 use crate::raft::state::effect::ReplyTo;
 use crate::sync::RwLock;
 
+/// The local nodes of a group, ordered by ID. The usual single node is stored inline, because every
+/// request looks it up.
+type GroupNodes = SmallVec<[(PeerId, Node); 1]>;
+
 /// The registry of the nodes in one [`Runtime`](crate::Runtime).
 ///
 /// Unlike SOFAJRaft's `NodeManager`, it is not a process-wide singleton.
 #[derive(Debug, Default)]
 pub struct NodeManager {
-    nodes: RwLock<BTreeMap<GroupId, BTreeMap<PeerId, Node>>>,
+    nodes: RwLock<BTreeMap<GroupId, GroupNodes>>,
     recorder_budget: Arc<RecorderBudget>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
@@ -30,7 +36,12 @@ pub struct NodeManager {
 impl NodeManager {
     /// Returns the node `peer` of `group`, if it runs in this runtime.
     pub fn get(&self, group: &GroupId, peer: &PeerId) -> Option<Node> {
-        self.nodes.read().get(group)?.get(peer).cloned()
+        self.nodes
+            .read()
+            .get(group)?
+            .iter()
+            .find(|(id, _)| id == peer)
+            .map(|(_, node)| node.clone())
     }
 
     /// Returns the nodes of `group` that run in this runtime.
@@ -38,23 +49,23 @@ impl NodeManager {
         self.nodes
             .read()
             .get(group)
-            .map(|nodes| nodes.values().cloned().collect())
+            .map(|nodes| nodes.iter().map(|(_, node)| node.clone()).collect())
             .unwrap_or_default()
     }
 
     /// Returns all nodes that run in this runtime.
     pub fn all(&self) -> Vec<Node> {
-        self.nodes.read().values().flat_map(BTreeMap::values).cloned().collect()
+        self.nodes.read().values().flatten().map(|(_, node)| node.clone()).collect()
     }
 
     /// Registers a node. Returns `false` if one with the same group and ID is already registered.
     pub(crate) fn add(&self, node: &Node) -> bool {
         let mut nodes = self.nodes.write();
         let group = nodes.entry(node.group().clone()).or_default();
-        if group.contains_key(node.id()) {
+        let Err(position) = group.binary_search_by(|(id, _)| id.cmp(node.id())) else {
             return false;
-        }
-        group.insert(node.id().clone(), node.clone());
+        };
+        group.insert(position, (node.id().clone(), node.clone()));
         self.recorder_budget.add(&node.inner().recorder);
         true
     }
@@ -62,7 +73,8 @@ impl NodeManager {
     pub(crate) fn remove(&self, node: &Node) {
         let mut nodes = self.nodes.write();
         if let Some(group) = nodes.get_mut(node.group()) {
-            if group.remove(node.id()).is_some() {
+            if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
+                group.remove(position);
                 self.recorder_budget.remove_one();
             }
             if group.is_empty() {

@@ -118,9 +118,6 @@ pub(crate) enum Effect {
     /// Schedules `Event::EarlyCampaign`, to campaign without waiting for the election timeout. The
     /// delay grows with `rank`, so that members of higher priority campaign first.
     CampaignEarly { rank: u32 },
-    /// Retries, after a delay, the writes that failed because the disk was full.
-    #[expect(dead_code, reason = "the log worker retries on its own timer")]
-    RetryDisk,
     /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),
     /// Adds an event to the flight recorder (a buffer of the node's recent events) and, depending
@@ -156,7 +153,6 @@ impl Effect {
             Self::OrphanPendingTasks { .. } => ("before orphan pending", "after orphan pending"),
             Self::DropUnexecutedEffects(_) => ("before abandoned", "after abandoned"),
             Self::CampaignEarly { .. } => ("before early election", "after early election"),
-            Self::RetryDisk => ("before retry disk", "after retry disk"),
             Self::Timer(..) => ("before timer", "after timer"),
             Self::LogEvent(..) => ("before log event", "after log event"),
         }

@@ -69,7 +69,7 @@ impl Group {
                 self.start_timer(i, kind, elapsed)
             }
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
-            Effect::LogEvent(..) | Effect::RetryDisk => {}
+            Effect::LogEvent(..) => {}
             Effect::SendSnapshot { .. }
             | Effect::SaveSnapshot(_)
             | Effect::LoadSnapshot(_)

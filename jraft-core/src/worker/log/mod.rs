@@ -100,8 +100,6 @@ pub(crate) enum Command {
         slot: u64,
         first_kept: LogIndex,
     },
-    /// Retry the writes that are waiting for disk space.
-    Retry,
     /// Do the periodic work, then respond.
     Maintain(oneshot::Sender<()>),
     CloseGroup {
@@ -210,11 +208,6 @@ impl LogThread {
     /// snapshot. Completion is not reported.
     pub(crate) fn compact(&self, slot: u64, first_kept: LogIndex) {
         self.thread.push(Command::Compact { slot, first_kept });
-    }
-
-    /// Retries the writes that are waiting for disk space.
-    pub(crate) fn retry(&self) {
-        self.thread.push(Command::Retry);
     }
 
     /// Runs the log's only timer until the worker stops. It waits for each command to complete, so

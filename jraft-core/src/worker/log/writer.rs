@@ -177,7 +177,6 @@ impl Worker for LogWorker {
                 }
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
-            Command::Retry => self.retry().await,
             Command::Maintain(sender) => {
                 self.maintain();
                 self.retry().await;

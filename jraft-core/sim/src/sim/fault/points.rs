@@ -7,7 +7,7 @@
 
 /// The crash points that generated plans use. The generator picks them by index, so reordering this
 /// list changes the plan that a seed produces.
-pub const CRASH_POINTS: [&str; 66] = [
+pub const CRASH_POINTS: [&str; 64] = [
     "after accepted",
     "after respond",
     "after respond change",
@@ -23,7 +23,6 @@ pub const CRASH_POINTS: [&str; 66] = [
     "after meta save",
     "after log event",
     "after fsm notice",
-    "after retry disk",
     "after read log",
     "after rejected",
     "after reply",
@@ -51,7 +50,6 @@ pub const CRASH_POINTS: [&str; 66] = [
     "before meta save",
     "before log event",
     "before fsm notice",
-    "before retry disk",
     "before read log",
     "before rejected",
     "before reply",

@@ -150,8 +150,9 @@ impl NodeState {
         let applied = if self.health.halt.is_some() { self.committed() } else { applied };
         let budget = self.setup.options.raft.max_logs_in_memory_bytes;
         let budget = usize::try_from(budget).unwrap_or(usize::MAX);
-        let has_spare_memory =
-            self.log.bytes_in_memory() < (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
+        let limit = (budget / 4).min(MAX_BYTES_FOR_LAGGING_PEERS);
+        let limit = self.health.retention_share.map_or(limit, |share| share.min(limit));
+        let has_spare_memory = self.log.bytes_in_memory() < limit;
         let peers = self.leadership.as_ref().map(|leadership| leadership.replicators.values());
         let min_matched = peers.and_then(|peers| peers.map(Replicator::matched).min());
         let evictable_index = min_matched.filter(|_| has_spare_memory).unwrap_or(applied);

@@ -96,9 +96,12 @@ impl NodeState {
         &mut self,
         heartbeat: &AppendEntriesRequest,
     ) {
+        let has_changed = self.membership.announced_version.versions != heartbeat.versions;
         self.membership.announced_version =
             AnnouncedVersion { versions: heartbeat.versions, committed: heartbeat.committed };
-        self.update_cluster_version();
+        if has_changed {
+            self.update_cluster_version();
+        }
     }
 
     /// Returns the reports that a new leader assumes for the members until they respond. The last
@@ -130,8 +133,12 @@ impl NodeState {
         {
             step.record(LogEvent::LogHashMismatch(sent.peer.clone(), range));
         }
-        leadership.reports.record(sent.peer.clone(), response.report, sent.at, step.now);
-        self.update_cluster_version();
+        let reports = &mut leadership.reports;
+        let has_changed = reports.reported_versions(&sent.peer) != Some(response.report.versions);
+        reports.record(sent.peer.clone(), response.report, sent.at, step.now);
+        if has_changed {
+            self.update_cluster_version();
+        }
     }
 
     /// Called when this leader steps down. Keeps the current cluster version in effect until the

@@ -266,9 +266,10 @@ impl NodeState {
         self.log.bytes_in_memory()
     }
 
-    /// Limits the in-memory log to `share` bytes, because the process is short of memory.
-    pub(crate) const fn set_memory_share(&mut self, share: Option<usize>) {
-        self.health.memory_share = share;
+    /// Sets the limits that apply while the process is short of memory: the bytes in the in-memory
+    /// log, and the bytes that it keeps for lagging peers.
+    pub(crate) const fn set_memory_shares(&mut self, log: Option<usize>, retained: Option<usize>) {
+        (self.health.memory_share, self.health.retention_share) = (log, retained);
     }
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.

@@ -26,6 +26,8 @@ pub(in crate::raft) struct HealthState {
     pub(in crate::raft) fsm: FsmWatchdog,
     /// This node's share of the memory for log entries, while the process has exhausted it.
     pub(in crate::raft) memory_share: Option<usize>,
+    /// Its share of the memory for entries that only a lagging peer needs, likewise.
+    pub(in crate::raft) retention_share: Option<usize>,
     /// Set when the state machine has halted.
     pub(in crate::raft) halt: Option<Halt>,
     pub(in crate::raft) applied_hashes: AppliedHashes,
