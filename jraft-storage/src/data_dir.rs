@@ -1,278 +1,203 @@
-//! The data directory: its layout, its lock and its random ID.
-//!
-//! The ID is the node's *incarnation*: it changes if the node loses its data, which lets the group
-//! detect the loss. The ID also appears in every WAL segment header, so that a segment from another
-//! directory is detected.
+//! The data directory: the log engine that owns it, and a handle for the snapshots in it.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::env::Env;
-use jraft_spi::storage::{
-    DATA_LOSS_REMEDY, LogEngine, OpenedLog, RaftMetaStorage, StorageError, SyncCallback,
-};
+use jraft_spi::storage::{LogEngine, LogUsage, OpenedLog, StorageError, SyncCallback};
+use parking_lot::Mutex;
 use slog::Logger;
 
-use crate::disk::{
-    Context, Disk, DiskLock, create_dir_durable, read_small_file, replace_atomically,
-};
-use crate::meta::FileMetaStorage;
+use crate::disk::Disk;
 use crate::snapshot::FileSnapshotStorage;
-use crate::wal::{END, WalEngine, WalOptions};
+use crate::wal::{Wal, WalOptions};
+use open::OpenDir;
 
-/// The data directory of a node, which holds the state of one Raft group.
+/// A [`LogEngine`] that stores the entries and the Raft metadata of any number of groups in one
+/// write-ahead log, so that one fsync serves all of them.
 ///
 /// ```text
-/// LOCK        locked by the process that has the directory open
-/// FORMAT      layout version and directory ID
-/// END         how far the log is durable
-/// log/        write-ahead log
-/// raft_meta/  term, vote and other Raft metadata
-/// snapshot/   state machine snapshots
-/// recorder/   dumps of recent protocol events, for diagnosis
+/// LOCK                        locked by the process that has the directory open
+/// FORMAT                      layout version and directory ID
+/// END                         how far the log is durable
+/// log/                        write-ahead log
+/// snapshot/<number>-<group>/  state machine snapshots of one group
+/// recorder/                   dumps of recent protocol events, for diagnosis
 /// ```
 ///
-/// [`DataDirEngine`] locks the directory and opens its log. [`DataDir::meta`] and
-/// [`DataDir::snapshots`] return the other two stores.
+/// The first call that needs the directory creates and locks it. The lock is held until the engine
+/// is closed or dropped. See the [crate documentation](crate) for an example.
+///
+/// If durable records are corrupt or missing, the engine keeps the intact prefix of each affected
+/// log, sets the damaged files aside as `*.corrupt`, and reports
+/// [`Recovered::data_loss`](jraft_spi::storage::Recovered::data_loss). Opening verifies only the
+/// newest segment. A corrupt entry in an older one fails the read that finds it, and is repaired
+/// when its group is next opened.
+///
+/// After a failed write or fsync, every later operation of every group fails.
+/// [`StorageError::Full`] is the exception: the operation can be retried once space is available.
+/// Compaction and removal use a reserve, so that they normally succeed on a full disk.
+pub struct DataDirEngine(Arc<Engine>);
+
+/// A handle to the directory of a [`DataDirEngine`], for use on any thread. Cheap to clone.
+///
+/// It does not keep the directory open or locked.
+#[derive(Clone)]
 pub struct DataDir {
     disk: Arc<dyn Disk>,
-    path: PathBuf,
-    id: u64,
-    lock: Box<dyn DiskLock>,
-    /// Whether `raft_meta` existed when `check_files` last checked that the directory's files are
-    /// still in place.
-    has_seen_meta: bool,
+    path: Arc<Path>,
+    engine: Weak<Engine>,
 }
 
-impl DataDir {
-    /// Opens and locks the directory, creating it if necessary. The lock is held until the
-    /// `DataDir` is dropped, so keep it alive as long as any of the directory's files are in use.
-    pub(crate) fn open(
-        disk: Arc<dyn Disk>,
-        path: impl Into<PathBuf>,
-    ) -> Result<Self, StorageError> {
-        let path = path.into();
-        create_dir_durable(&*disk, &path)?;
-        let lock = disk.lock(&path.join(LOCK))?;
-        let id = load_or_create_id(&*disk, &path)?;
-        Ok(Self { disk, path, id, lock, has_seen_meta: false })
-    }
-
-    /// Returns the random ID of this directory.
-    pub(crate) fn id(&self) -> u64 {
-        self.id
-    }
-
-    /// Opens the log, or creates it if the directory is new.
-    ///
-    /// Fails if the directory has lost its log. With an empty log, the node would vote for
-    /// candidates that lack entries it has acknowledged.
-    pub(crate) fn open_wal(
-        &self,
-        options: WalOptions,
-        logger: Logger,
-    ) -> Result<WalEngine, StorageError> {
-        self.check_log_not_lost()?;
-        let options = WalOptions { directory_id: self.id, ..options };
-        // The snapshot is not verified here. If it turns out to be corrupt, the node finds that its
-        // log starts too late.
-        let snapshot_index =
-            FileSnapshotStorage::newest_index(&self.disk, self.path.join(SNAPSHOT))?;
-        // `END` is outside of `log/`, so that it also reveals an old copy of that directory.
-        let paths = (self.path.join(LOG), self.path.join(END));
-        WalEngine::open_with(Arc::clone(&self.disk), paths, options, snapshot_index, logger)
-    }
-
-    /// Detects a lost log. The first log segment is made durable before `raft_meta` is written, so
-    /// if `raft_meta` exists, the log must exist too.
-    fn check_log_not_lost(&self) -> Result<(), StorageError> {
-        let log = self.path.join(LOG);
-        let meta = self.path.join(META);
-        let meta = FileMetaStorage::new(Arc::clone(&self.disk), meta);
-        if WalEngine::exists(&*self.disk, &log)? || !meta.exists()? {
-            return Ok(());
-        }
-        Err(StorageError::Other(format!(
-            "no log found in {}, but {} exists: the log was lost, or its file system is not \
-             mounted. If it is lost, {DATA_LOSS_REMEDY}",
-            log.display(),
-            meta.path().display()
-        )))
-    }
-
-    /// Detects that `raft_meta` was lost after a repair that kept no entries. The directory then
-    /// looks like a new one, but it still has its old ID, so a leader would assume that the member
-    /// has all its data.
-    fn meta_loss_after_repair(&self) -> Result<Option<String>, StorageError> {
-        if !WalEngine::was_repaired(&*self.disk, &self.path.join(LOG))? {
-            return Ok(None);
-        }
-        let mut meta = FileMetaStorage::new(Arc::clone(&self.disk), self.path.join(META));
-        match meta.load() {
-            Ok(None) | Err(StorageError::Corrupt { .. }) => {
-                Ok(Some(format!("{} is missing or corrupt", meta.path().display())))
-            }
-            result => result.map(|_| None),
-        }
-    }
-
-    /// Returns the Raft metadata store of the data directory at `path`.
-    ///
-    /// Performs no I/O. Before using the store, open the log with [`DataDirEngine`], which locks
-    /// the directory. `_group` is ignored, because a directory holds only one group.
-    pub fn meta(disk: Arc<dyn Disk>, path: &Path, _group: &GroupId) -> FileMetaStorage {
-        FileMetaStorage::new(disk, path.join(META))
-    }
-
-    /// Returns the snapshot store of the data directory at `path`, which retains the newest
-    /// `max_snapshots` snapshots (at least one).
-    ///
-    /// Performs no I/O. Before using the store, open the log with [`DataDirEngine`], which locks
-    /// the directory. `_group` is ignored, because a directory holds only one group.
-    pub fn snapshots(
-        disk: Arc<dyn Disk>,
-        path: &Path,
-        _group: &GroupId,
-        max_snapshots: usize,
-        logger: Logger,
-    ) -> FileSnapshotStorage {
-        FileSnapshotStorage::new(disk, path.join(SNAPSHOT), max_snapshots, logger)
-    }
-}
-
-/// A [`LogEngine`] that runs a [`WalEngine`] in the `log/` subdirectory of a [`DataDir`].
-///
-/// The first [`LogEngine::open`] creates and locks the directory. The lock is held until the engine
-/// is closed or dropped. See the [crate documentation](crate) for an example.
-pub struct DataDirEngine {
+struct Engine {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     options: WalOptions,
     logger: Logger,
-    worker_env: Option<Env>,
-    /// The tuple order matters: the log is dropped before the directory lock, so that no other
-    /// process can open files that are still in use.
-    opened: Option<(WalEngine, DataDir)>,
+    worker_env: OnceLock<Env>,
+    /// Locked for long only while the directory is being opened.
+    dir: Mutex<Option<Arc<OpenDir>>>,
+}
+
+impl Engine {
+    fn dir_if_open(&self) -> Option<Arc<OpenDir>> {
+        self.dir.lock().clone()
+    }
+
+    fn open_dir(&self) -> Result<Arc<OpenDir>, StorageError> {
+        let dir = &mut *self.dir.lock();
+        match dir {
+            Some(dir) => Ok(Arc::clone(dir)),
+            None => Ok(Arc::clone(dir.insert(Arc::new(OpenDir::open(self)?)))),
+        }
+    }
 }
 
 impl DataDirEngine {
-    /// Creates an engine for the data directory at `path`. Performs no I/O until a group is opened.
+    /// Creates an engine for the data directory at `path`. Performs no I/O.
     pub fn new(disk: Arc<dyn Disk>, path: &Path, options: WalOptions, logger: Logger) -> Self {
-        Self { disk, path: path.to_owned(), options, logger, worker_env: None, opened: None }
+        let (path, worker_env, dir) = (path.to_owned(), OnceLock::new(), Mutex::default());
+        Self(Arc::new(Engine { disk, path, options, logger, worker_env, dir }))
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
-    /// writes. See [`WalEngine::preallocate_on`].
+    /// writes. Call it once, before the engine is used.
+    ///
+    /// The thread exists only while there is work. If this method is not called, the work runs
+    /// after each sync and delays the next one.
+    ///
+    /// `env` also runs the timer that records the durable end of the log once a second. Without it,
+    /// corruption of the last entries before a crash is mistaken for a torn write.
     pub fn preallocate_on(self, env: Env) -> Self {
-        Self { worker_env: Some(env), ..self }
+        self.0.worker_env.get_or_init(|| env);
+        self
+    }
+
+    /// Returns a handle to the engine's directory.
+    pub fn dir(&self) -> DataDir {
+        let (disk, path) = (Arc::clone(&self.0.disk), self.0.path.as_path().into());
+        DataDir { disk, path, engine: Arc::downgrade(&self.0) }
     }
 }
 
 impl LogEngine for DataDirEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        let (wal, dir) = match &mut self.opened {
-            Some(opened) => opened,
-            none => {
-                let dir = DataDir::open(Arc::clone(&self.disk), &self.path)?;
-                let mut wal = dir.open_wal(self.options.clone(), self.logger.clone())?;
-                if let Some(env) = &self.worker_env {
-                    wal.preallocate_on(env.clone());
-                }
-                none.insert((wal, dir))
-            }
-        };
-        let mut opened_log = wal.open(group)?;
-        let recovered = &mut opened_log.recovered;
-        recovered.incarnation = dir.id();
-        if recovered.last == LogIndex::ZERO && recovered.data_loss.is_none() {
-            recovered.data_loss = dir.meta_loss_after_repair()?;
+        self.0.open_dir()?.wal.open_group(group)
+    }
+
+    fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
+        Ok(self.0.open_dir()?.wal.groups())
+    }
+
+    fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        let dir = self.0.open_dir()?;
+        if let Some(number) = dir.wal.remove_group(group)? {
+            dir.removed_snapshots.lock().push(dir.snapshots.path(number, group));
         }
-        Ok(opened_log)
+        Ok(())
     }
 
     fn sync(&mut self, done: SyncCallback) {
-        match &mut self.opened {
-            Some((wal, _)) => wal.sync(done),
+        match self.0.dir_if_open() {
+            Some(dir) => dir.wal.sync(done),
             None => done.succeed(),
         }
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        self.opened.as_mut().map_or(Ok(()), |(wal, _)| wal.flush())
+        self.0.dir_if_open().map_or(Ok(()), |dir| dir.wal.flush())
     }
 
     fn check_files(&mut self) -> Result<(), StorageError> {
-        self.opened.as_mut().map_or(Ok(()), |(wal, dir)| {
-            dir.check_files()?;
-            wal.check_files()
-        })
+        self.0.dir_if_open().map_or(Ok(()), |dir| dir.check_files(&self.0))
+    }
+
+    fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
+        self.0.dir_if_open().map_or_else(|| Ok(Vec::new()), |dir| dir.wal.maintain())
+    }
+
+    fn usage(&self) -> LogUsage {
+        self.0.dir_if_open().map(|dir| dir.wal.usage()).unwrap_or_default()
     }
 
     fn sync_count(&self) -> u64 {
-        self.opened.as_ref().map_or(0, |(wal, _)| wal.sync_count())
+        self.0.dir_if_open().map_or(0, |dir| dir.wal.sync_count())
     }
 
     fn close(&mut self) -> Result<(), StorageError> {
-        self.opened.take().map_or(Ok(()), |mut opened| opened.0.close())
+        let dir = self.0.dir.lock().take();
+        dir.map_or(Ok(()), |dir| dir.delete_removed_snapshots(Wal::close))
     }
 }
 
-/// Reads the directory ID, or generates one for a new directory.
-///
-/// An existing directory with neither log nor metadata also gets a new ID: the node has lost its
-/// votes and the entries that it acknowledged, so it must rejoin as a new incarnation.
-fn load_or_create_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
-    let file = path.join(FORMAT);
-    let has_format = disk.exists(&file).context("stat", &file)?;
-    let has_meta = disk.exists(&path.join(META)).context("stat", path)?;
-    let is_empty = !has_meta && !WalEngine::exists(disk, &path.join(LOG))?;
-    if !has_format || is_empty {
-        if !has_format && disk.exists(&path.join(LOG)).context("stat", path)? {
-            return Err(StorageError::Other(format!(
-                "{} is missing, but a log exists: this is not a jraft data directory, or it \
-                 has lost files. In the latter case, {DATA_LOSS_REMEDY}",
-                file.display()
-            )));
-        }
-        let end = path.join(END);
-        if disk.exists(&end).context("stat", &end)? {
-            disk.remove(&end).context("remove", &end)?;
-        }
-        let id = disk.unique_id();
-        replace_atomically(disk, &file, format!("{FORMAT_PREFIX}{id:016x}\n").as_bytes())?;
-        return Ok(id);
+impl DataDir {
+    /// Returns the snapshot store of `group`, which retains the newest `max_snapshots` snapshots
+    /// (at least one).
+    ///
+    /// Performs no I/O. Before using the store, open the group with the engine and sync it.
+    pub fn snapshots(
+        &self,
+        group: &GroupId,
+        max_snapshots: usize,
+        logger: Logger,
+    ) -> FileSnapshotStorage {
+        let (dir, group) = (self.clone(), group.clone());
+        let locate = Box::new(move || {
+            dir.snapshot_dir(&group).ok_or_else(|| {
+                let path = dir.path.display();
+                StorageError::Other(format!("the log of group {group} in {path} is not open"))
+            })
+        });
+        let disk = Arc::clone(&self.disk);
+        FileSnapshotStorage::in_data_dir(disk, (&self.path, locate), max_snapshots, logger)
     }
-    // The content needs no checksum of its own: the text is fixed, and the ID must match the
-    // segment headers.
-    let bytes = read_small_file(disk, &file, 4096)?;
-    // An earlier process may have been killed after it renamed `FORMAT` into place but before it
-    // fsynced the directory. Make the ID durable before it is used.
-    disk.sync_dir(path).context("fsync", path)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
-    let id = id.filter(|hex| hex.len() == 16);
-    id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
-        StorageError::Other(format!(
-            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}. \
-             If another version of jraft wrote it, use that version. If it is corrupt, \
-             {DATA_LOSS_REMEDY}",
-            file.display(),
-            text.chars().take(80).collect::<String>()
-        ))
-    })
+
+    /// Returns the directory for the snapshots of `group`, which exists only after the first one.
+    /// Returns `None` unless the engine has the directory open and stores the group.
+    pub fn snapshot_dir(&self, group: &GroupId) -> Option<PathBuf> {
+        let dir = self.dir_if_open()?;
+        Some(dir.snapshots.path(dir.wal.group_number(group)?, group))
+    }
+
+    /// Deletes the snapshots of the groups that [`LogEngine::remove`] has removed. Blocks until they
+    /// are gone. Closing or opening the engine deletes any that are left.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if the log has failed or a file cannot be deleted.
+    pub fn delete_removed_snapshots(&self) -> Result<(), StorageError> {
+        self.dir_if_open().map_or(Ok(()), |dir| dir.delete_removed_snapshots(Wal::sync_now))
+    }
+
+    fn dir_if_open(&self) -> Option<Arc<OpenDir>> {
+        self.engine.upgrade()?.dir_if_open()
+    }
 }
 
-const LOCK: &str = "LOCK";
-const FORMAT: &str = "FORMAT";
-const LOG: &str = "log";
-const META: &str = "raft_meta";
-const SNAPSHOT: &str = "snapshot";
-const FORMAT_PREFIX: &str = "jraft data directory, format 1, number ";
-
-mod check;
 #[cfg(test)]
 mod corruption_tests;
+mod open;
 mod recover;
 #[cfg(test)]
 mod tests;

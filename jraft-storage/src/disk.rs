@@ -417,7 +417,7 @@ pub(crate) fn create_dir_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
         missing.push(level);
     }
     for level in missing.into_iter().rev() {
-        disk.create_dir_all(level).context("create", level)?;
+        disk.create_dir_all(level).context_or_disk_full("create", level)?;
         disk.sync_dir(parent_dir(level)).context("fsync", parent_dir(level))?;
     }
     Ok(())

@@ -5,12 +5,13 @@
 //!
 //! | Type | Implements | SOFAJRaft class |
 //! | --- | --- | --- |
-//! | [`DataDirEngine`], [`WalEngine`] | `LogEngine` | `RocksDBLogStorage` |
+//! | [`DataDirEngine`] | `LogEngine` | `RocksDBLogStorage` |
 //! | [`FileMetaStorage`] | `RaftMetaStorage` | `LocalRaftMetaStorage` |
 //! | [`FileSnapshotStorage`] | `SnapshotStorage` | `LocalSnapshotStorage` |
 //!
-//! [`DataDir`] defines where the log, the metadata and the snapshots are stored. All file access
-//! uses the [`Disk`] trait, so that a simulator can inject faults and drop unsynced writes.
+//! A [`DataDirEngine`] stores the entries and the metadata of any number of groups in one log, and
+//! its [`DataDir`] provides their snapshot stores. All file access uses the [`Disk`] trait, so that
+//! a simulator can inject faults and drop unsynced writes.
 //! `FORMAT.md` in this crate specifies the on-disk format.
 //!
 //! # Examples
@@ -56,4 +57,4 @@ pub use data_dir::{DataDir, DataDirEngine};
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
 pub use meta::FileMetaStorage;
 pub use snapshot::FileSnapshotStorage;
-pub use wal::{WalEngine, WalOptions};
+pub use wal::WalOptions;

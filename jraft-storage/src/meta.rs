@@ -1,7 +1,7 @@
 //! Persists the term, vote and other Raft metadata in the file `raft_meta`. Corresponds to
 //! SOFAJRaft's `LocalRaftMetaStorage`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::entity::Term;
@@ -11,6 +11,9 @@ use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_at
 use crate::proto_file;
 
 /// A [`RaftMetaStorage`] that persists [`RaftMeta`] in `<dir>/raft_meta`, in SOFAJRaft's format.
+///
+/// Use it with a custom log engine. [`DataDirEngine`](crate::DataDirEngine) stores the metadata in
+/// its log.
 ///
 /// Each save replaces the file atomically and fsyncs both the file and its directory. After any
 /// error except [`StorageError::Full`] and [`StorageError::Corrupt`], all later loads and saves
@@ -30,19 +33,9 @@ impl FileMetaStorage {
         Self { disk, dir, path, failure: None }
     }
 
-    /// Returns the path of the `raft_meta` file.
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns whether metadata has ever been saved.
-    pub(crate) fn exists(&self) -> Result<bool, StorageError> {
-        self.disk.exists(&self.path).context("stat", &self.path)
-    }
-
     fn try_load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
         create_dir_durable(&*self.disk, &self.dir)?;
-        if !self.exists()? {
+        if !self.disk.exists(&self.path).context("stat", &self.path)? {
             return Ok(None);
         }
         let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;

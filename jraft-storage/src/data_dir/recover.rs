@@ -2,62 +2,61 @@
 //! group were lost. Corresponds to SOFAJRaft's `NodeImpl#bootstrap`.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use jraft_spi::conf::{ClusterId, Configuration, ConfigurationEntry};
 use jraft_spi::entity::{GroupId, LogId, LogIndex};
 use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_spi::storage::{
-    ForcedConfiguration, LogEngine, RaftMeta, RaftMetaStorage, Recovered, StorageError,
-    SyncCallback,
-};
-use slog::Logger;
+use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
 
 use super::DataDir;
-use crate::disk::{Context, Disk};
+use crate::disk::Context;
 use crate::snapshot::FileSnapshot;
-use crate::wal::WalOptions;
 
 const KEEP_DATA_ADVICE: &str = "To keep this data, start the node without `recover_from`";
 
 impl DataDir {
-    /// Initializes the data directory at `path` from the snapshot directory `backup_dir`, to
-    /// bootstrap a new group with the configuration `members`.
+    /// Initializes `group` from the snapshot directory `backup_dir`, to bootstrap a new group with
+    /// the configuration `members`. Blocks until the files are copied. The engine can serve other
+    /// groups meanwhile.
     ///
     /// Every member should be initialized from the same snapshot; members reject each other if
     /// their snapshots are from different histories. The call is idempotent: it does nothing if the
-    /// directory already has a snapshot, and it can be retried after a crash.
+    /// group already has a snapshot, and it can be retried after a crash.
     ///
     /// # Errors
     ///
-    /// - [`StorageError::Locked`] if the directory is in use.
-    /// - [`StorageError::Other`] if the backup is corrupt, if `backup_dir` has other snapshots
-    ///   nested in it, or if the data directory has log entries, which may be newer than the
-    ///   backup.
+    /// - [`StorageError::Locked`] if another engine has the directory open.
+    /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if the backup
+    ///   is corrupt, if `backup_dir` has other snapshots nested in it, or if the group has log
+    ///   entries, which may be newer than the backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
-        disk: &Arc<dyn Disk>,
-        path: &Path,
+        &self,
         (group, members): (&GroupId, &Configuration),
         backup_dir: &Path,
-        logger: &Logger,
     ) -> Result<(), StorageError> {
-        let dir = Self::open(Arc::clone(disk), path)?;
-        let max_snapshots = 1;
+        let Some(engine) = self.engine.upgrade() else {
+            return Err(StorageError::Other(format!("{} is closed", self.path.display())));
+        };
+        let (dir, logger) = (engine.open_dir()?, &engine.logger);
+        let mut log = dir.wal.open_group(group)?;
+        // The group's number must be durable before it names a snapshot directory.
+        dir.wal.sync_now()?;
+        // Retain every snapshot, because the node's own limit is not known here.
         let mut snapshots =
-            Self::snapshots(Arc::clone(disk), path, group, max_snapshots, logger.clone());
+            self.snapshots(group, /* max_snapshots */ usize::MAX, logger.clone());
         if snapshots.open()?.newest.is_some() {
             slog::warn!(
                 logger,
                 "data directory already has a snapshot, ignoring the backup";
-                "dir" => %path.display(), "from" => %backup_dir.display()
+                "dir" => %self.path.display(), "group" => %group, "from" => %backup_dir.display()
             );
             return Ok(());
         }
-        dir.ensure_empty_log(group, logger)?;
-        let source = FileSnapshot::open(disk, backup_dir)?;
+        self.check_log_is_empty(group, &log.recovered)?;
+        let source = FileSnapshot::open(&self.disk, backup_dir)?;
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
@@ -85,42 +84,31 @@ impl DataDir {
         meta.forced_conf = forced_conf;
         // Persist the term before publishing the snapshot. In the other order, a crash could leave
         // a snapshot without a term, and the node would refuse to start.
-        save_meta(Self::meta(Arc::clone(disk), path, group), meta)?;
+        log.storage.save_meta(&meta.encode())?;
+        dir.wal.sync_now()?;
         // Like a snapshot that is installed from a leader, this one is ahead of the local log.
         let is_from_leader = true;
         snapshots.publish(draft, is_from_leader).map(drop)
     }
 
-    /// Fails if the log has entries. Creates an empty log if there is none.
-    fn ensure_empty_log(&self, group: &GroupId, logger: &Logger) -> Result<(), StorageError> {
-        let mut wal = self.open_wal(WalOptions::default(), logger.clone())?;
-        let Recovered { last, data_loss, .. } = wal.open(group)?.recovered;
-        wal.close()?;
+    fn check_log_is_empty(&self, group: &GroupId, log: &Recovered) -> Result<(), StorageError> {
+        let Recovered { last, data_loss, .. } = log;
         if let Some(reason) = data_loss {
             return Err(StorageError::Other(format!(
-                "cannot restore a snapshot into {}: the directory must be empty, but it has a \
+                "cannot restore a snapshot into {}: group {group} must be empty, but it has a \
                  corrupt log ({reason}). {KEEP_DATA_ADVICE}",
                 self.path.display()
             )));
         }
-        if last == LogIndex::ZERO {
+        if *last == LogIndex::ZERO {
             return Ok(());
         }
         Err(StorageError::Other(format!(
-            "cannot restore a snapshot into {}: the directory must be empty, but its log \
+            "cannot restore a snapshot into {}: group {group} must be empty, but its log \
              ends at index {last}. {KEEP_DATA_ADVICE}",
             self.path.display()
         )))
     }
-}
-
-fn save_meta(mut storage: impl RaftMetaStorage, meta: RaftMeta) -> Result<(), StorageError> {
-    // Loading creates the metadata directory.
-    storage.load()?;
-    let result = Arc::new(parking_lot::Mutex::new(Ok(())));
-    let slot = Arc::clone(&result);
-    storage.save(&meta, SyncCallback::new(move |outcome| *slot.lock() = outcome));
-    result.lock().clone()
 }
 
 /// Derives a cluster ID for a snapshot that has none, such as one that SOFAJRaft wrote. Members

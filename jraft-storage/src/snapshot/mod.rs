@@ -12,6 +12,7 @@
 //! file list) and then published by an atomic rename, so a crash never leaves a partial
 //! `snapshot_<index>`.
 
+mod dirs;
 mod draft;
 mod published;
 mod recover;
@@ -21,7 +22,7 @@ mod table;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
 use jraft_spi::entity::LogIndex;
@@ -33,6 +34,7 @@ use slog::{Logger, warn};
 
 use crate::disk::{Context, Disk, parent_dir};
 use crate::recorder;
+pub(crate) use dirs::SnapshotDirs;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
 use recover::find_newest_intact;
@@ -42,12 +44,18 @@ use root::{PUBLISHED_PREFIX, SnapshotRoot};
 /// snapshot directory.
 const RECORDER: &str = "recorder";
 
+/// Returns the directory of a store.
+type Locate = Box<dyn Fn() -> Result<PathBuf, StorageError> + Send + Sync>;
+
 /// A [`SnapshotStorage`] that stores each snapshot as a directory, in SOFAJRaft's format.
 ///
 /// Snapshots are always fsynced before they are published. Opening the store verifies the newest
 /// snapshot, and falls back to an older one, or to none, if it is corrupt.
 pub struct FileSnapshotStorage {
     root: SnapshotRoot,
+    /// Set until the directory of a store in a data directory exists. `root` is not usable before.
+    locate: Option<Locate>,
+    recorder_dir: PathBuf,
     max_snapshots: usize,
     log: Logger,
     /// Last index of the newest published snapshot, or 0 if there is none.
@@ -72,25 +80,45 @@ impl FileSnapshotStorage {
         log: Logger,
     ) -> Self {
         let root = SnapshotRoot::new(disk, root.into());
-        let max_snapshots = max_snapshots.max(1);
-        let readers = BTreeMap::new();
-        let draft_dir = root.draft_dir();
-        let sealed_table = Arc::default();
-        Self { root, max_snapshots, log, newest: LogIndex::ZERO, readers, draft_dir, sealed_table }
+        Self {
+            locate: None,
+            recorder_dir: parent_dir(root.path()).join(RECORDER),
+            max_snapshots: max_snapshots.max(1),
+            log,
+            newest: LogIndex::ZERO,
+            readers: BTreeMap::new(),
+            draft_dir: root.draft_dir(),
+            sealed_table: Arc::default(),
+            root,
+        }
     }
 
-    /// Returns the index in the name of the newest snapshot in `root`. Returns 0 if there is none,
-    /// or if an installation is unfinished, because the log may then conflict with the snapshot.
-    pub(crate) fn newest_index(
-        disk: &Arc<dyn Disk>,
-        root: PathBuf,
-    ) -> Result<LogIndex, StorageError> {
-        let exists = disk.exists(&root).context("stat", &root)?;
-        let root = SnapshotRoot::new(Arc::clone(disk), root);
-        if !exists || root.has_install_marker()? {
-            return Ok(LogIndex::ZERO);
+    /// Creates the store of a group in the data directory `data_dir`. `locate` returns the store's
+    /// directory once the group exists. That directory is created with the first snapshot, so that
+    /// a new group needs no file and no fsync.
+    pub(crate) fn in_data_dir(
+        disk: Arc<dyn Disk>,
+        (data_dir, locate): (&Path, Locate),
+        max_snapshots: usize,
+        log: Logger,
+    ) -> Self {
+        Self {
+            locate: Some(locate),
+            recorder_dir: data_dir.join(RECORDER),
+            ..Self::new(disk, PathBuf::new(), max_snapshots, log)
         }
-        Ok(root.indexes_newest_first(PUBLISHED_PREFIX)?.first().copied().unwrap_or_default())
+    }
+
+    /// Makes `root` usable. Returns `false` if its directory does not exist and `create` is unset.
+    fn prepare_root(&mut self, create: bool) -> Result<bool, StorageError> {
+        let Some(locate) = &self.locate else { return Ok(true) };
+        let root = SnapshotRoot::new(Arc::clone(&self.root.disk), locate()?);
+        if !create && !root.exists()? {
+            return Ok(false);
+        }
+        root.create_dir()?;
+        (self.root, self.locate) = (root, None);
+        Ok(true)
     }
 
     /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.
@@ -124,6 +152,9 @@ impl FileSnapshotStorage {
 
 impl SnapshotStorage for FileSnapshotStorage {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
+        if !self.prepare_root(/* create */ false)? {
+            return Ok(OpenedSnapshot::new(None, /* is_install_pending */ false));
+        }
         self.root.create_dir()?;
         // A killed process may have published a snapshot without fsyncing the directory.
         self.root.sync()?;
@@ -146,11 +177,13 @@ impl SnapshotStorage for FileSnapshotStorage {
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
+        self.prepare_root(/* create */ true)?;
         (self.draft_dir, self.sealed_table) = (self.root.draft_dir(), Arc::default());
         Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed_table))?))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
+        self.prepare_root(/* create */ true)?;
         (self.draft_dir, self.sealed_table) = (self.root.download_dir(), Arc::default());
         Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?))
     }
@@ -183,15 +216,17 @@ impl SnapshotStorage for FileSnapshotStorage {
 
     /// Saves a dump of the flight recorder.
     fn save_records(&mut self, name: &str, lines: &str) -> Result<(), StorageError> {
-        let dir = parent_dir(self.root.path()).join(RECORDER);
-        recorder::write(&*self.root.disk, &dir, name, lines)
+        recorder::write(&*self.root.disk, &self.recorder_dir, name, lines)
     }
 
     fn finish_install(&mut self) -> Result<(), StorageError> {
-        self.root.clear_install_marker()
+        if self.locate.is_some() { Ok(()) } else { self.root.clear_install_marker() }
     }
 
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
+        if self.locate.is_some() {
+            return Ok(());
+        }
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
         // The indexes are in descending order, so `skip` retains the newest snapshots.
         let published = self.root.indexes_newest_first(PUBLISHED_PREFIX)?.into_iter();

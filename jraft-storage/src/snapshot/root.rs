@@ -45,6 +45,10 @@ impl SnapshotRoot {
         self.path.join(DOWNLOAD_DIR)
     }
 
+    pub(super) fn exists(&self) -> Result<bool, StorageError> {
+        self.disk.exists(&self.path).context("stat", &self.path)
+    }
+
     pub(super) fn create_dir(&self) -> Result<(), StorageError> {
         create_dir_durable(&*self.disk, &self.path)
     }

@@ -21,7 +21,7 @@ use crate::disk::{Context, Disk, DiskFile, replace_atomically};
 pub(super) struct EndRecord {
     /// The log is durable up to this position.
     pub(super) durable: Position,
-    /// Describes a data loss that the node has not recorded in its metadata yet.
+    /// Describes a data loss that is not yet recorded in the state of every group.
     pub(super) data_loss: Option<String>,
 }
 
@@ -88,11 +88,6 @@ impl EndFile {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
-    }
-
-    /// Returns the data loss that has not been cleared, if any.
-    pub(super) fn data_loss(&self) -> Option<String> {
-        self.pending.lock().record.data_loss.clone()
     }
 
     /// Persists `record` in both slots.
@@ -193,7 +188,7 @@ fn decode(slot: &[u8], directory_id: u64) -> Option<(u64, EndRecord)> {
 }
 
 /// The name of the file.
-pub(crate) const END: &str = "END";
+pub(super) const END: &str = "END";
 /// A slot fills one sector, so that it is written atomically.
 const SLOT_BYTES: usize = 512;
 /// Each slot has its own page, so that one bad page cannot destroy both.

@@ -1,46 +1,46 @@
-//! Implements `LogEngine` and `LogStorage` on top of the WAL writer.
+//! An open log: connects recovery, the writer and the background work, and opens groups.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::Arc;
 
-use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
+use jraft_spi::conf::ConfigurationEntry;
+use jraft_spi::entity::{GroupId, LogEntry, LogIndex, Term};
 use jraft_spi::env::Env;
-use jraft_spi::storage::{LogEngine, LogStorage, OpenedLog, Recovered, StorageError, SyncCallback};
+use jraft_spi::storage::{
+    LogReader, LogStorage, LogUsage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
+    SyncCallback,
+};
 use parking_lot::Mutex;
 use slog::{Logger, error};
 
 use super::WalOptions;
-use super::end::{END, EndFile};
+use super::end::{END, EndFile, EndRecord};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
-use super::listing::CORRUPT_SUFFIX;
+use super::groups::Groups;
+use super::maintenance::Maintenance;
 use super::pool::Pool;
 use super::reader::GroupReader;
+use super::record::{Header, Kind};
 use super::recover::{Recovery, recover};
 use super::replay::Replay;
 use super::segment::Segment;
-use super::shared::{Shared, Tail};
+use super::shared::{Priority, Shared, State, Tail};
 use super::worker::{EndTimer, FileWorker};
-use super::writer::{Change, Writer};
+use super::writer::{Writer, ignore_full};
 use crate::disk::{Context, Disk, create_dir_durable};
+use crate::snapshot::SnapshotDirs;
 
-/// A [`LogEngine`] backed by a segmented write-ahead log in one directory.
-///
-/// It does not lock the directory or detect that the whole directory has been deleted; prefer
-/// [`DataDirEngine`](crate::DataDirEngine), which does both.
-///
-/// If durable entries are corrupt or missing, the engine keeps the intact prefix of the log, sets
-/// the damaged files aside as `*.corrupt`, and reports [`Recovered::data_loss`].
-///
-/// A directory holds the log of one Raft group. The file format allows several groups to share a
-/// log, but this engine does not, because the entries of an idle group would prevent old segments
-/// from being reclaimed.
+/// The write-ahead log of a data directory.
 ///
 /// After a failed write or fsync, every later operation fails. [`StorageError::Full`] is the
 /// exception: the operation can be retried once space is available.
-pub struct WalEngine {
+pub(crate) struct Wal {
+    disk: Arc<dyn Disk>,
     writer: Arc<Mutex<Writer>>,
+    /// Locked after `writer`, if both are needed.
+    maintenance: Mutex<Maintenance>,
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     /// Preallocates and recycles segment files. If `None`, the thread that calls `sync` does that
@@ -49,161 +49,243 @@ pub struct WalEngine {
     end_file: Arc<EndFile>,
     /// If `None`, `END` is written only for a new segment, and when the log is opened or closed.
     end_timer: Option<Arc<EndTimer>>,
-    dir: PathBuf,
-    /// For each recovered group that has not been opened yet, by name: the number that identifies
-    /// the group in WAL records, and a summary of its log. The name is empty if the only record
-    /// that held it is corrupt.
-    recovered_groups: BTreeMap<String, (u32, Recovered)>,
-    open_group: Option<OpenGroup>,
     log: Logger,
 }
 
-struct OpenGroup {
-    name: GroupId,
-    /// Identifies the group in WAL records.
-    number: u32,
-    /// A weak reference to `GroupWriter::_in_use`. The group can be reopened only after its
-    /// `GroupWriter` has been dropped.
-    in_use: Weak<()>,
-}
-
+/// The writer of an open group.
 struct GroupWriter {
     writer: Arc<Mutex<Writer>>,
+    shared: Arc<Shared>,
     group: u32,
-    _in_use: Arc<()>,
 }
 
-impl WalEngine {
-    /// Opens the log in `dir`, creating it if necessary, and runs crash recovery.
-    ///
-    /// When this returns, all recovered entries are verified and durable. The caller must ensure
-    /// that no other engine uses `dir`.
-    ///
-    /// # Errors
-    ///
-    /// - [`StorageError::Corrupt`] if records with valid checksums contradict each other.
-    /// - [`StorageError::Other`] if `options.segment_bytes` is out of range, if `dir` contains an
-    ///   unknown file or a segment of another data directory, or if the log has an unsupported
-    ///   format version.
-    /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
-    pub fn open(
-        disk: Arc<dyn Disk>,
-        dir: impl Into<PathBuf>,
-        options: WalOptions,
-        log: Logger,
-    ) -> Result<Self, StorageError> {
-        let dir = dir.into();
-        let end_path = dir.join(END);
-        Self::open_with(
-            disk,
-            (dir, end_path),
-            options,
-            /* snapshot_index */ LogIndex::ZERO,
-            log,
-        )
+impl Wal {
+    /// Creates a log without groups in the data directory `dir`. Removes the files of an earlier,
+    /// interrupted call.
+    pub(crate) fn create(
+        disk: &Arc<dyn Disk>,
+        (dir, directory_id): (&Path, u64),
+        options: &WalOptions,
+    ) -> Result<(), StorageError> {
+        let log_dir = dir.join(LOG);
+        create_dir_durable(&**disk, &log_dir)?;
+        let files = Arc::new(FileCache::new(Arc::clone(disk)));
+        let options = validate_options(options.clone())?;
+        // The new files replace those of an earlier call, which have the same names.
+        let pool = Pool::new(files, (log_dir, directory_id), options, &VecDeque::new(), Vec::new());
+        let segment = pool.take_next_segment(/* min_bytes */ 0)?;
+        let mut tail = Tail::new(Arc::clone(&segment), DATA_START, segment.checksum_seed);
+        for (header, body) in Groups::new().checkpoint(/* previous_segment */ 0) {
+            tail.try_push(&header, &body, Priority::Normal);
+        }
+        let (offset, bytes) = tail.seal(Position::default()).expect("a record is pending");
+        let file = segment.file()?;
+        file.write_at(offset, &bytes).context_or_disk_full("write", &segment.path)?;
+        file.sync_data().context_or_disk_full("fsync", &segment.path)?;
+        let durable = Position::new(segment.sequence(), offset + bytes.len() as u64);
+        let (end_file, _) = EndFile::open(Arc::clone(disk), dir.join(END), directory_id)?;
+        end_file.store(EndRecord { durable, data_loss: None })
     }
 
-    /// Like [`Self::open`], with the `END` file at `end_path`. Corruption of entries up to
-    /// `snapshot_index` is not a data loss: the recovered log starts after them.
-    pub(crate) fn open_with(
+    /// Returns whether the data directory `dir` contains a segment, even an empty one.
+    pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        let dir = dir.join(LOG);
+        if !disk.exists(&dir).context("stat", &dir)? {
+            return Ok(false);
+        }
+        let names = disk.list(&dir).context("list", &dir)?;
+        Ok(names.iter().any(|name| name.to_string_lossy().contains(".wal")))
+    }
+
+    /// Opens the log in the data directory `dir`, and runs crash recovery. When this returns, the
+    /// recovered state is durable. The caller must have locked the directory.
+    pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        (dir, end_path): (PathBuf, PathBuf),
+        (dir, directory_id): (&Path, u64),
         options: WalOptions,
-        snapshot_index: LogIndex,
         log: Logger,
     ) -> Result<Self, StorageError> {
         let options = validate_options(options)?;
-        create_dir_durable(&*disk, &dir)?;
-        let (end_file, end_state) =
-            EndFile::open(Arc::clone(&disk), end_path, options.directory_id)?;
+        let log_dir = dir.join(LOG);
+        // `END` is outside of `log/`, so that it also reveals an old copy of that directory.
+        let (end_file, end_state) = EndFile::open(Arc::clone(&disk), dir.join(END), directory_id)?;
         let end_file = Arc::new(end_file);
-        let files = Arc::new(FileCache::new(disk));
-        let Recovery { kept, mut segments, spares } =
-            recover(&files, (&dir, &options), (&end_file, end_state), snapshot_index.0, &log)?;
-        let pool = Arc::new(Pool::new(files, dir.clone(), options, &segments, spares));
-        // `end` is the position after the last record, and `chain` is the initial value for the
-        // checksum of the next record.
-        let (end, chain, replay) = if let Some(kept) = kept {
-            (kept.end(), kept.chain, kept.replay)
-        } else {
-            segments.push_back(pool.take_next_segment(/* min_bytes */ 0)?);
-            (Position::new(1, DATA_START), segments[0].checksum_seed, Replay::default())
-        };
+        let files = Arc::new(FileCache::new(Arc::clone(&disk)));
+        let Recovery { replay, segments, spares, data_loss } =
+            recover(&files, (&log_dir, directory_id, &options), (&end_file, end_state), &log)?;
+        let end = replay.end();
         end_file.advance(end);
         end_file.write_both_slots_unless_full()?;
-        let last = Arc::clone(segments.back().expect("the log has at least one segment"));
-        let tail = Tail::new(last, end.offset, chain);
-        let mut names = BTreeMap::new();
-        let mut groups = BTreeMap::new();
-        let mut recovered_groups = BTreeMap::new();
-        for (group_number, group) in replay.groups {
-            recovered_groups.insert(group.name.clone(), (group_number, group.recovered()));
-            names.insert(group_number, group.name);
-            groups.insert(group_number, group.index);
+        let Replay { mut groups, listed_segments, segment, chain, .. } = replay;
+        let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
+        let name_of = |number| groups.by_number.get(&number).map(|group| &group.state.name);
+        // After a loss, a group may be unknown although it was never removed.
+        let removed_below = if data_loss.is_some() { 0 } else { groups.next_number };
+        snapshots.remove_unknown(name_of, removed_below, &log)?;
+        if let Some(reason) = &data_loss {
+            groups.mark_all_lost(reason);
         }
-        let shared = Arc::new(Shared::new(groups, tail));
+        let pool = Pool::new(files, (log_dir.clone(), directory_id), options, &segments, spares);
+        let pool = Arc::new(pool);
         pool.record_write_progress(end.offset, /* new_bytes */ 0);
-        let writer_pool = Arc::clone(&pool);
-        let writer_shared = Arc::clone(&shared);
+        let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
+        let tail = Tail::new(segment, end.offset, chain);
+        let shared =
+            Arc::new(Shared::new(log_dir, State { groups, segments, tail, failure: None }));
         let end = (end, Arc::clone(&end_file));
-        let writer = Writer::new(writer_pool, writer_shared, segments, names, end, log.clone());
-        let writer = Arc::new(Mutex::new(writer));
+        let mut writer =
+            Writer::new(Arc::clone(&pool), Arc::clone(&shared), listed_segments, end, log.clone());
+        if data_loss.is_some() {
+            writer.sync_with_changed_groups()?;
+            writer.clear_data_loss_in_end_file()?;
+        }
         Ok(Self {
-            writer,
+            disk,
+            writer: Arc::new(Mutex::new(writer)),
+            maintenance: Mutex::new(Maintenance::new(Arc::clone(&shared), snapshots, log.clone())),
             shared,
             pool,
             worker: None,
             end_file,
             end_timer: None,
-            dir,
-            recovered_groups,
-            open_group: None,
             log,
         })
     }
 
-    /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
-    /// writes.
-    ///
-    /// The thread exists only while there is work. If this method is not called, the work runs
-    /// after each sync and delays the next one.
-    ///
-    /// `env` also runs the timer that records the durable end of the log once a second. Without it,
-    /// corruption of the last entries before a crash is mistaken for a torn write.
-    pub fn preallocate_on(&mut self, env: Env) {
+    /// Manages segment files on a worker thread of `env`, and updates `END` once a second.
+    pub(crate) fn preallocate_on(&mut self, env: Env) {
         let end_file = Arc::clone(&self.end_file);
         self.end_timer = Some(EndTimer::new(env.clone(), end_file, self.failure_handler()));
         self.worker = Some(FileWorker::new(env));
         self.schedule_file_work();
     }
 
-    /// Returns whether `dir` contains a segment, even an empty one, or the files that a repair has
-    /// set aside.
-    pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        if !disk.exists(dir).context("stat", dir)? {
-            return Ok(false);
+    /// Returns the number of `group`, if it exists.
+    pub(crate) fn group_number(&self, group: &GroupId) -> Option<u32> {
+        self.shared.lock().groups.numbers.get(group).copied()
+    }
+
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.shared.lock().groups.numbers.keys().cloned().collect()
+    }
+
+    /// Opens or creates a group, and repairs its log if it is suspect.
+    pub(crate) fn open_group(&self, name: &GroupId) -> Result<OpenedLog, StorageError> {
+        let writer = &mut *self.writer.lock();
+        let group = match self.closed_group(name)? {
+            Some(number) => number,
+            None => writer.create_group(name, self.disk.unique_id().max(1))?,
+        };
+        let reader = GroupReader { shared: Arc::clone(&self.shared), group, name: name.clone() };
+        // This marks the group as suspect if a configuration entry is corrupt.
+        let mut recovered = summarize(&reader);
+        if self.shared.lock().groups.by_number[&group].is_suspect() {
+            self.maintenance.lock().repair(writer, &reader)?;
+            recovered = summarize(&reader);
         }
-        let names = disk.list(dir).context("list", dir)?;
-        let mut names = names.iter().filter_map(|name| name.to_str());
-        Ok(names.any(|name| name.ends_with(CORRUPT_SUFFIX) || Segment::parse_name(name).is_some()))
+        let (writer, shared) = (Arc::clone(&self.writer), Arc::clone(&self.shared));
+        let storage = Box::new(GroupWriter { writer, shared, group });
+        let mut opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
+        if let Some(group) = self.shared.lock().groups.by_number.get_mut(&group) {
+            group.is_open = true;
+            opened.meta =
+                StoredMeta::Here(Some(group.state.meta.clone()).filter(|m| !m.is_empty()));
+        }
+        Ok(opened)
     }
 
-    /// Returns whether `dir` contains files that a repair has set aside.
-    pub(crate) fn was_repaired(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        let names = disk.list(dir).context("list", dir)?;
-        Ok(names.iter().any(|name| name.to_string_lossy().ends_with(CORRUPT_SUFFIX)))
+    /// Removes a group, and returns the number that it had.
+    pub(crate) fn remove_group(&self, name: &GroupId) -> Result<Option<u32>, StorageError> {
+        let mut writer = self.writer.lock();
+        let Some(number) = self.closed_group(name)? else { return Ok(None) };
+        writer.write_control(&Header::new(Kind::Remove, number, 0), &[], Priority::High)?;
+        Ok(Some(number))
     }
 
-    /// Returns whether the log is empty and starts at index 1.
-    #[cfg(test)]
-    pub(crate) fn is_new(&self) -> bool {
+    /// Returns the number of the group `name`, if it exists. Fails if the group is open.
+    fn closed_group(&self, name: &GroupId) -> Result<Option<u32>, StorageError> {
+        let state = self.shared.lock();
+        state.check_not_failed()?;
+        let number = state.groups.numbers.get(name).copied();
+        if number.is_some_and(|number| state.groups.by_number[&number].is_open) {
+            let dir = self.shared.dir.display();
+            return Err(StorageError::Other(format!(
+                "the log of group {name} in {dir} is already open"
+            )));
+        }
+        Ok(number)
+    }
+
+    /// Makes all earlier writes durable, without any further work.
+    pub(crate) fn sync_now(&self) -> Result<(), StorageError> {
+        self.writer.lock().sync()
+    }
+
+    pub(crate) fn sync(&self, done: SyncCallback) {
+        let result = self.sync_now();
+        let succeeded = result.is_ok();
+        done.finish(result);
+        if succeeded {
+            self.run_after_write();
+        }
+    }
+
+    pub(crate) fn flush(&self) -> Result<(), StorageError> {
+        self.writer.lock().flush()?;
+        self.run_after_write();
+        Ok(())
+    }
+
+    /// Copies entries forward and scrubs, for one second's worth of each. Then persists whatever no
+    /// group is waiting for, such as copies and compactions.
+    pub(crate) fn maintain(&self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
+        self.shared.lock().check_not_failed()?;
+        let corrupt_entries = self.maintenance.lock().scrub();
+        let mut writer = self.writer.lock();
+        self.maintenance.lock().copy_forward(&mut writer, IDLE_COPY_BYTES)?;
+        let state = self.shared.lock();
+        let has_records = state.tail.pending_bytes() > 0
+            || state.groups.live.has_emptied_segment
+            || !state.groups.changed.is_empty();
+        drop(state);
+        if has_records {
+            ignore_full(writer.sync_with_changed_groups())?;
+        }
+        drop(writer);
+        self.run_after_write();
+        Ok(corrupt_entries)
+    }
+
+    pub(crate) fn usage(&self) -> LogUsage {
+        let mut usage = LogUsage::default();
+        usage.disk_bytes = self.pool.disk_bytes();
         let groups = &self.shared.lock().groups;
-        groups.values().all(|index| index.is_empty() && index.first() == 1)
+        (usage.groups, usage.live_bytes) = (groups.by_number.len(), groups.live.total);
+        usage
     }
 
-    /// Releases compacted segments, and schedules the background work.
-    fn run_maintenance(&self) {
-        let result = self.writer.lock().run_maintenance();
+    /// Fails if the file of a segment in use has been deleted.
+    pub(crate) fn check_files(&self) -> Result<(), StorageError> {
+        // Without this lock, a segment could be released and retired before it is checked.
+        let _writer = self.writer.lock();
+        let segments: Vec<_> = self.shared.lock().segments.values().cloned().collect();
+        segments.iter().try_for_each(|segment| segment.check_exists())
+    }
+
+    pub(crate) fn sync_count(&self) -> u64 {
+        self.writer.lock().sync_count()
+    }
+
+    pub(crate) fn close(&self) -> Result<(), StorageError> {
+        self.writer.lock().close()
+    }
+
+    /// Releases segments, copies entries forward, and schedules the background work.
+    fn run_after_write(&self) {
+        let mut writer = self.writer.lock();
+        let result = (writer.run_maintenance())
+            .and_then(|bytes| self.maintenance.lock().copy_after_write(&mut writer, bytes));
+        drop(writer);
         if let Some(timer) = &self.end_timer {
             timer.start();
         }
@@ -236,106 +318,41 @@ impl WalEngine {
     fn failure_handler(&self) -> impl Fn(StorageError) + Send + Sync + use<> {
         let shared = Arc::clone(&self.shared);
         let log = self.log.clone();
-        let dir = self.dir.clone();
         move |error| {
-            error!(log, "WAL maintenance failed"; "dir" => %dir.display(), "error" => %error);
+            error!(log, "WAL maintenance failed"; "dir" => %shared.dir.display(), "error" => %error);
             shared.lock().failure.get_or_insert(error);
         }
     }
-
-    /// Enforces one group per directory and one writer per group.
-    fn check_can_open(&self, group: &GroupId) -> Result<(), StorageError> {
-        let dir = self.dir.display();
-        let other_group =
-            self.recovered_groups.keys().find(|name| !name.is_empty() && *name != group.as_str());
-        match (&self.open_group, other_group) {
-            (Some(open_group), _) if open_group.name != *group => {
-                Err(wrong_group_error(&self.dir, open_group.name.as_str(), group))
-            }
-            (Some(open_group), _) if open_group.in_use.strong_count() > 0 => Err(
-                StorageError::Other(format!("the log of group {group} in {dir} is already open")),
-            ),
-            (None, Some(other_group)) => Err(wrong_group_error(&self.dir, other_group, group)),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns the group's number and a summary of its log, registering the group if it is new.
-    fn load_group(&mut self, group: &GroupId) -> Result<(u32, Recovered), StorageError> {
-        if let Some(OpenGroup { number, .. }) = self.open_group {
-            // The group is being reopened, and its log may have changed since recovery. Persist the
-            // log and scan it again.
-            self.writer.lock().sync()?;
-            let (first, last) = {
-                let index = &self.shared.lock().groups[&number];
-                (LogIndex(index.first()), LogIndex(index.next() - 1))
-            };
-            let recovered = Recovered::scan(&self.reader(group, number), first, last)?;
-            return Ok((number, recovered));
-        }
-        // `check_can_open` has ensured that a recovered group is this one.
-        if let Some((number, recovered)) = self.recovered_groups.values().next().cloned() {
-            self.writer.lock().resume_group(number, group.as_str(), recovered.first.0)?;
-            self.recovered_groups.clear();
-            return Ok((number, recovered));
-        }
-        self.writer.lock().register_group(FIRST_GROUP, group.as_str())?;
-        Ok((FIRST_GROUP, Recovered::empty()))
-    }
-
-    fn reader(&self, group: &GroupId, number: u32) -> GroupReader {
-        GroupReader { shared: Arc::clone(&self.shared), group: number, name: group.clone() }
-    }
 }
 
-impl LogEngine for WalEngine {
-    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        self.check_can_open(group)?;
-        let (number, mut recovered) = self.load_group(group)?;
-        recovered.data_loss = self.end_file.data_loss();
-        let in_use = Arc::new(());
-        self.open_group =
-            Some(OpenGroup { name: group.clone(), number, in_use: Arc::downgrade(&in_use) });
-        let writer = Arc::clone(&self.writer);
-        let storage = GroupWriter { writer, group: number, _in_use: in_use };
-        let reader = Arc::new(self.reader(group, number));
-        Ok(OpenedLog::new(Box::new(storage), reader, recovered))
-    }
-
-    fn sync(&mut self, done: SyncCallback) {
-        let result = self.writer.lock().sync();
-        let succeeded = result.is_ok();
-        done.finish(result);
-        if succeeded {
-            self.run_maintenance();
-        }
-    }
-
-    fn flush(&mut self) -> Result<(), StorageError> {
-        self.writer.lock().flush()?;
-        self.run_maintenance();
-        Ok(())
-    }
-
-    fn check_files(&mut self) -> Result<(), StorageError> {
-        self.writer.lock().check_files()
-    }
-
-    fn sync_count(&self) -> u64 {
-        self.writer.lock().sync_count()
-    }
-
-    fn close(&mut self) -> Result<(), StorageError> {
-        self.writer.lock().close()
-    }
-}
-
-impl Drop for WalEngine {
+impl Drop for Wal {
     /// Stops the background work, so that another engine can safely open the directory.
     fn drop(&mut self) {
         self.end_file.close();
         self.pool.close();
     }
+}
+
+/// Returns the summary of a group's log. Reads only the entries that hold a configuration.
+fn summarize(reader: &GroupReader) -> Result<Recovered, StorageError> {
+    let mut recovered = Recovered::empty();
+    let configuration_indexes = {
+        let group = &reader.shared.lock().groups.by_number[&reader.group];
+        let (index, range) = (&group.index, group.index.range());
+        (recovered.first, recovered.last) = (LogIndex(range.start), LogIndex(range.end - 1));
+        recovered.terms =
+            index.terms().iter().map(|&(i, term)| (LogIndex(i), Term(term))).collect();
+        recovered.bytes = index.bytes();
+        recovered.incarnation = group.state.incarnation;
+        recovered.data_loss.clone_from(&group.state.data_loss);
+        index.configurations().to_vec()
+    };
+    let mut entries = Vec::new();
+    for index in configuration_indexes {
+        reader.read(LogIndex(index), ReadLimit { entries: 1, bytes: 0 }, &mut entries)?;
+    }
+    recovered.configurations = entries.iter().filter_map(ConfigurationEntry::from_entry).collect();
+    Ok(recovered)
 }
 
 impl LogStorage for GroupWriter {
@@ -344,27 +361,39 @@ impl LogStorage for GroupWriter {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().apply_change(self.group, Change::TruncatePrefix(first_kept.0))
+        self.writer.lock().truncate(self.group, Kind::TruncatePrefix, first_kept.0)
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().apply_change(self.group, Change::TruncateSuffix(last_kept.0))
+        self.writer.lock().truncate(self.group, Kind::TruncateSuffix, last_kept.0)
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
-        self.writer.lock().apply_change(self.group, Change::Reset(next.0))
+        self.writer.lock().truncate(self.group, Kind::Reset, next.0)
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        if !(1..=MAX_META_BYTES).contains(&meta.len()) {
+            return Err(StorageError::Other(format!(
+                "invalid size of Raft metadata: expected 1 to {MAX_META_BYTES} bytes, got {}",
+                meta.len()
+            )));
+        }
+        let header = Header::new(Kind::Meta, self.group, 0);
+        self.writer.lock().write_control(&header, meta, Priority::Normal)
     }
 
     fn clear_data_loss(&mut self) -> Result<(), StorageError> {
-        self.writer.lock().clear_data_loss()
+        self.writer.lock().update_group(self.group, |state| state.data_loss = None)
     }
 }
 
-fn wrong_group_error(dir: &Path, owner: &str, group_id: &GroupId) -> StorageError {
-    StorageError::Other(format!(
-        "{} holds the log of group {owner}; group {group_id} needs its own data directory",
-        dir.display()
-    ))
+impl Drop for GroupWriter {
+    fn drop(&mut self) {
+        if let Some(group) = self.shared.lock().groups.by_number.get_mut(&self.group) {
+            group.is_open = false;
+        }
+    }
 }
 
 /// Checks that `segment_bytes` is in range, and rounds it down to a multiple of `DATA_START`,
@@ -384,8 +413,12 @@ pub(super) fn validate_options(mut options: WalOptions) -> Result<WalOptions, St
 /// Maximum number of calls of `Pool::run_step` after a sync when there is no file worker. The
 /// number is small because these calls delay the next sync.
 const MAX_INLINE_STEPS: usize = 4;
-/// The number that identifies the directory's only group in WAL records.
-const FIRST_GROUP: u32 = 1;
 /// Maximum configurable segment size. Offsets are stored as `u32`, so the sum of this size and the
 /// size of the largest record must fit into a `u32`.
 const MAX_SEGMENT_BYTES: u64 = 1 << 31;
+/// The subdirectory of a data directory that holds the segments.
+const LOG: &str = "log";
+/// Bytes that one call of [`Wal::maintain`] copies forward.
+const IDLE_COPY_BYTES: u64 = 256 << 10;
+/// Maximum size of a group's Raft metadata. Far larger than any valid message.
+const MAX_META_BYTES: usize = 64 << 10;

@@ -13,11 +13,11 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
 pub(super) const BATCH_HEADER_BYTES: usize = 48;
 /// Alignment of batches in bytes.
 pub(super) const ALIGN: u64 = 8;
-pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTGRP";
-/// Starts each slot of `END`. Also written after each segment header if the log has an `END` file.
+pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTBAT";
+/// Starts each slot of `END`.
 pub(super) const END_MAGIC: [u8; 8] = *b"JRAFTEND";
 /// The only format version that this code reads and writes.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"JRAFTWAL";
 

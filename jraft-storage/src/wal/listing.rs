@@ -31,22 +31,25 @@ impl Listing {
     /// directory contains an unknown file.
     pub(super) fn read(
         files: &Arc<FileCache>,
-        dir: &Path,
+        (dir, directory_id): (&Path, u64),
         options: &WalOptions,
     ) -> Result<Self, StorageError> {
         let disk = &*files.disk;
         let mut listing = Self { dir: dir.to_owned(), ..Self::default() };
+        if !disk.exists(dir).context("stat", dir)? {
+            return Ok(listing);
+        }
         for name in disk.list(dir).context("list", dir)? {
             let path = dir.join(&name);
             let name = name.to_string_lossy();
             if let Some(sequence) = Segment::parse_name(&name) {
-                match Segment::open(files, dir, sequence, options.directory_id)? {
+                match Segment::open(files, dir, sequence, directory_id)? {
                     Ok(segment) => listing.segments.push(Arc::new(segment)),
                     Err(reason) => drop(listing.unreadable.insert(sequence, reason)),
                 }
             } else if name.ends_with(CORRUPT_SUFFIX) {
                 listing.set_aside.push(path);
-            } else if name == LEGACY_SPARE_NAME || name == PARTIAL_COPY_NAME {
+            } else if name == PARTIAL_COPY_NAME {
                 disk.remove(&path).context("remove", &path)?;
             } else if name.ends_with(SPARE_SUFFIX) {
                 let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
@@ -57,7 +60,7 @@ impl Listing {
                 } else {
                     disk.remove(&path).context("remove", &path)?;
                 }
-            } else if !OTHER_NAMES.contains(&&*name) {
+            } else if name != LOST_AND_FOUND {
                 return Err(StorageError::Other(format!(
                     "unexpected file in log directory: {}",
                     path.display()
@@ -72,18 +75,25 @@ impl Listing {
         self.dir.join(Segment::file_name(sequence))
     }
 
-    /// Returns the path under which a repair keeps segment `sequence`.
-    pub(super) fn set_aside_path(&self, sequence: u64) -> PathBuf {
-        self.dir.join(Segment::file_name(sequence) + CORRUPT_SUFFIX)
+    /// Returns segment `sequence`, if it exists and has a valid header.
+    pub(super) fn segment(&self, sequence: u64) -> Option<&Arc<Segment>> {
+        let position = self.segments.binary_search_by_key(&sequence, |segment| segment.sequence());
+        position.ok().map(|i| &self.segments[i])
+    }
+
+    pub(super) fn segments_after(&self, sequence: u64) -> &[Arc<Segment>] {
+        &self.segments[self.segments.partition_point(|other| other.sequence() <= sequence)..]
     }
 }
 
+/// Returns the path under which a repair keeps the segment at `path`.
+pub(super) fn set_aside_path(path: &Path) -> PathBuf {
+    path.with_extension(format!("wal{CORRUPT_SUFFIX}"))
+}
+
 /// Ends the name of a segment that a repair has set aside.
-pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";
+const CORRUPT_SUFFIX: &str = ".corrupt";
 /// The name of the copy of a corrupt segment while it is being written.
 pub(super) const PARTIAL_COPY_NAME: &str = "copy.tmp";
-/// `lost+found` exists if the log directory is the root of a dedicated file system. `END` is in the
-/// log directory if the log is not part of a data directory.
-const OTHER_NAMES: [&str; 3] = ["lost+found", "END", "END.tmp"];
-/// Earlier versions preallocated a segment under this name.
-const LEGACY_SPARE_NAME: &str = "next.new";
+/// Exists if the log directory is the root of a dedicated file system.
+const LOST_AND_FOUND: &str = "lost+found";

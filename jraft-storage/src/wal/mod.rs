@@ -1,22 +1,29 @@
-//! A segmented write-ahead log. It takes the place of SOFAJRaft's `RocksDBLogStorage`.
+//! A segmented write-ahead log that holds the entries and the Raft metadata of many groups. It
+//! takes the place of SOFAJRaft's `RocksDBLogStorage` and `LocalRaftMetaStorage`.
 //!
 //! # Writing
 //!
-//! A *record* holds either a log entry or a control operation, such as a truncation. Appending
-//! encodes records into a buffer. Syncing writes the buffer as one *batch*, with one write and one
-//! fsync. Each record's checksum also depends on the checksum of the previous record.
+//! A *record* holds either a run of entries or a control operation, such as a truncation or a vote.
+//! Appending encodes records into a buffer. Syncing writes the buffer as one *batch*, with one
+//! write and one fsync for all groups. Each record's checksum also depends on the checksum of the
+//! previous record.
 //!
 //! Batches are written to *segments*: fixed-size files that are zero-filled in advance, so that an
-//! fsync need not update file system metadata. Segments freed by compaction are recycled.
+//! fsync need not update file system metadata. The first batch of a segment holds the state of all
+//! groups and the index of the previous segment. Segments freed by compaction are recycled. If a
+//! few old entries keep many segments in use, they are *copied forward* to the end of the log.
 //!
 //! # Recovery
 //!
-//! Each batch header carries a *durable watermark*: the position up to which the log had been
-//! fsynced when the batch was written. A separate file, `END`, records such a position about once a
-//! second. Recovery replays batches until one fails verification. If a watermark or `END` is beyond
-//! the failed position, the damaged data had been fsynced: recovery keeps the intact prefix and
-//! reports a data loss, unless only entries that a snapshot covers are affected. Otherwise, it
-//! treats the rest of the log as an incomplete write from a crash, and discards it.
+//! Recovery replays the newest segment until a batch fails verification, and reads only the first
+//! batch of the others. Each batch header carries a *durable watermark*: the position up to which
+//! the log had been fsynced when the batch was written. A separate file, `END`, records such a
+//! position about once a second. If a watermark or `END` is beyond the failed position, the damaged
+//! data had been fsynced: recovery keeps the intact prefix and reports a data loss to all groups.
+//! Otherwise, it treats the rest of the log as an incomplete write from a crash, and discards it.
+//!
+//! Entries in older segments are verified when they are read. A corrupt one affects only its group,
+//! which is repaired when it is next opened.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
 
@@ -24,8 +31,10 @@ mod end;
 mod engine;
 mod file_cache;
 mod format;
+mod groups;
 mod index;
 mod listing;
+mod maintenance;
 mod pool;
 mod reader;
 mod record;
@@ -41,27 +50,24 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use end::END;
-pub use engine::WalEngine;
+pub(crate) use engine::Wal;
 
-/// Options for a [`WalEngine`].
+/// Options for the write-ahead log of a [`DataDirEngine`](crate::DataDirEngine).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// Size of a segment file in bytes, from 8 KiB to 2 GiB, rounded down to a multiple of 4 KiB.
-    /// An entry that is larger than this gets a segment of its own. Default: 64 MiB.
+    /// A segment is larger if an entry needs that, or if the state of all groups would fill more
+    /// than a quarter of it. Default: 64 MiB.
     pub segment_bytes: u64,
     /// Expected size of the log in bytes before compaction. The engine keeps spare segment files
     /// for reuse only while the total size of all its files is at most this size plus three
     /// segments. This does not limit the log itself, which can grow larger. Default: 576 MiB.
     pub target_bytes: u64,
-    /// ID written to each segment header, to detect segments from another data directory.
-    /// [`DataDirEngine`](crate::DataDirEngine) overrides it with its directory's ID. Default: 0.
-    pub directory_id: u64,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20, directory_id: 0 }
+        Self { segment_bytes: 64 << 20, target_bytes: 576 << 20 }
     }
 }
 

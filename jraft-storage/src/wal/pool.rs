@@ -19,7 +19,8 @@ use parking_lot::Mutex;
 
 use super::WalOptions;
 use super::file_cache::FileCache;
-use super::format::{END_MAGIC, SegmentHeader};
+use super::format::SegmentHeader;
+use super::listing::set_aside_path;
 use super::segment::Segment;
 use crate::disk::{Context, Disk, DiskFile};
 
@@ -28,6 +29,7 @@ pub(super) struct Pool {
     disk: Arc<dyn Disk>,
     file_cache: Arc<FileCache>,
     dir: PathBuf,
+    directory_id: u64,
     options: WalOptions,
     /// Locked only briefly, never during I/O.
     ready: Mutex<ReadySegments>,
@@ -49,6 +51,8 @@ struct ReadySegments {
     written_bytes: u64,
     /// Total size of all segment (`.wal`) files. Spares are not included.
     segment_file_bytes: u64,
+    /// Total size of the spares, as of the last change to them.
+    spare_bytes: u64,
     /// Set when the disk was full. Suspends the zero-filling of new files until the writer takes
     /// another segment.
     disk_full: bool,
@@ -82,7 +86,7 @@ impl Pool {
     /// Creates a pool from the segments and spares that recovery found.
     pub(super) fn new(
         file_cache: Arc<FileCache>,
-        dir: PathBuf,
+        (dir, directory_id): (PathBuf, u64),
         options: WalOptions,
         segments: &VecDeque<Arc<Segment>>,
         spares: Vec<PathBuf>,
@@ -94,6 +98,7 @@ impl Pool {
             active_offset: 0,
             written_bytes: 0,
             segment_file_bytes: segments.iter().map(|segment| segment.header.file_size).sum(),
+            spare_bytes: spares.len() as u64 * options.segment_bytes,
             disk_full: false,
         };
         let next_number = next_spare_number(&spares);
@@ -104,30 +109,49 @@ impl Pool {
             disk,
             file_cache,
             dir,
+            directory_id,
             options,
             ready: Mutex::new(ready),
             spare_files: Mutex::new(spare_files),
         }
     }
 
-    /// Returns the next segment. `min_bytes` is the size that the caller needs, but a segment that
-    /// was already prepared is returned even if it is smaller. The caller must then call again to
-    /// get one that is large enough.
+    /// Returns the next segment, whose size is at least `min_bytes`.
     pub(super) fn take_next_segment(&self, min_bytes: u64) -> Result<Arc<Segment>, StorageError> {
-        if let Some(next) = self.take_prepared() {
+        if let Some(next) = self.take_prepared(min_bytes) {
             return Ok(next);
         }
         // Taking this lock waits for the file worker's current step, which may prepare a segment.
         let spare_files = &mut *self.spare_files.lock();
-        if let Some(next) = self.take_prepared() {
+        if let Some(next) = self.take_prepared(min_bytes) {
             return Ok(next);
         }
-        self.prepare_next(spare_files, min_bytes)?;
-        Ok(self.take_prepared().expect("next segment was just prepared"))
+        let too_small = self.ready.lock().next.clone();
+        if let Some(too_small) = too_small {
+            self.retire(spare_files, &too_small)?;
+            self.ready.lock().next = None;
+        }
+        // Recycling is faster than filling a new file, and needs no free space.
+        while spare_files.spares.is_empty() && self.retire_oldest_released(spare_files)? {}
+        let result = self.prepare_next(spare_files, min_bytes);
+        self.update_spare_bytes(spare_files);
+        result.map(|()| self.take_prepared(min_bytes).expect("next segment was just prepared"))
     }
 
-    fn take_prepared(&self) -> Option<Arc<Segment>> {
-        self.ready.lock().take()
+    fn take_prepared(&self, min_bytes: u64) -> Option<Arc<Segment>> {
+        self.ready.lock().take(min_bytes)
+    }
+
+    /// Returns the total size of the segments and the spares.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        let ready = self.ready.lock();
+        ready.segment_file_bytes + ready.spare_bytes
+    }
+
+    fn update_spare_bytes(&self, spare_files: &SpareFiles) {
+        let partial_bytes = spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
+        let complete_bytes = spare_files.spares.len() as u64 * self.options.segment_bytes;
+        self.ready.lock().spare_bytes = complete_bytes + partial_bytes;
     }
 
     /// Records the write offset in the active segment, and the bytes written since the last call.
@@ -137,7 +161,7 @@ impl Pool {
         ready.written_bytes += new_bytes;
     }
 
-    /// Queues a segment for retirement. The truncation that freed it must be durable.
+    /// Queues a segment for retirement. The record that freed it must be durable.
     pub(super) fn release(&self, segment: Arc<Segment>) {
         self.ready.lock().released_segments.push_back(segment);
     }
@@ -149,6 +173,7 @@ impl Pool {
             return Ok(false);
         }
         let result = self.run_next_job(spare_files);
+        self.update_spare_bytes(spare_files);
         if result.as_ref().is_err_and(StorageError::is_full) {
             // A job that activates or retires a segment stays pending, so a later call retries it.
             self.ready.lock().disk_full = true;
@@ -198,7 +223,7 @@ impl Pool {
         match self.next_job(spare_files) {
             None => return Ok(false),
             Some(Job::Activate) => self.prepare_next(spare_files, /* min_bytes */ 0)?,
-            Some(Job::Retire(segment)) => self.retire(spare_files, &segment)?,
+            Some(Job::Retire) => return self.retire_oldest_released(spare_files),
             Some(Job::Fill) => {
                 let filled_bytes =
                     spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
@@ -227,8 +252,8 @@ impl Pool {
         if is_needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
             return Some(Job::Activate);
         }
-        if let Some(segment) = ready.released_segments.front() {
-            return Some(Job::Retire(Arc::clone(segment)));
+        if !ready.released_segments.is_empty() {
+            return Some(Job::Retire);
         }
         let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
         let is_within_limit = total_bytes + size <= self.options.max_total_bytes();
@@ -290,10 +315,9 @@ impl Pool {
         // The caller holds the `spare_files` lock, so no other segment is activated concurrently.
         let sequence = self.ready.lock().active_sequence + 1;
         let salt = self.disk.unique_id();
-        let directory_id = self.options.directory_id;
+        let directory_id = self.directory_id;
         let header = SegmentHeader { sequence, file_size: bytes, salt, directory_id, zeroed };
-        let header_and_marker = [&header.encode()[..], &END_MAGIC].concat();
-        file.write_at(0, &header_and_marker).context_or_disk_full("write", spare_path)?;
+        file.write_at(0, &header.encode()).context_or_disk_full("write", spare_path)?;
         file.sync_data().context_or_disk_full("fsync", spare_path)?;
         let path = self.dir.join(Segment::file_name(sequence));
         self.disk.rename(spare_path, &path).context_or_disk_full("rename", spare_path)?;
@@ -305,7 +329,16 @@ impl Pool {
         Ok(())
     }
 
-    /// Recycles `segment`, the oldest released one, as a spare. Deletes it instead if its size
+    /// Retires the segment that was released first. Returns `false` if there is none.
+    fn retire_oldest_released(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
+        let oldest = self.ready.lock().released_segments.front().cloned();
+        let Some(segment) = oldest else { return Ok(false) };
+        self.retire(spare_files, &segment)?;
+        self.ready.lock().released_segments.pop_front();
+        Ok(true)
+    }
+
+    /// Recycles `segment` as a spare, unless it is preserved. Deletes it instead if its size
     /// differs from the configured segment size, or if the total size of all files exceeds the
     /// limit.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
@@ -313,16 +346,17 @@ impl Pool {
         let segment_bytes = self.options.segment_bytes;
         let spare_count = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
         let total_bytes = self.ready.lock().segment_file_bytes + spare_count as u64 * segment_bytes;
-        if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
+        if segment.is_preserved() {
+            let path = set_aside_path(&segment.path);
+            retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
+        } else if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
             let path = self.new_spare_path(spare_files);
             retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
             spare_files.spares.push(Spare { path, zeroed: false });
         } else {
             retire_segment(&self.file_cache, &self.dir, segment, /* spare */ None)?;
         }
-        let mut ready = self.ready.lock();
-        ready.released_segments.pop_front();
-        ready.segment_file_bytes -= size;
+        self.ready.lock().segment_file_bytes -= size;
         Ok(())
     }
 
@@ -355,15 +389,15 @@ enum Job {
     /// Turn a spare into the next segment.
     Activate,
     /// Recycle or delete a released segment.
-    Retire(Arc<Segment>),
+    Retire,
     /// Zero-fill the next chunk of a new file.
     Fill,
 }
 
 impl ReadySegments {
-    /// Takes the prepared segment, if any, and makes it the active one.
-    fn take(&mut self) -> Option<Arc<Segment>> {
-        let next = self.next.take()?;
+    /// Takes the prepared segment, if it has at least `min_bytes`, and makes it the active one.
+    fn take(&mut self, min_bytes: u64) -> Option<Arc<Segment>> {
+        let next = self.next.take_if(|next| next.header.file_size >= min_bytes)?;
         self.active_sequence = next.sequence();
         self.active_offset = 0;
         self.disk_full = false;
@@ -372,8 +406,7 @@ impl ReadySegments {
 }
 
 impl PartialFile {
-    /// Truncates the file if `result` reports a full disk, to leave space for persisting the term
-    /// and vote.
+    /// Truncates the file if `result` reports a full disk, to leave space for snapshots.
     fn truncate_if_full<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
         if result.as_ref().is_err_and(StorageError::is_full) {
             self.file.set_len(0).context("truncate", &self.path)?;
@@ -404,10 +437,7 @@ fn with_segment_size(error: std::io::Error, bytes: u64) -> std::io::Error {
     std::io::Error::new(error.kind(), format!("{error}; the next log segment needs {size}"))
 }
 
-/// Removes a segment from the log by renaming it to `spare`, or by deleting it.
-///
-/// The directory is fsynced after each removal. Otherwise a crash could undo an earlier removal
-/// while keeping a later one, which would leave a gap in the sequence of segments.
+/// Durably removes a segment from the log by renaming it to `spare`, or by deleting it.
 pub(super) fn retire_segment(
     file_cache: &FileCache,
     dir: &Path,

@@ -4,35 +4,46 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
+use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
-use super::format::get_u32;
-use super::record::{RECORD_HEADER_BYTES, RECORD_TRAILER_BYTES, Record, RecordError};
-use super::segment::{Segment, corruption_error};
-use super::shared::{Location, Shared};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, get_u32};
+use super::index::{Location, MARK_DISTANCE};
+use super::record::{
+    CHECKSUM_BYTES, EncodedEntry, Fields, Header, RECORD_HEADER_BYTES, Record, RecordError,
+    record_length,
+};
+use super::segment::{Segment, record_error};
+use super::shared::Shared;
+use crate::disk::Context;
 
+/// Reads one group's log. An entry that fails verification marks the group as suspect, so that it
+/// is repaired when it is next opened.
 pub(super) struct GroupReader {
     pub(super) shared: Arc<Shared>,
-    /// The number that identifies the group in the WAL's records.
+    /// The number that identifies the group in records.
     pub(super) group: u32,
     pub(super) name: GroupId,
 }
 
-/// A contiguous byte range of one segment, and the entries in it.
-struct ReadSpan {
-    segment: Arc<Segment>,
-    /// The file offset at which the span starts. It is four bytes before the first entry, because
-    /// those bytes hold the previous record's checksum, which seeds the checksum of that entry.
+/// The progress of a read.
+struct Output<'a> {
+    entries: &'a mut Vec<LogEntry>,
+    /// The index of the next entry to read.
+    next: u64,
+    /// How much more may be read.
+    remaining: ReadLimit,
+    is_complete: bool,
+}
+
+/// A buffered part of a segment.
+struct Window<'a> {
+    shared: &'a Shared,
+    segment: &'a Segment,
     start: u64,
-    end: u64,
-    /// The file offset of each entry.
-    offsets: Vec<u32>,
-    /// A copy of the bytes, if they have not been written to the file yet.
-    bytes: Option<Vec<u8>>,
-    /// The generation of the group's offset index when the span was located. The generation
-    /// increases whenever entries are removed.
-    generation: u64,
+    bytes: Bytes,
+    /// The minimum size of a read.
+    read_ahead: u64,
 }
 
 impl LogReader for GroupReader {
@@ -43,141 +54,181 @@ impl LogReader for GroupReader {
         out: &mut Vec<LogEntry>,
     ) -> Result<(), StorageError> {
         let start_len = out.len();
-        let mut generation = None;
         loop {
-            let (count, bytes) = self.totals(&out[start_len..]);
-            if count > 0 && (count >= limit.entries || bytes >= limit.bytes) {
-                return Ok(());
+            let generation = self.generation();
+            let mut output =
+                Output { entries: out, next: from.0, remaining: limit, is_complete: false };
+            let result = self.read_entries(&mut output);
+            // Retry after a concurrent truncation, because entries from before and after it must
+            // not be mixed.
+            if self.generation() == generation {
+                return result;
             }
-            let remaining_limit = ReadLimit {
-                entries: limit.entries.saturating_sub(count),
-                bytes: limit.bytes.saturating_sub(bytes),
-            };
-            let next = from.0.saturating_add(count as u64);
-            let Some(span) = self.next_span(next, remaining_limit)? else { return Ok(()) };
-            let expected_generation = *generation.get_or_insert(span.generation);
-            let result = self.decode(span, next, remaining_limit, out);
-            // Retry after a concurrent truncation: the bytes may have been overwritten, and entries
-            // from before and after the truncation must not be mixed.
-            if self.generation() != expected_generation {
-                out.truncate(start_len);
-                generation = None;
-                continue;
-            }
-            result?;
+            out.truncate(start_len);
         }
     }
 }
 
 impl GroupReader {
-    /// Returns the number of entries and the total size of their payloads.
-    fn totals(&self, entries: &[LogEntry]) -> (usize, usize) {
-        (entries.len(), entries.iter().map(|entry| entry.data.len()).sum())
+    /// Returns the reader of a group, or `None` if the group does not exist.
+    pub(super) fn new(shared: &Arc<Shared>, group: u32) -> Option<Self> {
+        let name = shared.lock().groups.by_number.get(&group)?.state.name.clone();
+        Some(Self { shared: Arc::clone(shared), group, name })
     }
 
-    fn generation(&self) -> u64 {
-        let state = self.shared.lock();
-        state.groups.get(&self.group).map_or(0, super::index::GroupIndex::generation)
+    fn generation(&self) -> Option<u64> {
+        self.shared.lock().groups.by_number.get(&self.group).map(|group| group.index.generation())
     }
 
-    /// Locates the next span to read, and copies its bytes if they are not in the file yet.
-    fn next_span(&self, from: u64, limit: ReadLimit) -> Result<Option<ReadSpan>, StorageError> {
-        let state = self.shared.lock();
-        if let Some(error) = &state.failure {
-            return Err(error.clone());
-        }
-        let group_index = state.groups.get(&self.group).expect("reader's group is registered");
-        // A run is a sequence of consecutive entries in one segment.
-        let Some((run, position_in_run)) = group_index.find(from) else { return Ok(None) };
-        let offsets = run.offsets(position_in_run);
-        let first_offset = u64::from(offsets[0]);
-        let max_offset = first_offset
-            + (limit.bytes.min(CHUNK_BYTES) + RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES) as u64;
-        let max_entries = limit.entries.clamp(1, CHUNK_ENTRIES);
-        let count = offsets[..max_entries.min(offsets.len())]
-            .partition_point(|&offset| u64::from(offset) <= max_offset)
-            .max(1);
-        let start = first_offset - RECORD_TRAILER_BYTES as u64;
-        let end = run.entry_end(position_in_run + count - 1);
-        // `tail` is the write buffer at the end of the WAL. `locate` may return only a prefix of
-        // the range, if the range is partly in the file and partly in memory.
-        let (bytes, end) = match state.tail.locate(&run.segment, start, end) {
-            Location::InMemory(bytes) => (Some(bytes), end),
-            Location::InFile(end) => (None, end),
-        };
-        let readable_end = bytes.as_ref().map_or(end, |bytes| start + bytes.len() as u64);
-        let offsets = offsets[..count]
-            .iter()
-            .copied()
-            .filter(|&offset| u64::from(offset) < readable_end)
-            .collect();
-        let segment = Arc::clone(&run.segment);
-        let generation = group_index.generation();
-        Ok(Some(ReadSpan { segment, start, end, offsets, bytes, generation }))
-    }
-
-    fn decode(
-        &self,
-        mut span: ReadSpan,
-        first_index: u64,
-        limit: ReadLimit,
-        out: &mut Vec<LogEntry>,
-    ) -> Result<(), StorageError> {
-        let bytes = Bytes::from(span.read_bytes()?);
-        let mut payload_bytes = 0;
-        for (index, &offset) in (first_index..).zip(&span.offsets) {
-            let position = (u64::from(offset) - span.start) as usize;
-            let entry = self.decode_entry(&bytes, position, index).map_err(|reason| {
-                corruption_error(
-                    &span.segment.path,
-                    u64::from(offset),
-                    self.name.as_str(),
-                    index,
-                    reason,
-                )
-            })?;
-            payload_bytes += entry.data.len();
-            out.push(entry);
-            if payload_bytes >= limit.bytes {
-                break;
+    fn read_entries(&self, output: &mut Output<'_>) -> Result<(), StorageError> {
+        while !output.is_complete {
+            let state = self.shared.lock();
+            state.check_not_failed()?;
+            let Some(group) = state.groups.by_number.get(&self.group) else { break };
+            let Some(location) = group.index.locate(output.next) else { break };
+            let generation = group.index.generation();
+            let segment = state.segments.get(&location.mark.segment).cloned();
+            drop(state);
+            let result = match segment {
+                Some(segment) => self.read_from_mark(&segment, &location, output),
+                None => Err(self.missing_segment_error(&location, output.next)),
+            };
+            let Err(error) = result else { continue };
+            // The error means nothing if the entry has been removed or copied forward meanwhile,
+            // because its segment may have been recycled.
+            let groups = &mut self.shared.lock().groups;
+            let index = groups.by_number.get(&self.group).map(|group| &group.index);
+            let Some(index) = index.filter(|index| index.generation() == generation) else { break };
+            if index.locate(output.next).is_some_and(|current| current.mark == location.mark) {
+                if matches!(error, StorageError::Corrupt { .. }) {
+                    groups.mark_suspect(self.group, output.next);
+                }
+                return Err(error);
             }
         }
         Ok(())
     }
 
-    fn decode_entry(
+    fn missing_segment_error(&self, location: &Location, index: u64) -> StorageError {
+        let dir = &self.shared.dir;
+        let (path, reason) = match location.mark.segment {
+            0 => (dir.clone(), "the segment with this entry or its index is missing or corrupt"),
+            segment => (dir.join(Segment::file_name(segment)), "the file is missing or unreadable"),
+        };
+        record_error(&path, /* offset */ 0, (self.name.as_str(), index), reason.into())
+    }
+
+    /// Reads the entries that `location` covers, skipping the records of other groups.
+    fn read_from_mark(
+        &self,
+        segment: &Segment,
+        location: &Location,
+        output: &mut Output<'_>,
+    ) -> Result<(), StorageError> {
+        let (shared, read_ahead) = (&*self.shared, location.expected_bytes);
+        let mut window = Window { shared, segment, start: 0, bytes: Bytes::new(), read_ahead };
+        let mut offset = location.mark.offset;
+        while output.next < location.end_index && !output.is_complete {
+            let (record_offset, index) = (offset, output.next);
+            let to_error = |error: RecordError| {
+                record_error(&segment.path, record_offset, (self.name.as_str(), index), error)
+            };
+            let head = window.get(offset, RECORD_HEADER_BYTES)?;
+            if head.len() < RECORD_HEADER_BYTES || offset >= location.mark.offset + MARK_DISTANCE {
+                return Err(to_error("the entry's record is missing".into()));
+            }
+            // The magic cannot be part of a record header, in which byte 7 is zero.
+            let next_batch = offset.next_multiple_of(ALIGN);
+            if head[(next_batch - offset) as usize..].starts_with(&BATCH_MAGIC) {
+                offset = next_batch + BATCH_HEADER_BYTES as u64;
+                continue;
+            }
+            let length = record_length(head).map_err(to_error)?;
+            if Header::decode(head).is_some_and(|header| header.has_entry(self.group, index)) {
+                // The four bytes before a record are the initial value of its checksum.
+                let bytes = window.take(offset - CHECKSUM_BYTES as u64, CHECKSUM_BYTES + length)?;
+                self.decode(&bytes, location, output).map_err(to_error)?;
+            }
+            offset += length as u64;
+        }
+        Ok(())
+    }
+
+    /// Verifies the record that follows the checksum at the start of `bytes`, and outputs its
+    /// entries from `output.next` on.
+    fn decode(
         &self,
         bytes: &Bytes,
-        position: usize,
-        index: u64,
-    ) -> Result<LogEntry, &'static str> {
-        let record = bytes.get(position..).ok_or("truncated record")?;
-        let record = Record::parse(record, get_u32(bytes, position - RECORD_TRAILER_BYTES))
-            .map_err(RecordError::reason)?;
-        if (record.group, record.index) != (self.group, index) {
-            return Err("record has an unexpected group or index");
+        location: &Location,
+        output: &mut Output<'_>,
+    ) -> Result<(), RecordError> {
+        let record = bytes.get(CHECKSUM_BYTES..).ok_or("truncated record")?;
+        let Record { header, body, .. } = Record::parse(record, get_u32(bytes, 0))?;
+        if !header.has_entry(self.group, output.next) || header.b != location.term {
+            return Err("record has an unexpected group, index or term".into());
         }
-        record.entry(bytes, position)
+        let mut fields = Fields(body);
+        for index in (header.a..location.end_index).take(header.count as usize) {
+            let entry = EncodedEntry::parse(&mut fields)?;
+            if index == output.next {
+                output.push(entry.decode(LogId::new(LogIndex(index), Term(header.b)), bytes)?);
+            }
+            if output.is_complete {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 
-impl ReadSpan {
-    fn read_bytes(&mut self) -> Result<Vec<u8>, StorageError> {
-        if let Some(bytes) = self.bytes.take() {
-            return Ok(bytes);
+impl Output<'_> {
+    fn push(&mut self, entry: LogEntry) {
+        let ReadLimit { entries, bytes } = &mut self.remaining;
+        *entries = entries.saturating_sub(1);
+        *bytes = bytes.saturating_sub(entry.data.len());
+        self.is_complete = *entries == 0 || *bytes == 0;
+        self.next += 1;
+        self.entries.push(entry);
+    }
+}
+
+impl Window<'_> {
+    /// Returns `length` bytes at `offset`, or fewer at the end of the segment or of the log.
+    fn get(&mut self, offset: u64, length: usize) -> Result<&[u8], StorageError> {
+        let end = offset + length as u64;
+        if offset < self.start || end > self.start + self.bytes.len() as u64 {
+            // Include the preceding checksum, in case the record at `offset` is needed.
+            self.start = offset - CHECKSUM_BYTES as u64;
+            self.bytes = self.fetch(self.start, end.max(offset + self.read_ahead))?.into();
+            self.read_ahead = self.read_ahead.min(MARK_DISTANCE);
         }
-        let length = usize::try_from(self.end - self.start).expect("span is within one segment");
-        let mut bytes = vec![0; length];
-        let path = &self.segment.path;
-        let len = self.segment.file()?.read_at(self.start, &mut bytes);
-        let len =
-            len.map_err(|error| StorageError::io(format!("read {}", path.display()), error))?;
-        bytes.truncate(len);
+        let position = |at: u64| ((at - self.start) as usize).min(self.bytes.len());
+        Ok(&self.bytes[position(offset)..position(end)])
+    }
+
+    /// Like [`Self::get`]. Copies a small part, so that its entries do not pin the whole window.
+    fn take(&mut self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
+        let length = self.get(offset, length)?.len();
+        let start = ((offset - self.start) as usize).min(self.bytes.len());
+        let part = self.bytes.slice(start..start + length);
+        Ok(if 2 * length < self.bytes.len() { Bytes::copy_from_slice(&part) } else { part })
+    }
+
+    fn fetch(&self, start: u64, end: u64) -> Result<Vec<u8>, StorageError> {
+        let segment = self.segment;
+        let end = end.min(segment.header.file_size).max(start);
+        let (file_end, unwritten) =
+            self.shared.lock().tail.unwritten(segment.sequence(), start, end);
+        if file_end == start {
+            return Ok(unwritten);
+        }
+        let mut bytes = vec![0; (file_end - start) as usize];
+        let length = segment.file()?.read_at(start, &mut bytes).context("read", &segment.path)?;
+        if length == bytes.len() {
+            bytes.extend_from_slice(&unwritten);
+        } else {
+            bytes.truncate(length);
+        }
         Ok(bytes)
     }
 }
-
-/// The maximum number of bytes in a single file read.
-const CHUNK_BYTES: usize = 4 << 20;
-/// The maximum number of entries in a single file read.
-const CHUNK_ENTRIES: usize = 16 * 1024;

@@ -1,12 +1,12 @@
-//! Encodes and decodes the records of the write-ahead log. A record consists of a header,
-//! variable-length metadata (the *extra fields*), a payload and a checksum. For a record that
-//! stores a log entry, the extra fields hold the entry's own checksum and its configuration, if it
-//! has them.
+//! Encodes and decodes records, and the log entries in them.
+//!
+//! A record consists of a header, a body and a checksum. One record holds a run of consecutive
+//! entries of one group and term, so that small entries share a header and a checksum.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
+use jraft_spi::entity::{EntryPeers, EntryType, LogEntry, LogId, PeerId};
 use jraft_spi::storage::StorageError;
 
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
@@ -14,75 +14,105 @@ use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 /// Size of the record header in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
 /// Size of the trailing checksum in bytes.
-pub(super) const RECORD_TRAILER_BYTES: usize = 4;
+pub(super) const CHECKSUM_BYTES: usize = 4;
+/// Size of a record without a body.
+pub(super) const MIN_RECORD_BYTES: usize = RECORD_HEADER_BYTES + CHECKSUM_BYTES;
 /// Maximum size of a record, for both writing and reading.
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
-const VERSION: u8 = 1;
-// Bits of the header's `flags`, which show what the extra fields of an entry record contain.
-const HAS_CHECKSUM: u8 = 1;
-const HAS_PEERS: u8 = 2;
-
-/// The type of a record. All kinds except `Entry` are control records.
+/// The type of a record. `a`, `b` and `count` refer to the fields of [`Header`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// A Raft log entry. Its kind is stored on disk as the numeric value of the `EntryType`.
-    Entry(EntryType),
-    /// The first record of a segment, which links it to the previous segment. The `index` field
-    /// holds the previous segment's end offset, the `term` field holds that segment's last
-    /// checksum, and the extra fields hold that segment's sequence number.
-    Link,
-    /// A group's state at this point in the log. The `index` field holds the group's first index,
-    /// the `term` field holds the group's next index, and the payload is the group's name.
-    State,
-    /// Removes the entries before `index`.
-    TruncatePrefix,
-    /// Removes the entries after `index`.
-    TruncateSuffix,
-    /// Removes all entries and sets the next index to `index`.
-    Reset,
+    /// `count` new entries of term `b`, starting at index `a`.
+    Append = 1,
+    /// Like `Append`, but moves existing entries here from an older segment.
+    Copy = 2,
+    /// Removes the entries after index `a`.
+    TruncateSuffix = 3,
+    /// Removes the entries before index `a`.
+    TruncatePrefix = 4,
+    /// Removes all entries, and makes `a` the next index.
+    Reset = 5,
+    /// Replaces the group's Raft metadata with the body.
+    Meta = 6,
+    /// The state of a group whose log has the indexes `a..b`. Creates the group if it is new.
+    State = 7,
+    /// Removes the group.
+    Remove = 8,
+    /// The first record of a segment. Lists the `count` earlier segments that have live entries.
+    /// `a` is the next unused group number.
+    Start = 16,
+    /// The location of the group's entries in the previous segment, as `count` stretches.
+    Index = 17,
+    /// Segment `a` no longer has live entries.
+    Release = 18,
+    /// Any kind from 128 on. A later version uses these for records that this one may skip.
+    Optional = 128,
 }
 
 impl Kind {
-    fn code(self) -> u8 {
-        match self {
-            Self::Entry(kind) => kind as u8,
-            Self::Link => 16,
-            Self::State => 17,
-            Self::TruncatePrefix => 18,
-            Self::TruncateSuffix => 19,
-            Self::Reset => 20,
-        }
-    }
-
     fn from_code(code: u8) -> Option<Self> {
         Some(match code {
-            0..16 => Self::Entry(EntryType::try_from(i32::from(code)).ok()?),
-            16 => Self::Link,
-            17 => Self::State,
-            18 => Self::TruncatePrefix,
-            19 => Self::TruncateSuffix,
-            20 => Self::Reset,
+            1 => Self::Append,
+            2 => Self::Copy,
+            3 => Self::TruncateSuffix,
+            4 => Self::TruncatePrefix,
+            5 => Self::Reset,
+            6 => Self::Meta,
+            7 => Self::State,
+            8 => Self::Remove,
+            16 => Self::Start,
+            17 => Self::Index,
+            18 => Self::Release,
+            128.. => Self::Optional,
             _ => return None,
         })
     }
 }
 
-/// The header and checksum of a verified record.
+/// The header of a record. [`Kind`] defines the meaning of `count`, `a` and `b`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct Header {
     pub(super) kind: Kind,
-    /// The number that identifies the record's Raft group within this log.
+    /// The number of the record's group, or 0 if the record describes the log itself.
     pub(super) group: u32,
-    pub(super) index: u64,
-    pub(super) term: u64,
-    /// Size of the entire record in bytes.
-    pub(super) length: usize,
+    pub(super) count: u32,
+    pub(super) a: u64,
+    pub(super) b: u64,
+}
+
+impl Header {
+    pub(super) const fn new(kind: Kind, group: u32, a: u64) -> Self {
+        Self { kind, group, count: 0, a, b: 0 }
+    }
+
+    /// Decodes a header without verifying it. Returns `None` if its kind or flags are unknown.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let kind = Kind::from_code(bytes[4])?;
+        (bytes[5..8] == [0; 3] || kind == Kind::Optional).then(|| Self {
+            kind,
+            group: get_u32(bytes, 8),
+            count: get_u32(bytes, 12),
+            a: get_u64(bytes, 16),
+            b: get_u64(bytes, 24),
+        })
+    }
+
+    /// Returns whether the record holds the entry `index` of `group`.
+    pub(super) fn has_entry(&self, group: u32, index: u64) -> bool {
+        matches!(self.kind, Kind::Append | Kind::Copy)
+            && self.group == group
+            && index.checked_sub(self.a).is_some_and(|position| position < u64::from(self.count))
+    }
+}
+
+/// A verified record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Record<'a> {
+    pub(super) header: Header,
+    pub(super) body: &'a [u8],
     /// The checksum, which is also the initial value for the next record's checksum.
-    pub(super) crc: u32,
-    /// Size of the extra fields in bytes.
-    extra_length: usize,
-    flags: u8,
+    pub(super) checksum: u32,
 }
 
 /// The reason why a record could not be parsed.
@@ -94,185 +124,201 @@ pub(super) enum RecordError {
     Unsupported(&'static str),
 }
 
-impl RecordError {
-    pub(super) fn reason(self) -> &'static str {
-        match self {
-            Self::Corrupt(reason) | Self::Unsupported(reason) => reason,
-        }
-    }
-}
-
 impl From<&'static str> for RecordError {
     fn from(reason: &'static str) -> Self {
         Self::Corrupt(reason)
     }
 }
 
-impl Record {
-    /// Parses the record at the start of `bytes`, and verifies its checksum using `previous_crc` as
-    /// the initial value.
-    pub(super) fn parse(bytes: &[u8], previous_crc: u32) -> Result<Self, RecordError> {
-        let header = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or("truncated record")?;
-        let length = get_u32(header, 0) as usize;
-        let extra_length = get_u32(header, 12) as usize;
-        if !(RECORD_HEADER_BYTES + RECORD_TRAILER_BYTES..=MAX_RECORD_BYTES).contains(&length)
-            || extra_length > length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES
-        {
-            return Err(RecordError::Corrupt("invalid record length"));
-        }
-        let record = bytes.get(..length).ok_or("truncated record")?;
-        let crc = get_u32(record, length - RECORD_TRAILER_BYTES);
-        if crc32(previous_crc, &record[..length - RECORD_TRAILER_BYTES]) != crc {
+impl<'a> Record<'a> {
+    /// Parses the record at the start of `bytes`, and verifies its checksum using
+    /// `previous_checksum` as the initial value.
+    pub(super) fn parse(bytes: &'a [u8], previous_checksum: u32) -> Result<Self, RecordError> {
+        let record = bytes.get(..record_length(bytes)?).ok_or("truncated record")?;
+        let (content, checksum) = record.split_at(record.len() - CHECKSUM_BYTES);
+        let checksum = get_u32(checksum, 0);
+        if crc32(previous_checksum, content) != checksum {
             return Err(RecordError::Corrupt("record checksum mismatch"));
         }
-        if header[4] != VERSION {
-            return Err(RecordError::Unsupported("unknown record version"));
-        }
-        let kind =
-            Kind::from_code(header[5]).ok_or(RecordError::Unsupported("unknown record kind"))?;
-        let group = get_u32(header, 8);
-        let index = get_u64(header, 16);
-        let term = get_u64(header, 24);
-        Ok(Self { kind, group, index, term, length, crc, extra_length, flags: header[6] })
+        let unknown_kind = RecordError::Unsupported("unknown record kind or flag");
+        let header = Header::decode(content).ok_or(unknown_kind)?;
+        Ok(Self { header, body: &content[RECORD_HEADER_BYTES..], checksum })
     }
 
-    /// Returns the extra fields. `record` is a buffer that starts with this record's encoded bytes.
-    pub(super) fn extra<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + self.extra_length]
+    /// Returns the size of the entire record in bytes.
+    pub(super) fn length(&self) -> usize {
+        MIN_RECORD_BYTES + self.body.len()
+    }
+}
+
+/// Returns the unverified size of the record at the start of `bytes`.
+pub(super) fn record_length(bytes: &[u8]) -> Result<usize, RecordError> {
+    let length = Fields(bytes).u32()? as usize;
+    let is_valid = (MIN_RECORD_BYTES..=MAX_RECORD_BYTES).contains(&length);
+    if is_valid { Ok(length) } else { Err(RecordError::Corrupt("invalid record length")) }
+}
+
+/// Appends a record to `out`, with the body that `encode_body` appends. Returns its checksum.
+#[inline]
+pub(super) fn encode(
+    out: &mut Vec<u8>,
+    previous_checksum: u32,
+    header: &Header,
+    encode_body: impl FnOnce(&mut Vec<u8>),
+) -> u32 {
+    let start = out.len();
+    let mut bytes = [0; RECORD_HEADER_BYTES];
+    bytes[4] = header.kind as u8;
+    put_u32(&mut bytes, 8, header.group);
+    put_u32(&mut bytes, 12, header.count);
+    put_u64(&mut bytes, 16, header.a);
+    put_u64(&mut bytes, 24, header.b);
+    out.extend_from_slice(&bytes);
+    encode_body(out);
+    let length = to_u32(out.len() - start + CHECKSUM_BYTES);
+    put_u32(out, start, length);
+    let checksum = crc32(previous_checksum, &out[start..]);
+    out.extend_from_slice(&checksum.to_le_bytes());
+    checksum
+}
+
+/// Converts a size or a count that is limited by the size of a segment.
+pub(super) fn to_u32(number: impl TryInto<u32>) -> u32 {
+    number.try_into().ok().expect("segments are smaller than 4 GiB")
+}
+
+/// Appends `bytes`, prefixed with their length.
+pub(super) fn push_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend_from_slice(&to_u32(bytes.len()).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// The unread part of a record's body.
+pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+
+impl<'a> Fields<'a> {
+    pub(super) fn take(&mut self, length: usize) -> Result<&'a [u8], RecordError> {
+        Ok(self.0.split_off(..length).ok_or(MALFORMED)?)
     }
 
-    /// Returns the payload. `record` is a buffer that starts with this record's encoded bytes.
-    pub(super) fn payload<'a>(&self, record: &'a [u8]) -> &'a [u8] {
-        &record[RECORD_HEADER_BYTES + self.extra_length..self.length - RECORD_TRAILER_BYTES]
+    pub(super) fn u32(&mut self) -> Result<u32, RecordError> {
+        Ok(get_u32(self.take(4)?, 0))
     }
 
-    /// Decodes the entry stored at `offset` of `bytes`, without copying its payload.
-    pub(super) fn entry(&self, bytes: &Bytes, offset: usize) -> Result<LogEntry, &'static str> {
-        let Kind::Entry(kind) = self.kind else { return Err("record is not a log entry") };
-        let payload = offset + RECORD_HEADER_BYTES + self.extra_length
-            ..offset + self.length - RECORD_TRAILER_BYTES;
-        let id = LogId::new(LogIndex(self.index), Term(self.term));
-        let mut entry = LogEntry::data(id, bytes.slice(payload));
-        entry.kind = kind;
-        let mut extra = self.extra(&bytes[offset..]);
-        if self.flags & HAS_CHECKSUM != 0 {
-            let (checksum, rest) = extra.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
-            entry.checksum = Some(u64::from_le_bytes(*checksum));
-            extra = rest;
-        }
-        if self.flags & HAS_PEERS != 0 {
-            entry.conf = Some(Arc::new(decode_peers(extra)?));
-        } else if !extra.is_empty() {
-            return Err(MALFORMED_EXTRA_FIELDS);
-        }
+    pub(super) fn u64(&mut self) -> Result<u64, RecordError> {
+        Ok(get_u64(self.take(8)?, 0))
+    }
+
+    /// Reads the output of [`push_bytes`].
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], RecordError> {
+        let length = self.u32()?;
+        self.take(length as usize)
+    }
+
+    pub(super) fn text(&mut self) -> Result<&'a str, RecordError> {
+        Ok(str::from_utf8(self.bytes()?).map_err(|_| MALFORMED)?)
+    }
+
+    /// Reads a count, and then that many items.
+    pub(super) fn list<T>(
+        &mut self,
+        mut item: impl FnMut(&mut Self) -> Result<T, RecordError>,
+    ) -> Result<Vec<T>, RecordError> {
+        (0..self.u32()?).map(|_| item(self)).collect()
+    }
+
+    /// Fails unless the whole body has been read.
+    pub(super) fn finish(self) -> Result<(), RecordError> {
+        if self.0.is_empty() { Ok(()) } else { Err(MALFORMED.into()) }
+    }
+}
+
+/// An entry in the body of a record.
+pub(super) struct EncodedEntry<'a> {
+    kind: EntryType,
+    checksum: Option<u64>,
+    pub(super) peers: Option<&'a [u8]>,
+    data: &'a [u8],
+}
+
+impl<'a> EncodedEntry<'a> {
+    #[inline]
+    pub(super) fn parse(fields: &mut Fields<'a>) -> Result<Self, RecordError> {
+        let header = fields.take(ENTRY_HEADER_BYTES)?;
+        let flags = get_u32(header, 4) >> 8;
+        let kind = EntryType::try_from(i32::from(header[4])).ok();
+        let Some(kind) = kind.filter(|_| flags & !(HAS_CHECKSUM | HAS_PEERS) == 0) else {
+            return Err(RecordError::Unsupported("unknown entry type or flag"));
+        };
+        let checksum = (flags & HAS_CHECKSUM != 0).then(|| fields.u64()).transpose()?;
+        let peers = (flags & HAS_PEERS != 0).then(|| fields.bytes()).transpose()?;
+        Ok(Self { kind, checksum, peers, data: fields.take(get_u32(header, 0) as usize)? })
+    }
+
+    /// Returns the entry without copying its payload. `record` must contain the entry's bytes.
+    pub(super) fn decode(&self, id: LogId, record: &Bytes) -> Result<LogEntry, RecordError> {
+        let mut entry = LogEntry::data(id, record.slice_ref(self.data));
+        entry.kind = self.kind;
+        entry.checksum = self.checksum;
+        entry.conf = self.peers.map(decode_peers).transpose()?.map(Arc::new);
         Ok(entry)
     }
 }
 
-/// Returns the encoded size of `entry`, or an error if it is too large.
-pub(super) fn entry_length(entry: &LogEntry) -> Result<usize, StorageError> {
+/// Returns the encoded size of `entry` within a record.
+#[inline]
+pub(super) fn entry_length(entry: &LogEntry) -> usize {
     let checksum = if entry.checksum.is_some() { 8 } else { 0 };
-    let peers = entry.conf.as_deref().map_or(0, peers_length);
-    let length = RECORD_HEADER_BYTES + checksum + peers + entry.data.len() + RECORD_TRAILER_BYTES;
-    if length > MAX_RECORD_BYTES || peers > MAX_PEERS_BYTES {
-        let index = entry.id.index;
-        let bytes = entry.data.len();
-        return Err(StorageError::Other(format!(
-            "entry {index} of {bytes} bytes is too large for the log"
-        )));
-    }
-    Ok(length)
+    let peers = entry.conf.as_deref().map_or(0, |peers| 4 + peers_length(peers));
+    ENTRY_HEADER_BYTES + checksum + peers + entry.data.len()
 }
 
-/// Appends `entry`, whose encoded size is `length`, to `out`. Returns the record's checksum, which
-/// is computed with the previous record's checksum as the initial value.
+/// Fails if `entry` does not fit in a record.
 #[inline]
-pub(super) fn encode_entry(
-    out: &mut Vec<u8>,
-    previous_crc: u32,
-    group: u32,
-    length: usize,
-    entry: &LogEntry,
-) -> u32 {
-    let start = out.len();
-    let extra_length = length - RECORD_HEADER_BYTES - RECORD_TRAILER_BYTES - entry.data.len();
-    let mut flags = 0;
-    if entry.checksum.is_some() {
-        flags |= HAS_CHECKSUM;
+pub(super) fn check_entry_size(entry: &LogEntry) -> Result<(), StorageError> {
+    if MIN_RECORD_BYTES + entry_length(entry) <= MAX_RECORD_BYTES {
+        return Ok(());
     }
-    if entry.conf.is_some() {
-        flags |= HAS_PEERS;
+    let (index, bytes) = (entry.id.index, entry.data.len());
+    Err(StorageError::Other(format!("entry {index} of {bytes} bytes is too large for the log")))
+}
+
+/// Returns how many of `entries` go into the next record, which may take up to `room` bytes. An
+/// entry with a configuration, or one that exceeds [`MAX_RUN_BYTES`], gets a record of its own.
+#[inline]
+pub(super) fn run_length(entries: &[LogEntry], room: usize) -> usize {
+    let mut length = MIN_RECORD_BYTES;
+    for (count, entry) in entries.iter().enumerate() {
+        length += entry_length(entry);
+        let continues_run = entry.id.term == entries[0].id.term
+            && entry.conf.is_none()
+            && entries[0].conf.is_none()
+            && length <= MAX_RUN_BYTES
+            && count < MAX_RUN_ENTRIES;
+        if length > room || count > 0 && !continues_run {
+            return count;
+        }
     }
-    let id = (entry.id.index.0, entry.id.term.0);
-    out.reserve(length);
-    out.extend_from_slice(&header(Kind::Entry(entry.kind), flags, group, id, length, extra_length));
+    entries.len()
+}
+
+/// Appends `entry` to the body of a record.
+#[inline]
+pub(super) fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) {
+    let flags =
+        entry.checksum.map_or(0, |_| HAS_CHECKSUM) | entry.conf.as_ref().map_or(0, |_| HAS_PEERS);
+    let mut header = [0; ENTRY_HEADER_BYTES];
+    put_u32(&mut header, 0, to_u32(entry.data.len()));
+    put_u32(&mut header, 4, entry.kind as u32 | flags << 8);
+    out.extend_from_slice(&header);
     if let Some(checksum) = entry.checksum {
         out.extend_from_slice(&checksum.to_le_bytes());
     }
     if let Some(peers) = &entry.conf {
+        out.extend_from_slice(&to_u32(peers_length(peers)).to_le_bytes());
         encode_peers(out, peers);
     }
     out.extend_from_slice(&entry.data);
-    append_checksum(out, start, previous_crc)
-}
-
-/// Appends a control record to `out`. Returns the record's checksum, which is computed with the
-/// previous record's checksum as the initial value.
-pub(super) fn encode_control(
-    out: &mut Vec<u8>,
-    previous_crc: u32,
-    (kind, group): (Kind, u32),
-    (index, term): (u64, u64),
-    (extra, payload): (&[u8], &[u8]),
-) -> u32 {
-    let start = out.len();
-    let length = control_length(extra.len(), payload.len());
-    out.extend_from_slice(&header(
-        kind,
-        /* flags */ 0,
-        group,
-        (index, term),
-        length,
-        extra.len(),
-    ));
-    out.extend_from_slice(extra);
-    out.extend_from_slice(payload);
-    append_checksum(out, start, previous_crc)
-}
-
-/// Returns the encoded size of a control record.
-pub(super) const fn control_length(extra_length: usize, payload_length: usize) -> usize {
-    RECORD_HEADER_BYTES + extra_length + payload_length + RECORD_TRAILER_BYTES
-}
-
-fn header(
-    kind: Kind,
-    flags: u8,
-    group: u32,
-    (index, term): (u64, u64),
-    length: usize,
-    extra_length: usize,
-) -> [u8; RECORD_HEADER_BYTES] {
-    let mut header = [0; RECORD_HEADER_BYTES];
-    put_u32(&mut header, 0, u32::try_from(length).expect("the length is at most MAX_RECORD_BYTES"));
-    header[4] = VERSION;
-    header[5] = kind.code();
-    header[6] = flags;
-    put_u32(&mut header, 8, group);
-    put_u32(
-        &mut header,
-        12,
-        u32::try_from(extra_length).expect("the extra fields are smaller than the record"),
-    );
-    put_u64(&mut header, 16, index);
-    put_u64(&mut header, 24, term);
-    header
-}
-
-fn append_checksum(out: &mut Vec<u8>, start: usize, previous_crc: u32) -> u32 {
-    let crc = crc32(previous_crc, &out[start..]);
-    out.extend_from_slice(&crc.to_le_bytes());
-    crc
 }
 
 fn peer_lists(peers: &EntryPeers) -> [&Vec<PeerId>; 4] {
@@ -285,49 +331,37 @@ fn peers_length(peers: &EntryPeers) -> usize {
 }
 
 /// Encodes the four lists of `peer_lists`, each as a count followed by length-prefixed peer
-/// strings. The members' incarnations (the IDs of their data directories) follow, 8 bytes each,
-/// without a count.
+/// strings. The members' incarnations follow, 8 bytes each, without a count.
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
-    let number =
-        |n: usize| u32::try_from(n).expect("the size is at most MAX_PEERS_BYTES").to_le_bytes();
     for list in peer_lists(peers) {
-        out.extend_from_slice(&number(list.len()));
-        for peer in list {
-            let text = peer.to_string();
-            out.extend_from_slice(&number(text.len()));
-            out.extend_from_slice(text.as_bytes());
-        }
+        out.extend_from_slice(&to_u32(list.len()).to_le_bytes());
+        list.iter().for_each(|peer| push_bytes(out, peer.to_string().as_bytes()));
     }
     for incarnation in &peers.incarnations {
         out.extend_from_slice(&incarnation.to_le_bytes());
     }
 }
 
-fn decode_peers(mut bytes: &[u8]) -> Result<EntryPeers, &'static str> {
-    let mut next_list = || -> Result<Vec<PeerId>, &'static str> {
-        let (count, rest) = bytes.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
-        bytes = rest;
-        let mut list = Vec::new();
-        for _ in 0..u32::from_le_bytes(*count) {
-            let (length, rest) = bytes.split_first_chunk().ok_or(MALFORMED_EXTRA_FIELDS)?;
-            let length = u32::from_le_bytes(*length) as usize;
-            let (text, rest) = rest.split_at_checked(length).ok_or(MALFORMED_EXTRA_FIELDS)?;
-            bytes = rest;
-            let text = str::from_utf8(text).map_err(|_| MALFORMED_EXTRA_FIELDS)?;
-            list.push(text.parse().map_err(|_| MALFORMED_EXTRA_FIELDS)?);
-        }
-        Ok(list)
-    };
+fn decode_peers(bytes: &[u8]) -> Result<EntryPeers, RecordError> {
+    let mut fields = Fields(bytes);
+    let mut next_list = || fields.list(|peer| Ok(peer.text()?.parse().map_err(|_| MALFORMED)?));
     let peers = next_list()?;
     let old_peers = next_list()?;
     let learners = next_list()?;
     let old_learners = next_list()?;
-    let (numbers, rest) = bytes.as_chunks();
+    let (numbers, rest) = fields.0.as_chunks();
+    Fields(rest).finish()?;
     let incarnations = numbers.iter().map(|number| u64::from_le_bytes(*number)).collect();
-    let peers = EntryPeers { peers, old_peers, learners, old_learners, incarnations };
-    if rest.is_empty() { Ok(peers) } else { Err(MALFORMED_EXTRA_FIELDS) }
+    Ok(EntryPeers { peers, old_peers, learners, old_learners, incarnations })
 }
 
-const MALFORMED_EXTRA_FIELDS: &str = "malformed checksum or configuration field in entry";
-/// Maximum encoded size of an entry's configuration.
-const MAX_PEERS_BYTES: usize = 16 << 20;
+/// The reason given for a body that does not have the layout of its kind.
+pub(super) const MALFORMED: &str = "malformed record";
+const ENTRY_HEADER_BYTES: usize = 8;
+// The flags of an entry.
+const HAS_CHECKSUM: u32 = 1;
+const HAS_PEERS: u32 = 2;
+/// Maximum size of a record with several entries. Reading one entry verifies its whole record.
+const MAX_RUN_BYTES: usize = 64 << 10;
+/// Maximum number of entries in a record.
+const MAX_RUN_ENTRIES: usize = 4096;

@@ -7,28 +7,31 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::storage::StorageError;
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use slog::{Logger, error, info, warn};
 
 use super::WalOptions;
 use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
-use super::format::{DATA_START, END_MAGIC, Position, SEGMENT_HEADER_BYTES};
-use super::listing::{Listing, PARTIAL_COPY_NAME};
+use super::format::{DATA_START, Position};
+use super::listing::{Listing, PARTIAL_COPY_NAME, set_aside_path};
 use super::pool::{ZEROS, new_spare_path, retire_segment};
-use super::scan::SegmentReader;
+use super::replay::Replay;
+use super::scan::{SegmentReader, TailScan};
 use super::segment::Segment;
-use super::verify::{Stretch, verify};
+use super::verify::{Verdict, verify};
 use crate::disk::{Context, Disk};
 
 /// The recovered state. All of it is durable.
 pub(super) struct Recovery {
-    /// The state at the end of the log. `None` if there are no segments.
-    pub(super) kept: Option<Stretch>,
+    /// The state at the end of the log.
+    pub(super) replay: Replay,
     /// The segments, oldest first. Appends continue in the last one.
     pub(super) segments: VecDeque<Arc<Segment>>,
     /// Files that are not part of the log and can be reused as segments.
     pub(super) spares: Vec<PathBuf>,
+    /// Describes a loss that may affect any group. It stays in `END` until the caller clears it.
+    pub(super) data_loss: Option<String>,
 }
 
 /// The state of a recovery in progress.
@@ -36,73 +39,56 @@ struct Repair<'a> {
     disk: &'a dyn Disk,
     files: &'a FileCache,
     listing: Listing,
+    /// The state at the end of the intact log.
+    kept: &'a Replay,
     log: &'a Logger,
 }
 
-/// Recovers the log in `dir`, and records any data loss in `end`. A snapshot covers the entries up
-/// to `snapshot_index`.
+/// Recovers the log in `dir`, and records any data loss in `end`.
 pub(super) fn recover(
     files: &Arc<FileCache>,
-    (dir, options): (&Path, &WalOptions),
+    (dir, directory_id, options): (&Path, u64, &WalOptions),
     (end, end_state): (&EndFile, EndState),
-    snapshot_index: u64,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
-    let listing = Listing::read(files, dir, options)?;
+    let listing = Listing::read(files, (dir, directory_id), options)?;
     let path = end.path().display();
     let (recorded, end_loss) = match end_state {
-        EndState::Valid(record) => (Some(record), None),
-        EndState::Corrupt => (None, Some(format!("{path} is corrupt: no valid slot"))),
-        // `END` does not exist yet if the log is new, or was written by an earlier version.
-        EndState::Missing => (None, requires_end(&listing)?.then(|| format!("{path} is missing"))),
+        EndState::Valid(record) => (record, None),
+        EndState::Corrupt => {
+            (EndRecord::default(), Some(format!("{path} is corrupt: no valid slot")))
+        }
+        EndState::Missing => (EndRecord::default(), Some(format!("{path} is missing"))),
     };
-    let has_end = recorded.is_some();
-    let EndRecord { durable, data_loss: earlier_loss } = recorded.unwrap_or_default();
-    let mut verdict = verify(&listing, durable, snapshot_index)?;
-    let is_corrupt = verdict.data_loss.is_some();
-    let mut repair = Repair { disk: &*files.disk, files, listing, log };
-    if is_corrupt && earlier_loss.is_none() {
-        repair.remove_files_of_earlier_repair()?;
-    }
-    if let Some(reason) = &verdict.harmless_corruption {
-        warn!(log, "skipped corrupt log entries that are no longer needed"; "reason" => reason);
-    }
-    let data_loss = earlier_loss.or(verdict.data_loss).or(end_loss);
+    let EndRecord { durable, data_loss: earlier_loss } = recorded;
+    let Verdict { replay, tail, data_loss: new_loss } = verify(&listing, durable)?;
+    let (is_corrupt, is_resumed) = (new_loss.is_some(), earlier_loss.is_some());
+    let data_loss = earlier_loss.or(new_loss).or(end_loss);
+    let mut repair = Repair { disk: &*files.disk, files, listing, kept: &replay, log };
     if let Some(reason) = &data_loss {
+        if replay.groups.by_number.is_empty() {
+            return Err(StorageError::Other(format!(
+                "the log has lost the names of its groups ({reason}): {DATA_LOSS_REMEDY}"
+            )));
+        }
         error!(log, "the log may have lost durable entries"; "reason" => reason);
-    }
-    if data_loss.is_some() || !has_end {
-        end.store(EndRecord { durable, data_loss })?;
+        if is_corrupt && !is_resumed {
+            repair.remove_files_of_earlier_repair()?;
+        }
+        end.store(EndRecord { durable, data_loss: data_loss.clone() })?;
     }
     if is_corrupt {
-        repair.set_aside_corrupt_files(verdict.kept.as_ref())?;
+        repair.set_aside_newest_segments()?;
     }
-    repair.remove_unreadable_segments()?;
-    if let Some(kept) = &mut verdict.kept {
-        repair.zero_tail(kept, is_corrupt)?;
-        repair.retire_segments_after(kept, options.segment_bytes)?;
-        repair.remove_excess_spares(options)?;
-        repair.persist_tail(kept)?;
-        let segments = repair.listing.segments.len();
-        info!(log, "log recovered"; "segments" => segments, "end" => %kept.end());
-    } else if is_corrupt {
-        // The log starts over, so reset the position in `END`. With the old position, recovery
-        // after another crash would consider the new first segment corrupt, and overwrite the
-        // segment that was set aside.
-        end.store(EndRecord { durable: Position::default(), data_loss: end.data_loss() })?;
-    }
+    repair.remove_unreadable_segments(data_loss.is_some())?;
+    repair.zero_tail(&tail, is_corrupt)?;
+    repair.retire_later_segments(options.segment_bytes)?;
+    repair.remove_excess_spares(options)?;
+    repair.persist_tail()?;
     let Listing { segments, spares, .. } = repair.listing;
-    Ok(Recovery { kept: verdict.kept, segments: segments.into(), spares })
-}
-
-/// Returns whether any segment was written by a version that maintains `END`.
-fn requires_end(listing: &Listing) -> Result<bool, StorageError> {
-    for segment in &listing.segments {
-        if segment.has_end_marker()? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    info!(log, "log recovered"; "segments" => segments.len(), "end" => %replay.end(),
+        "groups" => replay.groups.by_number.len());
+    Ok(Recovery { replay, segments: segments.into(), spares, data_loss })
 }
 
 impl Repair<'_> {
@@ -118,29 +104,26 @@ impl Repair<'_> {
         self.disk.sync_dir(&self.listing.dir).context("fsync", &self.listing.dir)
     }
 
-    /// Renames the unreadable segments and those after `kept` to `*.corrupt`, and copies the
-    /// segment in which `kept` ends. They may hold the only copy of some entries.
-    fn set_aside_corrupt_files(&mut self, kept: Option<&Stretch>) -> Result<(), StorageError> {
-        if let Some(kept) = kept {
-            self.copy_unless_full(&kept.segment)?;
-        }
-        let mut sequences: Vec<u64> =
-            std::mem::take(&mut self.listing.unreadable).into_keys().collect();
-        while let Some(segment) = self.pop_segment_after(kept) {
+    /// Copies the segment in which the intact log ends to `*.corrupt`, and renames the later ones
+    /// likewise. They may hold the only copy of some entries.
+    fn set_aside_newest_segments(&mut self) -> Result<(), StorageError> {
+        self.copy_unless_full(&self.kept.segment)?;
+        while let Some(segment) = self.pop_later_segment() {
             segment.mark_retired();
-            sequences.push(segment.sequence());
-        }
-        for sequence in sequences {
-            let (from, to) = (self.listing.path(sequence), self.listing.set_aside_path(sequence));
-            self.disk.rename(&from, &to).context_or_disk_full("rename", &from)?;
+            self.set_aside(segment.sequence())?;
         }
         self.sync_dir()
+    }
+
+    fn set_aside(&self, sequence: u64) -> Result<(), StorageError> {
+        let from = self.listing.path(sequence);
+        self.disk.rename(&from, &set_aside_path(&from)).context_or_disk_full("rename", &from)
     }
 
     /// Sets aside a copy of `segment`, unless an interrupted repair has already done so. The copy
     /// is only for inspection, so it is omitted if the disk is full.
     fn copy_unless_full(&self, segment: &Arc<Segment>) -> Result<(), StorageError> {
-        let to = &self.listing.set_aside_path(segment.sequence());
+        let to = &set_aside_path(&segment.path);
         if self.disk.exists(to).context("stat", to)? {
             return Ok(());
         }
@@ -169,21 +152,25 @@ impl Repair<'_> {
         file.sync_data().context_or_disk_full("fsync", to)
     }
 
-    /// Removes the segments with a corrupt header. [`verify`] has found that they are not needed.
-    fn remove_unreadable_segments(&self) -> Result<(), StorageError> {
+    /// Removes the segments with a corrupt header. Sets aside those that may have live entries.
+    fn remove_unreadable_segments(&self, has_lost_data: bool) -> Result<(), StorageError> {
         for (&sequence, reason) in &self.listing.unreadable {
             let path = self.listing.path(sequence);
-            warn!(self.log, "removing a corrupt log segment that is not needed";
+            warn!(self.log, "removing a corrupt segment from the log";
                 "file" => %path.display(), "reason" => reason);
-            self.disk.remove(&path).context("remove", &path)?;
+            if has_lost_data || self.kept.listed_segments.contains(&sequence) {
+                self.set_aside(sequence)?;
+            } else {
+                self.disk.remove(&path).context("remove", &path)?;
+            }
         }
         Ok(())
     }
 
-    /// Overwrites with zeros whatever follows `kept` in its segment, and restores the size of a
-    /// truncated file.
-    fn zero_tail(&self, kept: &mut Stretch, is_corrupt: bool) -> Result<(), StorageError> {
-        let tail = kept.scan_tail()?;
+    /// Overwrites with zeros whatever follows the intact log in its segment, and restores the size
+    /// of a truncated file.
+    fn zero_tail(&self, tail: &TailScan, is_corrupt: bool) -> Result<(), StorageError> {
+        let kept = self.kept;
         let segment = &kept.segment;
         // A segment file was either zero-filled at creation (`header.zeroed`) or recycled. A
         // recycled file contains stale bytes from its previous use. They can stay, because they
@@ -207,21 +194,16 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Removes and returns the newest segment, if it is after `kept`.
-    fn pop_segment_after(&mut self, kept: Option<&Stretch>) -> Option<Arc<Segment>> {
-        let last_kept = kept.map(|kept| kept.segment.sequence());
-        self.listing.segments.pop_if(|segment| Some(segment.sequence()) > last_kept)
+    /// Removes and returns the newest segment, if it is after the end of the intact log.
+    fn pop_later_segment(&mut self) -> Option<Arc<Segment>> {
+        self.listing.segments.pop_if(|segment| segment.sequence() > self.kept.segment.sequence())
     }
 
     /// Retires (removes from the log) the segments after the end of the log. Each of them was
     /// either prepared in advance and never used, or its first batch is torn. Those of the
     /// configured size become spares, and the others are deleted.
-    fn retire_segments_after(
-        &mut self,
-        kept: &Stretch,
-        segment_bytes: u64,
-    ) -> Result<(), StorageError> {
-        while let Some(segment) = self.pop_segment_after(Some(kept)) {
+    fn retire_later_segments(&mut self, segment_bytes: u64) -> Result<(), StorageError> {
+        while let Some(segment) = self.pop_later_segment() {
             let Listing { dir, spares, .. } = &mut self.listing;
             let spare = (segment.size()? == segment_bytes).then(|| new_spare_path(dir, spares));
             retire_segment(self.files, dir, &segment, spare.as_deref())?;
@@ -245,7 +227,8 @@ impl Repair<'_> {
     /// Persists everything that was replayed. The bytes after the last durable watermark are
     /// written again first: if an fsync failed before the restart, the kernel has marked their
     /// pages as clean, and another fsync alone would skip them.
-    fn persist_tail(&self, kept: &Stretch) -> Result<(), StorageError> {
+    fn persist_tail(&self) -> Result<(), StorageError> {
+        let kept = self.kept;
         let segment = &kept.segment;
         let file = segment.file()?;
         let segment_start = Position::new(segment.sequence(), DATA_START);
@@ -257,11 +240,6 @@ impl Repair<'_> {
             offset += bytes.len() as u64;
         }
         self.sync_dir()?;
-        // `END` is durable now, so mark the segment: from now on, a missing `END` is a data loss.
-        if !segment.has_end_marker()? {
-            file.write_at(SEGMENT_HEADER_BYTES as u64, &END_MAGIC)
-                .context("write", &segment.path)?;
-        }
         file.sync_data().context("fsync", &segment.path)
     }
 }

@@ -8,7 +8,7 @@ use jraft_spi::storage::StorageError;
 use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, Position};
 use super::pool::ZEROS;
 use super::record::{Record, RecordError};
-use super::segment::Segment;
+use super::segment::{Segment, record_error};
 use crate::disk::Context;
 
 /// A sliding read buffer over a segment.
@@ -16,13 +16,15 @@ pub(super) struct SegmentReader {
     segment: Arc<Segment>,
     start: u64,
     bytes: Vec<u8>,
+    /// The minimum size of a read.
+    read_ahead: u64,
 }
 
 /// A verified batch.
-pub(super) struct Batch {
+pub(super) struct Batch<'a> {
     pub(super) header: BatchHeader,
     /// The records and their offsets in the segment.
-    pub(super) records: Vec<(u64, Record)>,
+    pub(super) records: Vec<(u64, Record<'a>)>,
     /// The checksum of the last record, which the header of the next batch must repeat.
     pub(super) chain: u32,
 }
@@ -43,7 +45,12 @@ pub(super) struct TailScan {
 
 impl SegmentReader {
     pub(super) fn new(segment: Arc<Segment>) -> Self {
-        Self { segment, start: 0, bytes: Vec::new() }
+        Self { read_ahead: WINDOW_BYTES, ..Self::unbuffered(segment) }
+    }
+
+    /// Creates a reader that reads only the requested bytes.
+    pub(super) fn unbuffered(segment: Arc<Segment>) -> Self {
+        Self { segment, start: 0, bytes: Vec::new(), read_ahead: 0 }
     }
 
     /// Returns `length` bytes at `offset`, or fewer at the end of the segment.
@@ -53,7 +60,7 @@ impl SegmentReader {
         let buffered_range = self.start..self.start + self.bytes.len() as u64;
         if offset < buffered_range.start || end > buffered_range.end {
             let read_len =
-                (end.saturating_sub(offset)).max(WINDOW_BYTES).min(size.saturating_sub(offset));
+                (end.saturating_sub(offset)).max(self.read_ahead).min(size.saturating_sub(offset));
             let read_len = usize::try_from(read_len).expect("range is within one segment");
             if self.bytes.len() < read_len {
                 self.bytes = vec![0; read_len];
@@ -78,7 +85,7 @@ impl SegmentReader {
         &mut self,
         offset: u64,
         chain: u32,
-    ) -> Result<Result<Batch, &'static str>, StorageError> {
+    ) -> Result<Result<Batch<'_>, &'static str>, StorageError> {
         let checksum_seed = self.segment.checksum_seed;
         let head = self.slice(offset, BATCH_HEADER_BYTES as u64)?;
         let Some(header) = BatchHeader::decode(head, offset, checksum_seed) else {
@@ -90,6 +97,7 @@ impl SegmentReader {
         if header.previous_checksum != chain {
             return Ok(Err("batch does not continue the checksum chain"));
         }
+        let segment = Arc::clone(&self.segment);
         let body = self.slice(
             offset + BATCH_HEADER_BYTES as u64,
             header.end() - offset - BATCH_HEADER_BYTES as u64,
@@ -99,21 +107,8 @@ impl SegmentReader {
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
             // Fail instead of discarding the batch as a torn write: the record is intact, and may
             // have been acknowledged.
-            Err(RecordError::Unsupported(reason)) => Err(StorageError::Other(format!(
-                "{}: {reason} in the batch at byte {offset}; the log was written by a newer \
-                 version of jraft, use that version",
-                self.segment.path.display()
-            ))),
+            Err(unsupported) => Err(record_error(&segment.path, offset, ("", 0), unsupported)),
         }
-    }
-
-    /// Returns the bytes of a record in a verified batch.
-    pub(super) fn record_bytes(
-        &mut self,
-        offset: u64,
-        record: &Record,
-    ) -> Result<&[u8], StorageError> {
-        self.slice(offset, record.length as u64)
     }
 
     /// Returns the first valid batch header at or after `start`, which must be aligned.
@@ -176,7 +171,7 @@ impl TailScan {
     }
 }
 
-fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
+fn verify<'a>(header: &BatchHeader, body: &'a [u8]) -> Result<Batch<'a>, RecordError> {
     let length = header.length as usize;
     let (mut rest, padding) = body.split_at_checked(length).ok_or("truncated batch")?;
     if padding.iter().any(|&byte| byte != 0) {
@@ -187,8 +182,8 @@ fn verify(header: &BatchHeader, body: &[u8]) -> Result<Batch, RecordError> {
     while !rest.is_empty() {
         let record = Record::parse(rest, chain)?;
         let offset = header.records_end() - rest.len() as u64;
-        chain = record.crc;
-        rest = &rest[record.length..];
+        chain = record.checksum;
+        rest = &rest[record.length()..];
         records.push((offset, record));
     }
     if records.len() as u64 != u64::from(header.record_count) {

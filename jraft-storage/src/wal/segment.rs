@@ -11,6 +11,7 @@ use super::file_cache::FileCache;
 use super::format::{
     BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
 };
+use super::record::RecordError;
 use crate::disk::{Context, DiskFile, check_exists};
 
 /// An open segment file.
@@ -25,6 +26,8 @@ pub(super) struct Segment {
     file: Weak<dyn DiskFile>,
     /// Set when the segment is removed from the log, so that its file is not cached again.
     is_retired: AtomicBool,
+    /// Whether the file is set aside instead of recycled when the segment is retired.
+    is_preserved: AtomicBool,
 }
 
 impl Segment {
@@ -45,6 +48,7 @@ impl Segment {
             file_cache: Arc::clone(file_cache),
             file: weak,
             is_retired: AtomicBool::new(false),
+            is_preserved: AtomicBool::new(false),
         }
     }
 
@@ -86,8 +90,10 @@ impl Segment {
             let actual = header.sequence;
             return Ok(Err(format!("expected segment {sequence}, but the header has {actual}")));
         }
-        if !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&header.file_size) {
-            return Ok(Err(format!("invalid size {}", header.file_size)));
+        let size = header.file_size;
+        if !(Self::MIN_BYTES..=Self::MAX_BYTES).contains(&size) || !size.is_multiple_of(DATA_START)
+        {
+            return Ok(Err(format!("invalid size {size}")));
         }
         Ok(Ok(Self::new(header, path, file, file_cache)))
     }
@@ -98,13 +104,18 @@ impl Segment {
         self.file()?.size().context("stat", &self.path)
     }
 
-    /// Returns whether the header is followed by the marker that shows that the log has an `END`
-    /// file. Any non-zero bytes count, so that a flipped bit does not remove the marker.
-    pub(super) fn has_end_marker(&self) -> Result<bool, StorageError> {
-        let mut marker = [0; 8];
-        let offset = SEGMENT_HEADER_BYTES as u64;
-        self.file()?.read_at(offset, &mut marker).context("read", &self.path)?;
-        Ok(marker != [0; 8])
+    /// Returns the number of bytes available for batches.
+    pub(super) fn capacity(&self) -> u64 {
+        self.header.file_size - DATA_START
+    }
+
+    /// Keeps the file for inspection when the segment is retired.
+    pub(super) fn preserve(&self) {
+        self.is_preserved.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_preserved(&self) -> bool {
+        self.is_preserved.load(Ordering::SeqCst)
     }
 
     /// Returns the segment's file, reopening it if necessary.
@@ -138,12 +149,30 @@ impl Segment {
     /// Parses the sequence number from a segment's file name.
     pub(super) fn parse_name(name: &str) -> Option<u64> {
         let sequence = name.strip_suffix(".wal")?.parse().ok()?;
-        (Self::file_name(sequence) == name).then_some(sequence)
+        ((1..u64::MAX).contains(&sequence) && Self::file_name(sequence) == name).then_some(sequence)
     }
 
-    /// Returns the segment size needed to fit `record_bytes` bytes in the first batch.
-    pub(super) fn required_bytes(record_bytes: u64) -> u64 {
-        DATA_START + BATCH_HEADER_BYTES as u64 + record_bytes
+    /// Returns the size of the reserve at the end of a segment of `size` bytes.
+    pub(super) fn reserved_bytes(size: u64) -> u64 {
+        (size / 16).min(64 << 10)
+    }
+
+    /// Returns the size of a segment that has room for a first batch with `checkpoint_bytes` of
+    /// records, and for one more record. The first batch fills at most a quarter of the segment.
+    pub(super) fn required_bytes(
+        checkpoint_bytes: usize,
+        record_bytes: usize,
+    ) -> Result<u64, StorageError> {
+        let batch_bytes =
+            |records: usize| (BATCH_HEADER_BYTES + records).next_multiple_of(8) as u64;
+        let used = DATA_START + batch_bytes(checkpoint_bytes) + batch_bytes(record_bytes);
+        let bytes = (used + Self::reserved_bytes(2 * used)).max(4 * batch_bytes(checkpoint_bytes));
+        if bytes > Self::MAX_BYTES {
+            return Err(StorageError::Other(format!(
+                "the state of all groups is too large for a log segment: {checkpoint_bytes} bytes"
+            )));
+        }
+        Ok(bytes.next_multiple_of(DATA_START))
     }
 
     /// Minimum size: the header page and one data page.
@@ -152,17 +181,23 @@ impl Segment {
     const MAX_BYTES: u64 = 1 << 32;
 }
 
-/// Creates a [`StorageError::Corrupt`]. Pass an empty `group` or an `index` of 0 if that value is
-/// unknown.
-pub(super) fn corruption_error(
+/// Converts the error of the record at `offset`. Pass an empty `group` or an `index` of 0 if that
+/// value is unknown.
+pub(super) fn record_error(
     path: &Path,
     offset: u64,
-    group: &str,
-    index: u64,
-    reason: impl Into<String>,
+    (group, index): (&str, u64),
+    error: RecordError,
 ) -> StorageError {
-    let file = path.to_path_buf();
-    let group = group.to_owned();
-    let index = LogIndex(index);
-    StorageError::Corrupt { file, offset, group, index, reason: reason.into() }
+    match error {
+        RecordError::Corrupt(reason) => {
+            let (file, group, index) = (path.to_owned(), group.to_owned(), LogIndex(index));
+            StorageError::Corrupt { file, offset, group, index, reason: reason.to_owned() }
+        }
+        RecordError::Unsupported(reason) => StorageError::Other(format!(
+            "{}: {reason} at byte {offset}; the log was written by a newer version of jraft, use \
+             that version",
+            path.display()
+        )),
+    }
 }

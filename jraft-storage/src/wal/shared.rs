@@ -1,29 +1,48 @@
-//! State shared by the writer and the readers: the entry index and the unwritten batches.
+//! State shared by the writer and the readers: the groups, the segments and the unwritten batches.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader, Position};
-use super::index::GroupIndex;
-use super::record::{self, Kind};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, Position};
+use super::groups::Groups;
+use super::record::{self, Header, Kind, MIN_RECORD_BYTES, to_u32};
 use super::segment::Segment;
+
+/// Number of pending bytes from which a batch is written without waiting for a sync.
+pub(super) const MAX_PENDING_BYTES: usize = 1 << 20;
 
 /// The shared state. Its lock is never held during I/O.
 pub(super) struct Shared {
+    /// The directory of the segments.
+    pub(super) dir: PathBuf,
     state: Mutex<State>,
 }
 
 pub(super) struct State {
-    /// The entry locations of each Raft group, by the number that identifies the group in this log.
-    pub(super) groups: BTreeMap<u32, GroupIndex>,
+    pub(super) groups: Groups,
+    /// The segments in use, by sequence number. The last one is active.
+    pub(super) segments: BTreeMap<u64, Arc<Segment>>,
     pub(super) tail: Tail,
     /// The first failure, or a "closed" error. Once it is set, all operations return it. Nothing is
     /// retried, because after a failed fsync, a second fsync can succeed without writing the data.
     pub(super) failure: Option<StorageError>,
+}
+
+/// How much of a segment a record may use. The end of each segment is reserved, so that records
+/// that free space can be written although a full disk prevents the next segment.
+#[derive(Clone, Copy)]
+pub(super) enum Priority {
+    /// Leaves the whole reserve unused.
+    Normal,
+    /// For compaction, removal and repair. Leaves a quarter of the reserve for `Release`.
+    High,
+    /// For the record that allows a segment to be recycled.
+    Release,
 }
 
 /// The end of the log: the pending batch, which collects new records in memory, and the batch that
@@ -44,8 +63,8 @@ pub(super) struct Tail {
 }
 
 impl Shared {
-    pub(super) fn new(groups: BTreeMap<u32, GroupIndex>, tail: Tail) -> Self {
-        Self { state: Mutex::new(State { groups, tail, failure: None }) }
+    pub(super) fn new(dir: PathBuf, state: State) -> Self {
+        Self { dir, state: Mutex::new(state) }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -54,31 +73,36 @@ impl Shared {
 }
 
 impl State {
-    /// Encodes entries into the pending batch until the segment is full or `max_pending` bytes are
-    /// pending. Returns how many were encoded.
-    pub(super) fn buffer_entries(
-        &mut self,
-        group: u32,
-        entries: &[LogEntry],
-        max_pending: usize,
-    ) -> Result<usize, StorageError> {
-        let index = self.groups.get_mut(&group).expect("writer's group is registered");
-        let tail = &mut self.tail;
-        let limit = tail.segment.header.file_size;
-        for (count, entry) in entries.iter().enumerate() {
-            let length = record::entry_length(entry)?;
-            let offset = tail.end();
-            let end = tail.end() + length as u64;
-            if end > limit || tail.bytes.len() >= max_pending {
-                return Ok(count);
+    #[inline]
+    pub(super) fn check_not_failed(&self) -> Result<(), StorageError> {
+        self.failure.as_ref().map_or(Ok(()), |error| Err(error.clone()))
+    }
+
+    /// Encodes entries into the pending batch, as records of kind `Append` or `Copy`, until the
+    /// segment is full or [`MAX_PENDING_BYTES`] are pending. Returns how many were encoded.
+    #[inline]
+    pub(super) fn buffer_entries(&mut self, kind: Kind, group: u32, entries: &[LogEntry]) -> usize {
+        let Groups { by_number, live, .. } = &mut self.groups;
+        let index = &mut by_number.get_mut(&group).expect("the writer's group exists").index;
+        let mut rest = entries;
+        while self.tail.pending_bytes() < MAX_PENDING_BYTES {
+            let run;
+            (run, rest) = rest.split_at(record::run_length(rest, self.tail.room(Priority::Normal)));
+            let Some(first) = run.first() else { break };
+            let (count, a, b) = (to_u32(run.len()), first.id.index.0, first.id.term.0);
+            let header = Header { kind, group, count, a, b };
+            let at = Position::new(self.tail.segment.sequence(), self.tail.end());
+            self.tail.push_with(&header, |out| {
+                run.iter().for_each(|entry| record::encode_entry(out, entry));
+            });
+            let record = (&header, at, self.tail.end() - at.offset);
+            if kind == Kind::Copy {
+                index.relocate(record, live);
+            } else {
+                index.append(record, first.conf.is_some(), live);
             }
-            tail.start_batch();
-            tail.last_checksum =
-                record::encode_entry(&mut tail.bytes, tail.last_checksum, group, length, entry);
-            tail.record_count += 1;
-            index.push(&tail.segment, entry.id.index.0, offset, end);
         }
-        Ok(entries.len())
+        entries.len() - rest.len()
     }
 }
 
@@ -109,43 +133,46 @@ impl Tail {
         self.bytes.len()
     }
 
-    /// Starts a batch if none is pending.
-    fn start_batch(&mut self) {
-        if self.bytes.is_empty() {
-            self.bytes.resize(BATCH_HEADER_BYTES, 0);
-            // The rest of the header is filled in by `seal`, but its last field, the preceding
-            // checksum, is set now: readers need it to verify the batch's first record.
-            self.bytes[BATCH_HEADER_BYTES - 4..].copy_from_slice(&self.last_checksum.to_le_bytes());
-            (self.checksum_before_batch, self.record_count) = (self.last_checksum, 0);
-        }
+    /// Returns the size of the largest record that fits in the segment.
+    pub(super) fn room(&self, priority: Priority) -> usize {
+        let size = self.segment.header.file_size;
+        let reserved_bytes = match priority {
+            Priority::Normal => Segment::reserved_bytes(size),
+            Priority::High => Segment::reserved_bytes(size) / 4,
+            Priority::Release => 0,
+        };
+        (size - reserved_bytes).saturating_sub(self.end()) as usize
     }
 
-    /// Appends a control record, which is a record other than a log entry, to the pending batch.
-    pub(super) fn push_control(
-        &mut self,
-        kind_and_group: (Kind, u32),
-        index_and_term: (u64, u64),
-        extra_and_payload: (&[u8], &[u8]),
-    ) {
-        self.start_batch();
-        self.last_checksum = record::encode_control(
-            &mut self.bytes,
-            self.last_checksum,
-            kind_and_group,
-            index_and_term,
-            extra_and_payload,
-        );
+    /// Appends a record to the pending batch if it fits in the segment. Returns whether it did.
+    pub(super) fn try_push(&mut self, header: &Header, body: &[u8], priority: Priority) -> bool {
+        let fits = MIN_RECORD_BYTES + body.len() <= self.room(priority);
+        if fits {
+            self.push_with(header, |out| out.extend_from_slice(body));
+        }
+        fits
+    }
+
+    #[inline]
+    fn push_with(&mut self, header: &Header, encode_body: impl FnOnce(&mut Vec<u8>)) {
+        if self.bytes.is_empty() {
+            // `seal` completes the header. Readers need two fields before that: the magic to skip
+            // the header, and the preceding checksum to verify the batch's first record.
+            self.bytes.extend_from_slice(&BATCH_MAGIC);
+            self.bytes.resize(BATCH_HEADER_BYTES - 4, 0);
+            self.bytes.extend_from_slice(&self.last_checksum.to_le_bytes());
+            (self.checksum_before_batch, self.record_count) = (self.last_checksum, 0);
+        }
+        self.last_checksum =
+            record::encode(&mut self.bytes, self.last_checksum, header, encode_body);
         self.record_count += 1;
     }
 
-    /// Moves the tail to `offset` of `segment`. Returns the checksum of the last record in the
-    /// previous segment.
-    pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) -> u32 {
+    /// Moves the tail to `offset` of an empty segment.
+    pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
-        self.offset = offset;
-        let seed = segment.checksum_seed;
+        (self.offset, self.last_checksum) = (offset, segment.checksum_seed);
         self.segment = segment;
-        std::mem::replace(&mut self.last_checksum, seed)
     }
 
     /// Finalizes the pending batch and returns its offset and bytes for writing. The batch remains
@@ -186,38 +213,20 @@ impl Tail {
         }
     }
 
-    /// Determines where the bytes `start..end` of `segment` can be read. The result may cover only
-    /// a prefix of the range.
-    pub(super) fn locate(&self, segment: &Arc<Segment>, start: u64, end: u64) -> Location {
-        if !Arc::ptr_eq(segment, &self.segment) {
-            return Location::InFile(end);
-        }
-        let mut boundary = self.offset;
-        if start >= self.offset {
-            return Location::InMemory(copy_range(&self.bytes, self.offset, start, end));
-        }
-        if let Some((offset, bytes)) = &self.in_flight {
-            if start >= *offset {
-                return Location::InMemory(copy_range(bytes, *offset, start, end));
+    /// Splits the bytes `start..end` of a segment into those in the file and those only in memory.
+    /// Returns the offset at which the former end, and a copy of the latter.
+    pub(super) fn unwritten(&self, segment: u64, start: u64, end: u64) -> (u64, Vec<u8>) {
+        let (mut file_end, mut copy) = (end, Vec::new());
+        if segment == self.segment.sequence() {
+            let in_flight = self.in_flight.as_ref().map(|(offset, bytes)| (*offset, &bytes[..]));
+            for (offset, bytes) in in_flight.into_iter().chain([(self.offset, &self.bytes[..])]) {
+                let position = |at: u64| (at.saturating_sub(offset) as usize).min(bytes.len());
+                copy.extend_from_slice(&bytes[position(start)..position(end)]);
+                file_end = file_end.min(offset);
             }
-            boundary = *offset;
         }
-        Location::InFile(end.min(boundary))
+        (file_end.max(start), copy)
     }
-}
-
-/// Where a byte range can be read: from a copy of the unwritten bytes, or from the file up to the
-/// given offset.
-pub(super) enum Location {
-    InMemory(Vec<u8>),
-    InFile(u64),
-}
-
-/// Copies the file range `start..end` from `bytes`, which begins at file offset `offset`. The range
-/// is cut off at the end of `bytes`.
-fn copy_range(bytes: &[u8], offset: u64, start: u64, end: u64) -> Vec<u8> {
-    let to_index = |position: u64| (position - offset).min(bytes.len() as u64) as usize;
-    bytes[to_index(start)..to_index(end)].to_vec()
 }
 
 /// Maximum capacity of a buffer that is reused, so that a huge entry does not pin its memory.

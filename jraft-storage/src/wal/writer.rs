@@ -1,24 +1,21 @@
-//! The write path: buffers records, writes and fsyncs batches, and rolls over to the next segment.
-//!
-//! Records are buffered in the `tail` of the shared state. A record that is not a log entry is a
-//! *control record*: `push_control` takes its fields as `(kind, group), (index, term),
-//! (extra, payload)`, where `extra` is a header extension. The meaning of the last four fields
-//! depends on the kind.
+//! The write path: buffers records, writes and fsyncs batches, and starts and releases segments.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use jraft_spi::entity::LogEntry;
+use bytes::Bytes;
+use jraft_spi::entity::{GroupId, LogEntry};
 use jraft_spi::storage::StorageError;
 use slog::{Logger, debug};
 
 use super::end::{EndFile, EndRecord};
-use super::format::{ALIGN, DATA_START, Position};
+use super::format::{DATA_START, Position};
+use super::groups::GroupState;
 use super::index::GroupIndex;
 use super::pool::Pool;
-use super::record::{Kind, control_length, entry_length};
+use super::record::{Header, Kind, MIN_RECORD_BYTES, check_entry_size, entry_length};
 use super::segment::Segment;
-use super::shared::Shared;
+use super::shared::{MAX_PENDING_BYTES, Priority, Shared, State};
 use crate::disk::Context;
 
 /// The single writer of a log.
@@ -26,10 +23,15 @@ pub(super) struct Writer {
     /// Supplies empty segment files, and takes back those that are no longer needed.
     pool: Arc<Pool>,
     shared: Arc<Shared>,
-    /// Segments in use, oldest first. The last one is active.
-    segments: VecDeque<Arc<Segment>>,
-    /// Group names by group number.
-    names: BTreeMap<u32, String>,
+    /// The segment that receives the writes.
+    active: Arc<Segment>,
+    /// The earlier segments that have live entries according to the `Start` and `Release` records.
+    /// Recovery needs these segments, and the next one after each, which holds its index.
+    listed_segments: BTreeSet<u64>,
+    /// Whether a segment may have become unnecessary since segments were last released.
+    may_release: bool,
+    /// The size of the segments in use, without their header pages.
+    used_bytes: u64,
     /// Everything before this position has been written to the files.
     written: Position,
     /// Everything before this position has been fsynced.
@@ -37,164 +39,163 @@ pub(super) struct Writer {
     end_file: Arc<EndFile>,
     /// The newest segment that is known to be durably recorded in `end_file`.
     segment_in_end_file: u64,
-    /// The end position and the last checksum of the previous segment. Both are stored in the link
-    /// record at the start of the active segment.
-    previous_segment_end: (Position, u32),
+    /// The newest segment to which a group has written. Later segments hold only copies.
+    last_modified_segment: u64,
     /// Bytes written since `run_maintenance` last reported progress to the pool.
     unreported_bytes: u64,
     sync_count: u64,
     log: Logger,
 }
 
-/// A truncation or reset of a group's log.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Change {
-    /// Removes the entries before this index.
-    TruncatePrefix(u64),
-    /// Removes the entries after this index.
-    TruncateSuffix(u64),
-    /// Removes all entries. The next entry has this index.
-    Reset(u64),
-}
-
 impl Writer {
-    /// Creates a writer that continues at `end`, in the last of `segments`. Everything before `end`
-    /// must be durable, and recorded in `end_file`.
+    /// Creates a writer that continues at `end`, which is where the tail of `shared` starts.
+    /// Everything before `end` must be durable.
     pub(super) fn new(
         pool: Arc<Pool>,
         shared: Arc<Shared>,
-        segments: VecDeque<Arc<Segment>>,
-        names: BTreeMap<u32, String>,
+        listed_segments: BTreeSet<u64>,
         (end, end_file): (Position, Arc<EndFile>),
         log: Logger,
     ) -> Self {
+        let state = shared.lock();
+        let active = Arc::clone(&state.tail.segment);
+        let used_bytes = state.segments.values().map(|segment| segment.capacity()).sum();
+        drop(state);
         Self {
             pool,
             shared,
-            segments,
-            names,
+            active,
+            listed_segments,
+            may_release: true,
+            used_bytes,
             written: end,
             durable: end,
             end_file,
             segment_in_end_file: end.segment,
-            previous_segment_end: (Position::default(), 0),
+            last_modified_segment: end.segment,
             unreported_bytes: 0,
             sync_count: 0,
             log,
         }
     }
 
-    /// Adds a group to the log.
-    pub(super) fn register_group(
+    /// Adds a group with an empty log, and returns its number.
+    pub(super) fn create_group(
         &mut self,
-        group_number: u32,
-        name: &str,
-    ) -> Result<(), StorageError> {
-        self.run_unless_failed(|this| {
-            this.names.insert(group_number, name.to_owned());
-            // The group's log is empty: its first and next index are both 1.
-            this.shared.lock().groups.insert(group_number, GroupIndex::new(1, 1));
-            if this.buffer_preamble_if_needed() {
-                return Ok(()); // The segment's first records already register every group.
-            }
-            this.ensure_segment_space(control_length(0, name.len()))?;
-            let mut state = this.shared.lock();
-            // A `State` record holds the group's first and next index, and its name.
-            state.tail.push_control((Kind::State, group_number), (1, 1), (&[], name.as_bytes()));
-            Ok(())
-        })
-    }
-
-    /// Prepares a recovered group for writing. `first` is its first readable entry. If recovery has
-    /// skipped corrupt entries before `first`, they are removed durably.
-    pub(super) fn resume_group(
-        &mut self,
-        group_number: u32,
-        name: &str,
-        first: u64,
-    ) -> Result<(), StorageError> {
-        self.names.insert(group_number, name.to_owned());
-        if self.shared.lock().groups[&group_number].first() < first {
-            self.apply_change(group_number, Change::TruncatePrefix(first))?;
-            self.sync()?;
+        name: &GroupId,
+        incarnation: u64,
+    ) -> Result<u32, StorageError> {
+        let number = self.shared.lock().groups.next_number;
+        if number == u32::MAX {
+            return Err(StorageError::Other("the log has no group numbers left".into()));
         }
-        Ok(())
+        let (name, meta) = (name.clone(), Bytes::new());
+        let state = GroupState { name, incarnation, meta, data_loss: None, suspect_index: 0 };
+        let (header, body) = state.encode(number, &GroupIndex::new(1));
+        self.write_control(&header, &body, Priority::Normal).map(|()| number)
     }
 
-    /// Durably removes the record of a data loss from `END`.
-    pub(super) fn clear_data_loss(&mut self) -> Result<(), StorageError> {
+    /// Changes the state of a group, in log order.
+    pub(super) fn update_group(
+        &mut self,
+        number: u32,
+        change: impl FnOnce(&mut GroupState),
+    ) -> Result<(), StorageError> {
+        let (header, body) = {
+            let group = &self.shared.lock().groups.by_number[&number];
+            let mut state = group.state.clone();
+            change(&mut state);
+            state.encode(number, &group.index)
+        };
+        self.write_control(&header, &body, Priority::High)
+    }
+
+    /// Applies a record of kind `TruncatePrefix`, `TruncateSuffix` or `Reset` with the given index,
+    /// and buffers it unless it has no effect.
+    pub(super) fn truncate(
+        &mut self,
+        group: u32,
+        kind: Kind,
+        index: u64,
+    ) -> Result<(), StorageError> {
+        let range = {
+            let state = self.shared.lock();
+            state.check_not_failed()?;
+            state.groups.by_number[&group].index.range()
+        };
+        match kind {
+            Kind::TruncatePrefix if index <= range.start => Ok(()),
+            Kind::TruncateSuffix if range.is_empty() || index >= range.end - 1 => Ok(()),
+            Kind::Reset if matches!(index, 0 | u64::MAX) => Err(StorageError::Other(
+                "cannot reset the log to index 0 or the maximum index".into(),
+            )),
+            _ => self.write_control(&Header::new(kind, group, index), &[], Priority::High),
+        }
+    }
+
+    /// Buffers and applies a record that changes a group, other than a record with entries.
+    pub(super) fn write_control(
+        &mut self,
+        header: &Header,
+        body: &[u8],
+        priority: Priority,
+    ) -> Result<(), StorageError> {
         self.run_unless_failed(|this| {
-            this.end_file.store(EndRecord { durable: this.durable, data_loss: None })
+            loop {
+                let mut state = this.shared.lock();
+                if state.tail.pending_bytes() < MAX_PENDING_BYTES
+                    && state.tail.try_push(header, body, priority)
+                {
+                    state.groups.apply(header, body).expect("the writer's records are valid");
+                    this.last_modified_segment = this.written.segment;
+                    return Ok(());
+                }
+                drop(state);
+                this.make_room(MIN_RECORD_BYTES + body.len())?;
+            }
         })
     }
 
     /// Buffers `entries`. They are not durable until the next `sync`.
+    #[inline]
     pub(super) fn append(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
-        self.check_not_failed()?;
-        self.check_entries(group, entries)?;
-        self.run_unless_failed(|this| {
-            this.buffer_preamble_if_needed();
-            let mut rest = entries;
-            while let Some(first) = rest.first() {
-                let length = entry_length(first)?;
-                let (count, pending_bytes) = {
-                    let mut state = this.shared.lock();
-                    (
-                        state.buffer_entries(group, rest, MAX_PENDING_BYTES)?,
-                        state.tail.pending_bytes(),
-                    )
-                };
-                rest = &rest[count..];
-                if pending_bytes >= MAX_PENDING_BYTES {
-                    this.write_batch()?;
-                } else if count == 0 {
-                    this.ensure_segment_space(length)
-                        .map_err(|error| with_appended_count(entries.len() - rest.len(), error))?;
-                }
-            }
-            Ok(())
-        })
+        let count = {
+            let state = &mut *self.shared.lock();
+            state.check_not_failed()?;
+            check_entries(&state.groups.by_number[&group].index, entries)?;
+            state.buffer_entries(Kind::Append, group, entries)
+        };
+        let result = self.buffer_remaining(Kind::Append, group, entries, count);
+        self.last_modified_segment = self.written.segment;
+        result
     }
 
-    /// Applies a truncation or reset, and buffers its record unless it has no effect.
-    pub(super) fn apply_change(&mut self, group: u32, change: Change) -> Result<(), StorageError> {
-        self.check_not_failed()?;
-        if let Change::Reset(0 | u64::MAX) = change {
-            return Err(StorageError::Other(
-                "cannot reset the log to index 0 or the maximum index".into(),
-            ));
+    /// Moves `entries` to the end of the log. They must be a prefix of one stretch.
+    pub(super) fn copy(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
+        let count = self.shared.lock().buffer_entries(Kind::Copy, group, entries);
+        self.buffer_remaining(Kind::Copy, group, entries, count)
+    }
+
+    /// Buffers the entries after the first `count`, for which there was no room.
+    #[inline]
+    fn buffer_remaining(
+        &mut self,
+        kind: Kind,
+        group: u32,
+        entries: &[LogEntry],
+        mut count: usize,
+    ) -> Result<(), StorageError> {
+        while let Some(entry) = entries.get(count) {
+            self.run_unless_failed(|this| this.make_room(MIN_RECORD_BYTES + entry_length(entry)))
+                .map_err(|error| with_appended_count(count, error))?;
+            count += self.shared.lock().buffer_entries(kind, group, &entries[count..]);
         }
-        self.run_unless_failed(|this| {
-            this.buffer_preamble_if_needed();
-            // The record has no header extension and no payload.
-            this.ensure_segment_space(control_length(0, 0))?;
-            let state = &mut *this.shared.lock();
-            let group_index = state.groups.get_mut(&group).expect("writer's group is registered");
-            let (changed, kind, log_index) = match change {
-                Change::TruncatePrefix(first) => {
-                    (group_index.truncate_prefix(first), Kind::TruncatePrefix, first)
-                }
-                Change::TruncateSuffix(last) => {
-                    (group_index.truncate_suffix(last), Kind::TruncateSuffix, last)
-                }
-                Change::Reset(next) => (true, Kind::Reset, next),
-            };
-            if let Change::Reset(next) = change {
-                group_index.reset(next);
-            }
-            if changed {
-                state.tail.push_control((kind, group), (log_index, 0), (&[], &[]));
-            }
-            Ok(())
-        })
+        Ok(())
     }
 
     /// Writes and fsyncs all buffered records.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
-        self.run_unless_failed(|this| {
-            this.write_batch()?;
-            this.sync_written()
-        })
+        self.run_unless_failed(Self::write_and_sync)
     }
 
     /// Writes all buffered records without an fsync.
@@ -202,60 +203,60 @@ impl Writer {
         self.run_unless_failed(Self::write_batch)
     }
 
-    /// Releases compacted segments and reports progress to the pool. Runs after the result of a
-    /// sync has been reported, so that it does not add to the commit latency.
-    pub(super) fn run_maintenance(&mut self) -> Result<(), StorageError> {
-        self.run_unless_failed(|this| {
-            this.release_segments()?;
-            this.pool.record_write_progress(
-                this.written.offset,
-                std::mem::take(&mut this.unreported_bytes),
-            );
-            Ok(())
-        })
+    /// Like [`Self::sync`], but starts a segment if the states of the changed groups do not fit in
+    /// the active one.
+    pub(super) fn sync_with_changed_groups(&mut self) -> Result<(), StorageError> {
+        self.sync()?;
+        if self.shared.lock().groups.changed.is_empty() {
+            return Ok(());
+        }
+        self.run_unless_failed(|this| this.start_segment(/* record_bytes */ 0))?;
+        self.sync()
+    }
+
+    /// Durably removes the record of a data loss from `END`. All groups must have recorded it.
+    pub(super) fn clear_data_loss_in_end_file(&mut self) -> Result<(), StorageError> {
+        self.end_file.store(EndRecord { durable: self.durable, data_loss: None })
+    }
+
+    /// Releases unnecessary segments and reports progress to the pool. Runs after the result of a
+    /// sync has been reported, so that it does not add to the commit latency. Returns the number of
+    /// bytes written since the previous call.
+    pub(super) fn run_maintenance(&mut self) -> Result<u64, StorageError> {
+        if std::mem::take(&mut self.may_release) {
+            // The previous segment is kept, so that the groups are known if the active one is lost.
+            let first_kept = self.written.segment - 1;
+            self.run_unless_failed(|this| this.release_segments_before(first_kept))?;
+        }
+        let new_bytes = std::mem::take(&mut self.unreported_bytes);
+        self.pool.record_write_progress(self.written.offset, new_bytes);
+        Ok(new_bytes)
+    }
+
+    /// Returns whether the segments in use exceed twice the live entries plus four segments.
+    pub(super) fn is_fragmented(&self) -> bool {
+        let slack = 4 * self.active.capacity();
+        self.used_bytes > slack
+            && self.used_bytes - slack > 2 * self.shared.lock().groups.live.total
+    }
+
+    /// Returns the newest segment whose entries may be copied forward. Copying a segment that holds
+    /// only copies would gain nothing, and an idle log would never stop.
+    pub(super) fn newest_copy_source(&self) -> u64 {
+        self.last_modified_segment.min(self.written.segment - 1)
     }
 
     /// Syncs, and records the end of the log in `END`. If the last entries are later damaged,
     /// recovery therefore reports a data loss instead of discarding them as a torn write.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
-        self.sync()?;
+        ignore_full(self.sync_with_changed_groups())?;
         self.run_unless_failed(|this| this.end_file.write_both_slots_unless_full())?;
         self.shared.lock().failure = Some(StorageError::Other("the log is closed".into()));
         Ok(())
     }
 
-    /// Fails if the file of a segment in use has been deleted.
-    pub(super) fn check_files(&self) -> Result<(), StorageError> {
-        self.segments.iter().try_for_each(|segment| segment.check_exists())
-    }
-
     pub(super) fn sync_count(&self) -> u64 {
         self.sync_count
-    }
-
-    /// Checks that `entries` are consecutive, can be encoded, and continue the group's log. An
-    /// empty log may continue at any valid index, for example after a snapshot.
-    fn check_entries(&self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
-        let state = self.shared.lock();
-        let group_index = state.groups.get(&group).expect("writer's group is registered");
-        let mut expected = None;
-        for entry in entries {
-            let actual = entry.id.index.0;
-            if !expected.map_or_else(|| group_index.accepts(actual), |expected| expected == actual)
-            {
-                let expected = expected.unwrap_or_else(|| group_index.next());
-                return Err(StorageError::Other(format!(
-                    "non-contiguous entries: expected index {expected}, got {actual}"
-                )));
-            }
-            entry_length(entry)?;
-            expected = Some(actual.saturating_add(1));
-        }
-        Ok(())
-    }
-
-    fn check_not_failed(&self) -> Result<(), StorageError> {
-        self.shared.lock().failure.clone().map_or(Ok(()), Err)
     }
 
     /// Runs `call` unless an earlier call failed. Any error fails the log permanently, except for a
@@ -264,7 +265,7 @@ impl Writer {
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
     ) -> Result<T, StorageError> {
-        self.check_not_failed()?;
+        self.shared.lock().check_not_failed()?;
         let result = call(self);
         if let Err(error) = &result
             && !error.is_full()
@@ -274,12 +275,21 @@ impl Writer {
         result
     }
 
+    fn write_and_sync(&mut self) -> Result<(), StorageError> {
+        self.write_batch()?;
+        self.sync_written()
+    }
+
     /// Writes the pending records as one batch.
     fn write_batch(&mut self) -> Result<(), StorageError> {
-        let batch = self.shared.lock().tail.seal(self.durable);
+        let batch = {
+            let state = &mut *self.shared.lock();
+            buffer_changed_groups(state);
+            self.may_release |= buffer_releases(state, &mut self.listed_segments);
+            state.tail.seal(self.durable)
+        };
         let Some((offset, bytes)) = batch else { return Ok(()) };
-        let segment = self.segments.back().expect("the log has an active segment");
-        segment.file()?.write_at(offset, &bytes).context("write", &segment.path)?;
+        self.active.file()?.write_at(offset, &bytes).context("write", &self.active.path)?;
         self.written.offset = offset + bytes.len() as u64;
         self.unreported_bytes += bytes.len() as u64;
         self.shared.lock().tail.finish_write(bytes);
@@ -288,8 +298,7 @@ impl Writer {
 
     fn sync_written(&mut self) -> Result<(), StorageError> {
         if self.durable < self.written {
-            let segment = self.segments.back().expect("the log has an active segment");
-            segment.file()?.sync_data().context("fsync", &segment.path)?;
+            self.active.file()?.sync_data().context("fsync", &self.active.path)?;
             self.sync_count += 1;
             self.durable = self.written;
             self.end_file.advance(self.durable);
@@ -304,77 +313,124 @@ impl Writer {
         Ok(())
     }
 
-    /// Hands segments back to the pool if they no longer contain live entries. First persists the
-    /// truncation that freed them.
-    fn release_segments(&mut self) -> Result<(), StorageError> {
-        let oldest_needed = self.oldest_needed_segment();
-        while let Some(front) = self.segments.pop_front_if(|front| front.sequence() < oldest_needed)
-        {
-            // The truncation record may still be buffered, so persist it before the segment is
-            // reused.
-            self.write_batch()?;
-            self.sync_written()?;
-            debug!(self.log, "released log segment"; "segment" => front.sequence());
-            self.pool.release(front);
+    /// Hands the segments before `first_kept` to the pool, unless recovery needs them. Returns
+    /// whether there were any.
+    fn release_segments_before(&mut self, first_kept: u64) -> Result<bool, StorageError> {
+        let listed = &self.listed_segments;
+        let is_needed = |segment: u64| listed.contains(&segment) || listed.contains(&(segment - 1));
+        let unneeded: Vec<u64> = (self.shared.lock().segments.range(..first_kept))
+            .map(|(&sequence, _)| sequence)
+            .filter(|&sequence| !is_needed(sequence))
+            .collect();
+        for sequence in &unneeded {
+            // The record that frees the segment must be durable before its file is reused.
+            self.write_and_sync()?;
+            let segment = self.shared.lock().segments.remove(sequence).expect("it is in use");
+            self.used_bytes -= segment.capacity();
+            debug!(self.log, "released log segment"; "segment" => sequence);
+            self.pool.release(segment);
         }
-        Ok(())
+        Ok(!unneeded.is_empty())
     }
 
-    /// Rolls over to the next segment until a record of `length` bytes fits.
-    fn ensure_segment_space(&mut self, length: usize) -> Result<(), StorageError> {
-        loop {
-            let end = self.shared.lock().tail.end() + length as u64;
-            let current = Arc::clone(self.segments.back().expect("the log has an active segment"));
-            if end <= current.header.file_size {
-                return Ok(());
+    /// Writes the pending batch if it is large, or else starts a segment with room for a record of
+    /// `record_bytes` bytes.
+    fn make_room(&mut self, record_bytes: usize) -> Result<(), StorageError> {
+        if self.shared.lock().tail.pending_bytes() >= MAX_PENDING_BYTES {
+            return self.write_batch();
+        }
+        self.start_segment(record_bytes)
+    }
+
+    /// Switches to the next segment, and writes its first batch: the state of all groups, and the
+    /// index of the previous segment.
+    fn start_segment(&mut self, record_bytes: usize) -> Result<(), StorageError> {
+        // Recovery scans only the newest segment, so the previous one must be durable first.
+        self.write_and_sync()?;
+        let (checkpoint, saved_groups) = {
+            let groups = &self.shared.lock().groups;
+            (groups.checkpoint(self.written.segment), groups.changed.clone())
+        };
+        let checkpoint_bytes = checkpoint.iter().map(|(_, body)| MIN_RECORD_BYTES + body.len());
+        let min_bytes = Segment::required_bytes(checkpoint_bytes.sum(), record_bytes)?;
+        let next = match self.pool.take_next_segment(min_bytes) {
+            Err(error)
+                if error.is_full() && self.release_segments_before(self.written.segment)? =>
+            {
+                self.pool.take_next_segment(min_bytes)?
             }
-            self.write_batch()?;
-            // Recovery requires a segment to be durable before the next one is written.
-            self.sync_written()?;
-            let record_bytes = self.preamble_length() + length as u64;
-            let bytes = Segment::required_bytes(record_bytes).next_multiple_of(DATA_START);
-            let next = self.pool.take_next_segment(bytes)?;
-            debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
-            self.written = Position::new(next.sequence(), DATA_START);
-            self.segments.push_back(Arc::clone(&next));
-            let last_checksum = self.shared.lock().tail.switch_segment(next, DATA_START);
-            self.previous_segment_end = (self.durable, last_checksum);
-            self.buffer_preamble_if_needed();
+            result => result?,
+        };
+        debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
+        self.written = Position::new(next.sequence(), DATA_START);
+        self.used_bytes += next.capacity();
+        self.active = Arc::clone(&next);
+        let mut state = self.shared.lock();
+        state.segments.insert(next.sequence(), Arc::clone(&next));
+        state.tail.switch_segment(next, DATA_START);
+        for (header, body) in &checkpoint {
+            assert!(
+                state.tail.try_push(header, body, Priority::Normal),
+                "the segment is too small"
+            );
         }
+        state.groups.changed.retain(|number| !saved_groups.contains(number));
+        self.listed_segments = state.groups.live.by_segment.keys().copied().collect();
+        self.may_release = true;
+        drop(state);
+        self.write_batch()
     }
+}
 
-    /// If the active segment is empty, buffers its preamble: a link to the previous segment and the
-    /// state of each group. Returns whether it did.
-    fn buffer_preamble_if_needed(&mut self) -> bool {
-        let state = &mut *self.shared.lock();
-        if self.written.offset != DATA_START || state.tail.pending_bytes() > 0 {
-            return false;
+/// Buffers the state of the groups that have changed without a record. Those that do not fit are
+/// persisted by the first batch of the next segment.
+fn buffer_changed_groups(state: &mut State) {
+    while let Some(&number) = state.groups.changed.first() {
+        let group = &state.groups.by_number[&number];
+        let (header, body) = group.state.encode(number, &group.index);
+        if !state.tail.try_push(&header, &body, Priority::High) {
+            return;
         }
-        let (end, last_checksum) = self.previous_segment_end;
-        let sequence = end.segment.to_le_bytes();
-        let numbers = (end.offset, u64::from(last_checksum));
-        state.tail.push_control((Kind::Link, 0), numbers, (&sequence, &[]));
-        for (&group_number, name) in &self.names {
-            let group_index = &state.groups[&group_number];
-            let numbers = (group_index.first(), group_index.next());
-            state.tail.push_control((Kind::State, group_number), numbers, (&[], name.as_bytes()));
+        state.groups.changed.pop_first();
+    }
+}
+
+/// Buffers a `Release` record for each of the `listed` segments that has no live entries left, and
+/// removes it from `listed`. Returns whether there may have been any.
+fn buffer_releases(state: &mut State, listed: &mut BTreeSet<u64>) -> bool {
+    let live = &mut state.groups.live;
+    if !std::mem::take(&mut live.has_emptied_segment) {
+        return false;
+    }
+    listed.retain(|&segment| {
+        let header = Header::new(Kind::Release, 0, segment);
+        live.by_segment.contains_key(&segment)
+            || !state.tail.try_push(&header, &[], Priority::Release)
+    });
+    true
+}
+
+/// Checks that `entries` are consecutive, can be encoded, and continue the log.
+#[inline]
+fn check_entries(index: &GroupIndex, entries: &[LogEntry]) -> Result<(), StorageError> {
+    let first = entries.first().map(|entry| entry.id.index.0);
+    let mut expected = first.filter(|&first| index.accepts(first)).unwrap_or(index.range().end);
+    for entry in entries {
+        let actual = entry.id.index.0;
+        if actual != expected || actual == u64::MAX {
+            return Err(StorageError::Other(format!(
+                "non-contiguous entries: expected index {expected}, got {actual}"
+            )));
         }
-        true
+        check_entry_size(entry)?;
+        expected += 1;
     }
+    Ok(())
+}
 
-    fn preamble_length(&self) -> u64 {
-        let states = self.names.values().map(|name| control_length(0, name.len()));
-        // The link record's 8-byte header extension is the previous segment's sequence number.
-        (control_length(8, 0) + states.sum::<usize>()) as u64 + ALIGN
-    }
-
-    /// Returns the sequence number of the oldest segment that is active or has live entries.
-    fn oldest_needed_segment(&self) -> u64 {
-        let state = self.shared.lock();
-        let oldest_live_segment =
-            state.groups.values().filter_map(GroupIndex::oldest_segment).min();
-        oldest_live_segment.unwrap_or(self.written.segment).min(self.written.segment)
-    }
+/// Treats a full disk as success, for work that can wait.
+pub(super) fn ignore_full(result: Result<(), StorageError>) -> Result<(), StorageError> {
+    result.or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
 }
 
 /// If `error` reports a full disk, stores in it the number of entries that were appended before the
@@ -387,6 +443,3 @@ fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
         other => other,
     }
 }
-
-/// Number of pending bytes that triggers a write without waiting for a sync.
-const MAX_PENDING_BYTES: usize = 1 << 20;

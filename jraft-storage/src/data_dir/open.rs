@@ -1,0 +1,127 @@
+//! Creates, locks and opens a data directory.
+//!
+//! `FORMAT` holds a random directory ID. The ID also appears in `END` and in every segment header,
+//! so that a file from another directory is detected.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
+use parking_lot::Mutex;
+
+use super::Engine;
+use crate::disk::{
+    Context, Disk, DiskLock, check_exists, create_dir_durable, read_small_file, removed_error,
+};
+use crate::snapshot::SnapshotDirs;
+use crate::wal::{Wal, WalOptions};
+
+/// A locked data directory and its log.
+pub(super) struct OpenDir {
+    pub(super) wal: Wal,
+    pub(super) snapshots: SnapshotDirs,
+    /// The snapshot directories of the groups that have been removed from the log.
+    pub(super) removed_snapshots: Mutex<Vec<PathBuf>>,
+    /// Dropped after `wal`, so that no other process can open files that are still in use.
+    lock: Box<dyn DiskLock>,
+}
+
+impl OpenDir {
+    /// Opens the engine's directory, creating it if necessary.
+    pub(super) fn open(engine: &Engine) -> Result<Self, StorageError> {
+        let Engine { disk, path, options, logger, .. } = engine;
+        create_dir_durable(&**disk, path)?;
+        let lock = disk.lock(&path.join(LOCK))?;
+        let format = path.join(FORMAT);
+        if !disk.exists(&format).context("stat", &format)? {
+            create(disk, path, options)?;
+        }
+        let id = read_id(&**disk, path)?;
+        // This or an earlier process may have renamed `FORMAT` into place without an fsync.
+        disk.sync_dir(path).context("fsync", path)?;
+        let mut wal = Wal::open(Arc::clone(disk), (path, id), options.clone(), logger.clone())?;
+        if let Some(env) = engine.worker_env.get() {
+            wal.preallocate_on(env.clone());
+        }
+        let snapshots = SnapshotDirs::new(Arc::clone(disk), path);
+        Ok(Self { wal, snapshots, removed_snapshots: Mutex::default(), lock })
+    }
+
+    /// Fails if a file was deleted while in use, for example by a temporary-file cleaner. Writes to
+    /// a deleted file still succeed, but the data is lost when the file is closed.
+    pub(super) fn check_files(&self, engine: &Engine) -> Result<(), StorageError> {
+        if self.lock.is_removed() {
+            return Err(removed_error(&engine.path.join(LOCK)));
+        }
+        check_exists(&*engine.disk, &engine.path.join(FORMAT))?;
+        self.wal.check_files()
+    }
+
+    /// Deletes the snapshots of the removed groups, after `persist` has made the removals durable.
+    pub(super) fn delete_removed_snapshots(
+        &self,
+        persist: fn(&Wal) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let dirs = std::mem::take(&mut *self.removed_snapshots.lock());
+        persist(&self.wal)?;
+        dirs.iter().try_for_each(|dir| self.snapshots.remove(dir))
+    }
+}
+
+/// Creates the log and `FORMAT`.
+///
+/// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must
+/// have a log, and a log without either name is not the remains of an interrupted call.
+fn create(disk: &Arc<dyn Disk>, path: &Path, options: &WalOptions) -> Result<(), StorageError> {
+    let (format, temporary) = (path.join(FORMAT), path.join(INCOMPLETE_FORMAT));
+    let file = if disk.exists(&temporary).context("stat", &temporary)? {
+        disk.open(&temporary).context("open", &temporary)?
+    } else if Wal::exists(&**disk, path)? {
+        return Err(StorageError::Other(format!(
+            "{} is missing, but a log exists: this is not a jraft data directory, or it has lost \
+             files. In the latter case, {DATA_LOSS_REMEDY}",
+            format.display()
+        )));
+    } else {
+        disk.create(&temporary).context_or_disk_full("create", &temporary)?
+    };
+    let id = disk.unique_id();
+    let text = format!("{FORMAT_PREFIX}{id:016x}\n");
+    file.write_at(0, text.as_bytes()).context_or_disk_full("write", &temporary)?;
+    file.sync_data().context_or_disk_full("fsync", &temporary)?;
+    disk.sync_dir(path).context("fsync", path)?;
+    Wal::create(disk, (path, id), options)?;
+    disk.rename(&temporary, &format).context_or_disk_full("rename", &temporary)
+}
+
+/// Reads the directory ID. `FORMAT` needs no checksum: its text is fixed, and the ID must match the
+/// segment headers.
+fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
+    let file = path.join(FORMAT);
+    let bytes = read_small_file(disk, &file, 4096)?;
+    let text = String::from_utf8_lossy(&bytes);
+    if text.starts_with(FORMAT_1_PREFIX) {
+        return Err(StorageError::Other(format!(
+            "{} has format 1; this version reads format 2. Move it away and start with an empty \
+             directory, one member at a time: the leader restores the member.",
+            path.display()
+        )));
+    }
+    let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
+    let id = id.filter(|hex| hex.len() == 16);
+    id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
+        StorageError::Other(format!(
+            "unsupported format in {}: expected {FORMAT_PREFIX:?} and 16 hex digits, found {:?}. \
+             If another version of jraft wrote it, use that version. If it is corrupt, \
+             {DATA_LOSS_REMEDY}",
+            file.display(),
+            text.chars().take(80).collect::<String>()
+        ))
+    })
+}
+
+const LOCK: &str = "LOCK";
+const FORMAT: &str = "FORMAT";
+const INCOMPLETE_FORMAT: &str = "FORMAT.new";
+const FORMAT_PREFIX: &str = "jraft data directory, format 2, number ";
+const FORMAT_1_PREFIX: &str = "jraft data directory, format 1,";
