@@ -2,7 +2,8 @@
 //! syncing batches of 1, 32 and 256 entries.
 //!
 //! It first measures writes to recycled segment files, as on a node that has compacted its log. It
-//! then measures writes to newly created segment files, as on a new node.
+//! then measures writes to newly created segment files, as on a new node. Finally it measures
+//! the time to open a log of 1 GiB.
 //!
 //! Run `cargo bench -p jraft-storage [-- DIR SECONDS]`, where `SECONDS` is the time per case.
 
@@ -19,15 +20,16 @@ use bytes::Bytes;
 use jraft_spi::entity::{LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{LogEngine, LogStorage, ReadLimit, SyncCallback};
-use jraft_storage::{Disk, DiskFile, RealDisk, WalEngine, WalOptions};
+use jraft_storage::{DataDirEngine, Disk, DiskFile, RealDisk, WalOptions};
 
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// The bytes that the WAL adds to each entry: a record header and a checksum.
+/// The bytes that the WAL adds to a run of entries: a record header and a checksum.
 const RECORD_OVERHEAD: usize = 36;
+const ENTRY_OVERHEAD: usize = 8;
 const BATCH_HEADER_BYTES: usize = 48;
 
 struct Wal {
-    engine: WalEngine,
+    engine: DataDirEngine,
     storage: Box<dyn LogStorage>,
     /// Whether each round fsyncs, rather than only flushing.
     syncs: bool,
@@ -51,6 +53,7 @@ fn main() {
     let window = Duration::from_secs_f64(seconds);
     println!("directory {}", dir.display());
     bench_encoding(&dir.join("encoding"));
+    bench_many_groups(&dir.join("groups"));
     bench_recycled_segments(&dir, window);
     bench_new_segments(&dir, window);
     bench_recovery(&dir.join("reopen"));
@@ -103,9 +106,9 @@ fn bench_new_segments(dir: &Path, window: Duration) {
     }
 }
 
-/// Returns the number of bytes that the WAL writes for one batch.
+/// Returns about how many bytes the WAL writes for one batch.
 const fn encoded_size(entries: usize, payload_bytes: usize) -> usize {
-    BATCH_HEADER_BYTES + entries * (payload_bytes + RECORD_OVERHEAD)
+    BATCH_HEADER_BYTES + RECORD_OVERHEAD + entries * (payload_bytes + ENTRY_OVERHEAD)
 }
 
 fn print_header(label: &str) {
@@ -148,11 +151,30 @@ fn bench_encoding(dir: &Path) {
     wal.engine.close().unwrap();
 }
 
+/// Measures the common case with many groups: each append has one small entry.
+fn bench_many_groups(dir: &Path) {
+    let mut wal = Wal::open(dir);
+    let mut open = |number| wal.engine.open(&format!("group-{number}").parse().unwrap()).unwrap();
+    let mut logs: Vec<_> = (0..1000).map(&mut open).collect();
+    let (payload, mut samples) = (payload(16), Vec::new());
+    for _ in 0..200 {
+        let batch = wal.batch(1, &payload);
+        let start = Instant::now();
+        logs.iter_mut().for_each(|log| log.storage.append(&batch).unwrap());
+        samples.push(start.elapsed().as_secs_f64() / logs.len() as f64);
+        wal.sync();
+    }
+    let nanos = Stats::from_samples(samples, 1).p50 * 1e3;
+    println!("append without sync, 1000 groups with one entry of 16 bytes: {nanos:.0} ns/entry");
+    wal.engine.close().unwrap();
+}
+
+/// Opens and reads a log of 1 GiB. Its files are in the page cache.
 fn bench_recovery(dir: &Path) {
     let mut wal = Wal::open(dir);
     wal.syncs = false;
     let payload = payload(256);
-    let count = 1_000_000;
+    let count = 4_100_000;
     for _ in 0..count / 1000 {
         let batch = wal.batch(1000, &payload);
         wal.storage.append(&batch).unwrap();
@@ -161,14 +183,11 @@ fn bench_recovery(dir: &Path) {
     wal.engine.close().unwrap();
     let start = Instant::now();
     let log = slog::Logger::root(slog::Discard, slog::o!());
-    let mut engine = WalEngine::open(disk(), dir, options(), log).unwrap();
+    let mut engine = DataDirEngine::new(disk(), dir, options(), log);
     let opened_log = engine.open(&"g".parse().unwrap()).unwrap();
     let elapsed = start.elapsed();
     assert_eq!(opened_log.recovered.last.0, count);
-    println!(
-        "recovery of {count} entries of 256 bytes: {elapsed:?}, {:.0} ns/entry",
-        elapsed.as_secs_f64() * 1e9 / count as f64
-    );
+    println!("opening a log of {} MiB: {elapsed:?}", opened_log.recovered.bytes >> 20);
     let start = Instant::now();
     let (mut next, mut out) = (LogIndex(1), Vec::new());
     while next.0 <= count {
@@ -185,9 +204,9 @@ fn bench_recovery(dir: &Path) {
 impl Wal {
     fn open(dir: &Path) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        let mut engine = WalEngine::open(disk(), dir, options(), log.clone()).unwrap();
+        let engine = DataDirEngine::new(disk(), dir, options(), log.clone());
         let (clock, rng) = (Arc::new(ThreadEnv(Instant::now())), Arc::new(SeededRng::new(1)));
-        engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
+        let mut engine = engine.preallocate_on(Env::new(clock.clone(), rng, clock, log));
         let opened_log = engine.open(&"g".parse().unwrap()).unwrap();
         Self {
             engine,
@@ -232,7 +251,7 @@ impl Wal {
     fn run_round(&mut self, count: u64, payload: &Bytes) {
         let batch = self.batch(count, payload);
         self.storage.append(&batch).unwrap();
-        let retained_entries = (48 << 20) / (payload.len() + RECORD_OVERHEAD) as u64;
+        let retained_entries = (48 << 20) / (payload.len() + ENTRY_OVERHEAD) as u64;
         if self.compacts && self.next_index - self.first_index > 2 * retained_entries {
             self.first_index = self.next_index - retained_entries;
             self.storage.truncate_prefix(LogIndex(self.first_index)).unwrap();

@@ -10,11 +10,14 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
-use jraft_spi::storage::{LogEngine, LogReader, OpenedLog, ReadLimit, StorageError, SyncCallback};
+use jraft_spi::storage::{
+    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
+    SyncCallback,
+};
 use parking_lot::Mutex;
 
 pub(crate) use crate::sim_disk::{Crash, Op, SimDisk};
-use crate::{DataDir, Disk, FileMetaStorage, WalEngine, WalOptions};
+use crate::{DataDirEngine, Disk, WalOptions};
 
 thread_local! {
     static EXHAUSTIVE: Cell<bool> = const { Cell::new(false) };
@@ -131,29 +134,73 @@ pub(crate) fn read(reader: &dyn LogReader, from: u64, count: usize) -> Vec<LogEn
     out
 }
 
-/// A node's opened storage components.
-pub(crate) struct NodeStorage {
-    pub(crate) engine: WalEngine,
-    pub(crate) log: OpenedLog,
-    pub(crate) meta: FileMetaStorage,
-    /// Holds the lock on the data directory, so it must be dropped last.
-    pub(crate) dir: DataDir,
+pub(crate) fn group(name: &str) -> GroupId {
+    name.parse().expect("the group name must be valid")
 }
 
-impl NodeStorage {
-    /// Opens the directory `/data` for the group `g`, with small segments.
-    pub(crate) fn open(disk: &SimDisk) -> Result<Self, StorageError> {
-        Self::open_at(shared(disk.clone()), Path::new("/data"))
+/// Returns an engine for the directory `path`, with segments of `segment_bytes` bytes.
+pub(crate) fn engine_at(disk: Arc<dyn Disk>, path: &Path, segment_bytes: u64) -> DataDirEngine {
+    let options = WalOptions { segment_bytes, ..WalOptions::default() };
+    DataDirEngine::new(disk, path, options, null_logger())
+}
+
+/// Returns an engine for the directory `/data`, with [`SMALL_SEGMENT`]s.
+pub(crate) fn engine(disk: &SimDisk) -> DataDirEngine {
+    engine_at(shared(disk.clone()), Path::new("/data"), SMALL_SEGMENT)
+}
+
+/// A small segment size, in bytes: a 4 KiB header page, 11 KiB for records, and 1 KiB of reserve.
+pub(crate) const SMALL_SEGMENT: u64 = 16 * 1024;
+
+/// An engine and the open log of its group `g`.
+pub(crate) struct Log {
+    pub(crate) engine: DataDirEngine,
+    pub(crate) storage: Box<dyn LogStorage>,
+    pub(crate) reader: Arc<dyn LogReader>,
+    pub(crate) recovered: Recovered,
+    pub(crate) meta: StoredMeta,
+}
+
+impl Log {
+    pub(crate) fn open(mut engine: DataDirEngine) -> Result<Self, StorageError> {
+        let OpenedLog { storage, reader, recovered, meta, .. } = engine.open(&group("g"))?;
+        Ok(Self { engine, storage, reader, recovered, meta })
     }
 
-    pub(crate) fn open_at(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, StorageError> {
-        let group: GroupId = "g".parse().unwrap();
-        let options = WalOptions { segment_bytes: 16 * 1024, ..WalOptions::default() };
-        let dir = DataDir::open(Arc::clone(&disk), path)?;
-        let mut engine = dir.open_wal(options, null_logger())?;
-        let log = engine.open(&group)?;
-        Ok(Self { engine, log, meta: DataDir::meta(disk, path, &group), dir })
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
+        sync(&mut self.engine)
     }
+
+    /// Reads all entries, and asserts that they span the recovered index range.
+    pub(crate) fn all_entries(&self) -> Vec<LogEntry> {
+        let (first, last) = (self.recovered.first.0, self.recovered.last.0);
+        let all_entries = read(&*self.reader, first, usize::MAX);
+        assert_eq!(all_entries.len() as u64, last + 1 - first, "{:?}", self.recovered);
+        all_entries
+    }
+}
+
+/// Opens the group `g` in `/data`.
+pub(crate) fn open(disk: &SimDisk) -> Result<Log, StorageError> {
+    Log::open(engine(disk))
+}
+
+/// Opens a group as a restarting node does: if reading its log finds a corrupt entry, the group is
+/// opened again, which repairs it. Returns the log and its entries.
+pub(crate) fn open_and_read(
+    engine: &mut DataDirEngine,
+    name: &str,
+) -> Result<(OpenedLog, Vec<LogEntry>), StorageError> {
+    let (mut log, mut entries) = (engine.open(&group(name))?, Vec::new());
+    let limit = ReadLimit { entries: usize::MAX, bytes: usize::MAX };
+    if let Err(error) = log.reader.read(log.recovered.first, limit, &mut entries) {
+        assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+        drop(log);
+        log = engine.open(&group(name))?;
+        entries = read(&*log.reader, log.recovered.first.0, usize::MAX);
+    }
+    assert_eq!(entries.len() as u64, log.recovered.last.0 + 1 - log.recovered.first.0);
+    Ok((log, entries))
 }
 
 /// Wraps `disk` in an `Arc<dyn Disk>`.

@@ -3,68 +3,64 @@
 use std::process::{Command, Stdio};
 
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{RaftMeta, SyncCallback};
+use jraft_spi::storage::{DATA_LOSS_REMEDY, StoredMeta};
 
 use super::*;
 use crate::RealDisk;
 use crate::testing::{
-    Crash, NodeStorage, Op, SimDisk, entries, new_disk, null_logger, read, shared, sync,
+    Crash, Log, Op, SMALL_SEGMENT, SimDisk, engine, engine_at, entries, group, new_disk,
+    null_logger, open, shared, sync,
 };
 
-#[test]
-fn reopen_preserves_id_log_and_metadata() {
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("deep/data");
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let id = {
-        let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
-        assert_eq!(node.meta.load().unwrap(), None);
-        let meta = RaftMeta::new(3.into(), None);
-        node.meta.save(&meta, SyncCallback::new(|result| result.unwrap()));
-        node.log.storage.append(&entries(1..=9, /* term */ 3)).unwrap();
-        sync(&mut node.engine).unwrap();
-        node.engine.close().unwrap();
-        node.dir.id()
-    };
-    let mut node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
-    assert_eq!(node.dir.id(), id);
-    assert_eq!(node.meta.load().unwrap().unwrap().term.0, 3);
-    // Read at most 99 entries, starting at index 1.
-    assert_eq!(read(&*node.log.reader, 1, 99), entries(1..=9, 3));
-    let group = "g".parse().unwrap();
-    let max_snapshots = 1;
-    let mut snapshots = DataDir::snapshots(disk, &path, &group, max_snapshots, null_logger());
-    assert!(snapshots.open().unwrap().newest.is_none());
-    for name in ["LOCK", "FORMAT", "log", "raft_meta/raft_meta", "snapshot"] {
-        assert!(path.join(name).exists(), "{name}");
-    }
+fn open_real(path: &Path) -> Result<Log, StorageError> {
+    Log::open(engine_at(Arc::new(RealDisk::new()), path, SMALL_SEGMENT))
 }
 
-/// Simulates a lost volume, or an operator who deletes the files named in a startup error.
 #[test]
-fn generates_new_id_after_losing_log_and_metadata() {
+fn reopen_preserves_incarnation_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let id = || NodeStorage::open_at(Arc::clone(&disk), dir.path()).unwrap().dir.id();
-    let old_id = id();
-    assert_eq!(id(), old_id);
-    for name in ["log", "raft_meta", "snapshot"] {
-        drop(std::fs::remove_dir_all(dir.path().join(name)));
-    }
-    assert_ne!(id(), old_id, "data loss must change the directory's ID");
+    let path = dir.path().join("deep/data");
+    let mut old = open_real(&path).unwrap();
+    assert_eq!(old.meta, StoredMeta::Here(None));
+    old.storage.save_meta(b"term 3").unwrap();
+    old.storage.append(&entries(1..=9, /* term */ 3)).unwrap();
+    old.engine.close().unwrap();
+    let log = open_real(&path).unwrap();
+    assert_eq!(log.recovered.incarnation, old.recovered.incarnation);
+    assert_eq!(log.meta, StoredMeta::Here(Some("term 3".into())));
+    assert_eq!(log.all_entries(), entries(1..=9, 3));
+    let mut snapshots = log.engine.dir().snapshots(&group("g"), 1, null_logger());
+    assert!(snapshots.open().unwrap().newest.is_none());
+    assert_eq!(RealDisk::new().list(&path).unwrap(), ["END", "FORMAT", "LOCK", "log"]);
+}
+
+#[test]
+fn emptied_directory_gets_new_incarnation() {
+    let dir = tempfile::tempdir().unwrap();
+    let incarnation = || {
+        let mut log = open_real(dir.path()).unwrap();
+        log.sync().unwrap();
+        log.recovered.incarnation
+    };
+    let old = incarnation();
+    assert_eq!(incarnation(), old);
+    std::fs::remove_dir_all(dir.path().join("log")).unwrap();
+    std::fs::remove_file(dir.path().join("FORMAT")).unwrap();
+    assert_ne!(incarnation(), old);
 }
 
 #[test]
 fn lock_excludes_same_process() {
     let dir = tempfile::tempdir().unwrap();
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let first = DataDir::open(Arc::clone(&disk), dir.path()).unwrap();
-    let error = DataDir::open(Arc::clone(&disk), dir.path()).err().unwrap();
+    let first = open_real(dir.path()).unwrap();
+    let error = open_real(dir.path()).err().unwrap();
     let StorageError::Locked { path, holder } = &error else { panic!("{error}") };
     assert_eq!(path, dir.path());
     assert!(holder.starts_with("process ") && holder.contains("wait for `shutdown`"), "{holder}");
+    let handle = first.engine.dir();
     drop(first);
-    drop(DataDir::open(disk, dir.path()).unwrap());
+    drop(open_real(dir.path()).unwrap());
+    assert_eq!(handle.snapshot_dir(&group("g")), None);
 }
 
 /// The environment variable that holds the path of the directory for the child process to lock.
@@ -77,7 +73,7 @@ const CHILD_DIR: &str = "JRAFT_TEST_LOCKED_DIR";
 #[test]
 fn child_process_holds_lock() {
     let Some(path) = std::env::var_os(CHILD_DIR) else { return };
-    let _dir = DataDir::open(Arc::new(RealDisk::new()), PathBuf::from(path)).unwrap();
+    let _log = open_real(Path::new(&path)).unwrap();
     println!("locked");
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
@@ -95,27 +91,18 @@ fn lock_excludes_other_process_until_holder_exits() {
         .unwrap();
     let lines = std::io::BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.map_while(Result::ok).any(|line| line.contains("locked")));
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    let error = DataDir::open(Arc::clone(&disk), dir.path()).err().unwrap().to_string();
+    let error = open_real(dir.path()).err().unwrap().to_string();
     assert!(error.contains(&format!("process {}", child.id())), "{error}");
     child.kill().unwrap();
     child.wait().unwrap();
-    drop(DataDir::open(disk, dir.path()).unwrap());
+    drop(open_real(dir.path()).unwrap());
 }
 
 #[test]
 fn engine_holds_lock_while_open() {
     let disk = new_disk();
-    let new_engine = || {
-        DataDirEngine::new(
-            shared(disk.clone()),
-            Path::new("/data"),
-            WalOptions::default(),
-            null_logger(),
-        )
-    };
     let group = "g".parse().unwrap();
-    let (mut first, mut second) = (new_engine(), new_engine());
+    let (mut first, mut second) = (engine(&disk), engine(&disk));
     sync(&mut first).unwrap();
     assert!(disk.paths().is_empty(), "no files may be created before a group is opened");
     first.open(&group).unwrap().storage.append(&entries(1..=3, 1)).unwrap();
@@ -124,15 +111,6 @@ fn engine_holds_lock_while_open() {
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     first.close().unwrap();
     assert_eq!(second.open(&group).unwrap().recovered.last.0, 3);
-}
-
-/// Persists Raft metadata with the given term.
-fn save_term(node: &mut NodeStorage, term: u64) -> Result<(), StorageError> {
-    let (sender, receiver) = std::sync::mpsc::channel();
-    node.meta.load()?;
-    let meta = RaftMeta::new(term.into(), None);
-    node.meta.save(&meta, SyncCallback::new(move |result| sender.send(result).unwrap()));
-    receiver.recv().unwrap()
 }
 
 /// Returns a disk that completes `op_count` operations, and fails all later ones.
@@ -145,29 +123,25 @@ fn disk_failing_after(op_count: usize) -> SimDisk {
 /// A voter that lost its log must not start, because it could vote for a candidate that lacks
 /// entries which the voter has acknowledged.
 #[test]
-fn rejects_metadata_without_log_on_every_start() {
+fn rejects_directory_without_log_on_every_start() {
     let disk = new_disk();
-    let mut node = NodeStorage::open(&disk).unwrap();
-    save_term(&mut node, 3).unwrap();
-    drop(node);
-    // A node that has voted but has no entries can restart.
-    drop(NodeStorage::open(&disk).unwrap());
+    open(&disk).unwrap().sync().unwrap();
     disk.remove_file(Path::new("/data/log/00000000000000000001.wal"));
-    disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     for _ in 0..3 {
-        let error = NodeStorage::open(&disk).err().expect("open must fail").to_string();
-        assert!(error.contains("no log found in /data/log, but /data/raft_meta/"), "{error}");
+        let error = open(&disk).err().expect("open must fail").to_string();
+        assert!(error.contains("no usable log found in /data/log"), "{error}");
         assert!(error.contains("not mounted") && error.contains(DATA_LOSS_REMEDY), "{error}");
+        disk.create_dir_all(Path::new("/data/log/lost+found")).unwrap();
     }
 }
 
 #[test]
 fn recovers_from_crash_during_first_start_and_vote() {
     let start_and_vote = |disk: &SimDisk| -> Result<(), StorageError> {
-        let mut node = NodeStorage::open(disk)?;
-        save_term(&mut node, 1)?;
-        node.log.storage.append(&entries(1..=3, 1))?;
-        sync(&mut node.engine)
+        let mut log = open(disk)?;
+        log.storage.save_meta(b"term 1")?;
+        log.storage.append(&entries(1..=3, 1))?;
+        log.sync()
     };
     let mut op_count = 0;
     loop {
@@ -178,9 +152,8 @@ fn recovers_from_crash_during_first_start_and_vote() {
             let disk = disk_failing_after(op_count);
             completed &= start_and_vote(&disk).is_ok();
             let disk = disk.crash(crash);
-            NodeStorage::open(&disk)
-                .map(drop)
-                .unwrap_or_else(|error| panic!("{op_count} {crash:?}: {error}"));
+            let log = open(&disk).unwrap_or_else(|error| panic!("{op_count} {crash:?}: {error}"));
+            assert_eq!(log.recovered.data_loss, None, "{op_count} {crash:?}");
         }
         if completed {
             break;
@@ -191,21 +164,9 @@ fn recovers_from_crash_during_first_start_and_vote() {
 }
 
 #[test]
-fn recovers_from_crash_during_directory_creation() {
-    for (op_count, seed) in (0..40).flat_map(|op_count| (0..6).map(move |seed| (op_count, seed))) {
-        let disk = disk_failing_after(op_count);
-        let _ = NodeStorage::open(&disk);
-        let disk = disk.crash(Crash::Tear(seed));
-        let node =
-            NodeStorage::open(&disk).unwrap_or_else(|error| panic!("{op_count} {seed}: {error}"));
-        assert!(node.engine.is_new());
-    }
-}
-
-#[test]
 fn fsyncs_parent_of_each_new_directory() {
     let disk = new_disk();
-    drop(DataDir::open(shared(disk.clone()), "/a/b/data").unwrap());
+    engine_at(shared(disk.clone()), Path::new("/a/b/data"), SMALL_SEGMENT).groups().unwrap();
     let sync = |dir: &str| Op::SyncDir(dir.into());
     let mkdir = |dir: &str| Op::MakeDir(dir.into());
     let expected = [
@@ -225,81 +186,74 @@ fn fsyncs_parent_of_each_new_directory() {
 /// Directories left unsynced by a killed process must be persisted by the next process.
 #[test]
 fn persists_directories_created_by_killed_process() {
-    let path = "/a/b/data";
-    for op_count in 0..40 {
+    let open = |disk: &SimDisk| {
+        let mut log =
+            Log::open(engine_at(shared(disk.clone()), Path::new("/a/b/data"), SMALL_SEGMENT))?;
+        log.sync().map(|()| log.recovered.incarnation)
+    };
+    for op_count in 0..50 {
         let disk = disk_failing_after(op_count);
-        let _ = DataDir::open(shared(disk.clone()), path);
+        let _ = open(&disk);
         let disk = disk.crash(Crash::Kill);
-        let id = NodeStorage::open_at(shared(disk.clone()), Path::new(path)).unwrap().dir.id();
-        let disk = disk.crash(Crash::LoseUnsynced);
-        assert_eq!(DataDir::open(shared(disk), path).unwrap().id(), id, "{op_count}");
+        let incarnation = open(&disk).unwrap();
+        assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap(), incarnation, "{op_count}");
     }
 }
 
 #[test]
-fn rejects_invalid_format_file() {
+fn rejects_invalid_format_file_without_changing_anything() {
     let assert_rejected = |text: &str, expected: &str| {
         let disk = new_disk();
-        drop(NodeStorage::open(&disk).unwrap());
+        drop(open(&disk).unwrap());
         disk.edit(Path::new("/data/FORMAT"), |bytes| *bytes = text.as_bytes().to_vec());
-        let error = NodeStorage::open(&disk).err().unwrap().to_string();
+        let op_count = disk.ops().len();
+        let error = open(&disk).err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
+        assert!(disk.ops()[op_count..].iter().all(|op| matches!(op, Op::SyncDir(_))));
     };
     assert_rejected("", "unsupported format");
-    assert_rejected("jraft data directory, format 2, number 0000000000000001\n", "format 2");
-    // The ID must have exactly 16 digits. The next two cases have 15 and 17.
-    assert_rejected(
-        "jraft data directory, format 1, number 000000000000001\n",
-        "unsupported format",
-    );
-    assert_rejected(
-        "jraft data directory, format 1, number 00000000000000001\n",
-        "unsupported format",
-    );
-    // This file is well-formed, but its ID is not that of this directory.
     assert_rejected(
         "jraft data directory, format 1, number 0000000000000001\n",
+        "/data has format 1; this version reads format 2. Move it away and start with an empty \
+         directory, one member at a time: the leader restores the member.",
+    );
+    assert_rejected("jraft data directory, format 3, number 0000000000000001\n", "format 3");
+    // The ID must have exactly 16 digits. The next two cases have 15 and 17.
+    assert_rejected("jraft data directory, format 2, number 000000000000001\n", "unsupported");
+    assert_rejected("jraft data directory, format 2, number 00000000000000001\n", "unsupported");
+    // This file is well-formed, but its ID is not that of this directory.
+    assert_rejected(
+        "jraft data directory, format 2, number 0000000000000001\n",
         "another data directory",
     );
     let disk = new_disk();
-    drop(NodeStorage::open(&disk).unwrap());
+    drop(open(&disk).unwrap());
     Disk::remove(&disk, Path::new("/data/FORMAT")).unwrap();
-    let error = NodeStorage::open(&disk).err().unwrap().to_string();
+    let error = open(&disk).err().unwrap().to_string();
     assert!(error.contains("FORMAT is missing") && error.contains(DATA_LOSS_REMEDY), "{error}");
 }
 
 /// A temporary-file cleaner may remove the entire directory or only its older files.
 #[test]
 fn detects_files_removed_while_in_use() {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
-    for name in ["", "LOCK", "FORMAT", "log", "raft_meta"] {
+    for name in ["", "LOCK", "FORMAT", "log"] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("data");
-        let mut engine =
-            DataDirEngine::new(Arc::clone(&disk), &path, WalOptions::default(), null_logger());
-        engine.check_files().unwrap();
-        let group = "g".parse().unwrap();
-        let _log = engine.open(&group).unwrap();
-        let mut meta = DataDir::meta(Arc::clone(&disk), &path, &group);
-        assert_eq!(meta.load().unwrap(), None);
-        engine.check_files().unwrap();
-        meta.save(&RaftMeta::default(), SyncCallback::new(|result| result.unwrap()));
-        engine.check_files().unwrap();
+        let mut log = open_real(&path).unwrap();
+        log.engine.check_files().unwrap();
         let removed = path.join(name);
         drop(std::fs::remove_file(&removed).or_else(|_| std::fs::remove_dir_all(&removed)));
-        let error = engine.check_files().unwrap_err().to_string();
+        let error = log.engine.check_files().unwrap_err().to_string();
         assert!(error.contains(name) && error.contains("was removed or moved"), "{error}");
     }
 }
 
 #[test]
 fn detects_directory_recreated_at_same_path() {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let mut old_node = NodeStorage::open_at(Arc::clone(&disk), &path).unwrap();
+    let mut old_log = open_real(&path).unwrap();
     std::fs::remove_dir_all(&path).unwrap();
-    let mut new_node = NodeStorage::open_at(disk, &path).unwrap();
-    new_node.dir.check_files().unwrap();
-    old_node.dir.check_files().unwrap_err();
+    open_real(&path).unwrap().engine.check_files().unwrap();
+    old_log.engine.check_files().unwrap_err();
 }

@@ -64,7 +64,7 @@ fn matches_sofajraft_bytes_except_for_checksum() {
         let mut storage = storage(&disk);
         assert_eq!(storage.load().unwrap(), None);
         save(&mut storage, &expected).unwrap();
-        assert_eq!(disk.bytes(storage.path()), encode(&expected));
+        assert_eq!(disk.bytes(&storage.path), encode(&expected));
     }
 }
 
@@ -159,7 +159,7 @@ fn save_and_load_replace_file_through_fsync_and_rename() {
     let mut storage = storage(&disk);
     save(&mut storage, &meta(1, "a:1")).unwrap();
     let (tmp, path) =
-        (PathBuf::from("/data/raft_meta/raft_meta.tmp"), storage.path().to_path_buf());
+        (PathBuf::from("/data/raft_meta/raft_meta.tmp"), storage.path.clone());
     let length = disk.bytes(&path).len();
     let expected = [
         Op::Create(tmp.clone()),
@@ -178,7 +178,7 @@ fn save_and_load_replace_file_through_fsync_and_rename() {
 #[test]
 fn ignores_leftover_temporary_file() {
     let disk = new_disk();
-    let leftover = disk.create(Path::new("/data/raft_meta/raft_meta.tmp")).unwrap();
+    let leftover = disk.create("/data/raft_meta/raft_meta.tmp".as_ref()).unwrap();
     leftover.write_at(0, b"half a file").unwrap();
     assert_eq!(storage(&disk).load().unwrap(), None);
     save(&mut storage(&disk), &meta(3, "")).unwrap();
@@ -249,7 +249,7 @@ fn rejects_term_above_maximum_on_save_and_load() {
     save(&mut storage(&disk), &meta(too_high_term, "a:1")).unwrap_err();
     assert_eq!(storage(&disk).load().unwrap(), Some(meta(max_term, "a:1")));
     for term in [too_high_term, i64::MAX as u64] {
-        let file = disk.create(storage(&disk).path()).unwrap();
+        let file = disk.create(&storage(&disk).path).unwrap();
         file.write_at(0, &encode(&meta(term, "a:1"))).unwrap();
         let error = storage(&disk).load().unwrap_err().to_string();
         assert!(error.contains("exceeds the maximum term 4611686018427387904"), "{error}");
@@ -307,7 +307,7 @@ fn save_replaces_corrupt_file() {
     let disk = new_disk();
     let mut storage = storage(&disk);
     save(&mut storage, &meta(1, "a:1")).unwrap();
-    disk.truncate(storage.path(), 9);
+    disk.truncate(&storage.path, 9);
     assert!(matches!(storage.load(), Err(StorageError::Corrupt { .. })));
     save(&mut storage, &meta(2, "")).unwrap();
     assert_eq!(storage.load().unwrap(), Some(meta(2, "")));

@@ -37,7 +37,7 @@ impl Image {
     }
 
     /// Calls `survives` once per unsynced change, to decide whether to keep that change.
-    fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
+    pub(super) fn power_loss(&mut self, survives: &mut dyn FnMut() -> bool) {
         // Decide what survives, in this order: creations, renames and removals of files; the same
         // operations on directories; writes to files.
         for (_, change) in std::mem::take(&mut self.name_changes) {

@@ -67,10 +67,11 @@ fn restore_from_sofajraft_snapshot_adds_checksums() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let (group, members) = ("g".parse().unwrap(), "a:1".parse().unwrap());
     let from = backup.path().join("snapshot_300");
-    crate::DataDir::recover(&disk, dir.path(), (&group, &members), &from, &null_logger()).unwrap();
-    let mut storage = crate::DataDir::snapshots(disk, dir.path(), &group, 1, null_logger());
+    let engine = crate::testing::engine_at(disk, dir.path(), crate::testing::SMALL_SEGMENT);
+    engine.dir().recover((&group, &members), &from).unwrap();
+    let mut storage = engine.dir().snapshots(&group, 1, null_logger());
     assert!(storage.open().unwrap().newest.is_some());
-    std::fs::write(dir.path().join("snapshot/snapshot_300/data"), "12 346").unwrap();
+    std::fs::write(dir.path().join("snapshot/1-g/snapshot_300/data"), "12 346").unwrap();
     assert!(storage.open().unwrap().newest.is_none());
 }
 

@@ -3,16 +3,15 @@
 //! The helpers are `entry(index, term)`, `configuration(index, term)`, `entries(indexes, term)`,
 //! `sized_entry(index, term, bytes)` and `read(reader, first_index, max_count)`.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit};
 
 use super::model::configuration;
-use super::{SMALL_SEGMENT, WalEngine, WalOptions};
 use crate::testing::{
-    Crash, SimDisk, entries, entry, new_disk, null_logger, read, shared, sized_entry, sync,
+    Crash, SMALL_SEGMENT, SimDisk, engine, engine_at, entries, entry, new_disk, read, sized_entry,
+    sync,
 };
 
 /// The storage under test.
@@ -149,7 +148,7 @@ fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     log.storage.truncate_prefix(LogIndex(2)).unwrap();
     log.storage.truncate_suffix(LogIndex(400)).unwrap();
     log.storage.append(&[configuration(401, 3)]).unwrap();
-    // No sync: reopening the group must persist these changes.
+    // No sync: the reopened group must still see these changes.
     drop(log);
     log = engine.open(&group()).unwrap();
     let recovered = log.recovered;
@@ -293,7 +292,7 @@ struct Simulated(SimDisk);
 
 impl Backend for Simulated {
     fn open(&self) -> Box<dyn LogEngine> {
-        Box::new(engine(shared(self.0.clone()), PathBuf::from("/data/log")))
+        Box::new(engine(&self.0))
     }
 
     fn crash(&mut self) -> bool {
@@ -306,17 +305,12 @@ struct Real(tempfile::TempDir);
 
 impl Backend for Real {
     fn open(&self) -> Box<dyn LogEngine> {
-        Box::new(engine(Arc::new(crate::RealDisk::new()), self.0.path().to_path_buf()))
+        Box::new(engine_at(Arc::new(crate::RealDisk::new()), self.0.path(), SMALL_SEGMENT))
     }
 
     fn crash(&mut self) -> bool {
         false
     }
-}
-
-fn engine(disk: Arc<dyn crate::Disk>, dir: PathBuf) -> WalEngine {
-    let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
-    WalEngine::open(disk, dir, options, null_logger()).expect("the engine must open")
 }
 
 #[test]

@@ -6,10 +6,10 @@
 //! and any other damage is a torn tail. The timer that updates `END` does not run in these tests.
 //!
 //! The tests edit raw bytes (see `FORMAT.md`). A segment has a 64-byte header, and its first batch
-//! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTGRP`, and holds the
+//! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTBAT`, and holds the
 //! length of its records at offset 12 and the previous record's checksum at offset 44.
 
-use super::super::format::{crc32, get_u32};
+use super::super::format::crc32;
 use super::model::{Call, Crash, Runner, configuration};
 use super::*;
 use crate::Disk;
@@ -18,8 +18,12 @@ use crate::testing::{capturing_logger, entries, entry, new_disk, sample_size, si
 /// The minimum segment size: the header page and one data page.
 const TINY_SEGMENT: u64 = 8 * 1024;
 
+fn tiny_engine(disk: &SimDisk) -> DataDirEngine {
+    engine_at(shared(disk.clone()), &dir(), TINY_SEGMENT)
+}
+
 fn open(disk: &SimDisk) -> Result<Log, StorageError> {
-    open_at(crate::testing::shared(disk.clone()), &dir(), TINY_SEGMENT)
+    Log::open(tiny_engine(disk))
 }
 
 /// Returns every offset in the segment header, evenly spaced offsets within the batches, and every
@@ -47,8 +51,8 @@ fn crashed_log() -> (SimDisk, Vec<LogEntry>, u64) {
     let mut written = entries(1..=3, 1);
     written.push(configuration(4, 1));
     // The arguments of `sized_entry` are the index, the term and the payload size.
-    written.push(sized_entry(5, 1, 3000));
-    written.push(sized_entry(6, 2, 3000));
+    written.push(sized_entry(5, 1, 2700));
+    written.push(sized_entry(6, 2, 2700));
     written.push(sized_entry(7, 2, 900));
     written.push(entry(8, 2));
     for batch in [0..3, 3..6, 6..7, 7..8] {
@@ -74,9 +78,10 @@ fn is_corrupt(error: &StorageError) -> bool {
     matches!(error, StorageError::Corrupt { .. })
 }
 
-/// Opens the log, and returns the data loss that it must report.
+/// Opens and reads the log, and returns the data loss that it must report.
 fn data_loss(disk: &SimDisk) -> String {
-    open(disk).unwrap().recovered.data_loss.expect("a data loss must be reported")
+    let (log, _) = open_and_read(&mut tiny_engine(disk), "g").unwrap();
+    log.recovered.data_loss.expect("a data loss must be reported")
 }
 
 /// Applies `change` to the file `path` on a copy of `disk`, and opens the log. It must contain a
@@ -91,8 +96,7 @@ fn opens_after_change(
 ) -> bool {
     let disk = disk.fork();
     disk.edit(path, change);
-    let log = open(&disk).unwrap();
-    let recovered = log.all_entries();
+    let (log, recovered) = open_and_read(&mut tiny_engine(&disk), "g").unwrap();
     assert_eq!(recovered, written[..recovered.len()]);
     let is_intact = log.recovered.data_loss.is_none();
     assert!(
@@ -214,27 +218,36 @@ fn data_loss_names_missing_swapped_or_corrupt_file() {
         assert!(text.contains(expected), "{text}");
     };
     assert_lost(&|disk| disk.remove(&segment(3)).unwrap(), "03.wal is missing");
-    assert_lost(&|disk| disk.remove(&segment(2)).unwrap(), "02.wal is missing");
-    assert_lost(&|disk| disk.remove(&segment(1)).unwrap(), "01.wal is missing; it held entries");
     assert_lost(
-        &|disk| disk.rename(&segment(3), &segment(2)).unwrap(),
-        "02.wal is corrupt: expected segment 2, but the header has 3",
+        &|disk| disk.remove(&segment(2)).unwrap(),
+        "02.wal is corrupt at entry 6: the file",
+    );
+    assert_lost(
+        &|disk| disk.remove(&segment(1)).unwrap(),
+        "01.wal is corrupt at entry 1: the file",
+    );
+    assert_lost(
+        &|disk| disk.put_file(&segment(3), &disk.bytes(&segment(2))),
+        "03.wal is corrupt: expected segment 3, but the header has 2",
     );
     assert_lost(
         &|disk| drop(disk.create(&segment(3)).unwrap()),
         "03.wal is corrupt: file is short",
     );
-    assert_lost(&|disk| disk.edit(&segment(1), |bytes| bytes[8] = 9), "header checksum mismatch");
-    assert_lost(&|disk| disk.edit(&segment(1), |bytes| bytes[0] = 9), "not a log segment");
-    assert_lost(&|disk| disk.flip_bit(&segment(2), 6000, 0), "02.wal is corrupt");
+    assert_lost(&|disk| disk.edit(&segment(3), |bytes| bytes[8] = 9), "header checksum mismatch");
+    assert_lost(&|disk| disk.edit(&segment(3), |bytes| bytes[0] = 9), "not a log segment");
+    assert_lost(&|disk| disk.flip_bit(&segment(3), 4200, 0), "its first batch is invalid");
+    assert_lost(&|disk| flip_entry_of(disk, 1, 6), "02.wal is corrupt at entry 6: record checksum");
+    let batch = stored_records(&disk).iter().find(|r| r.header.has_entry(1, 7)).unwrap().batch;
+    assert_lost(&|disk| flip_entry_of(disk, 1, 7), &format!("03.wal is corrupt at byte {batch}: "));
 }
 
 #[test]
 fn rejects_unknown_file_and_newer_segment() {
     let (disk, _, _) = crashed_log();
-    disk.put_file(&dir().join("strange"), b"");
+    disk.put_file(&dir().join("log/strange"), b"");
     assert!(open(&disk).err().unwrap().to_string().contains("unexpected file"));
-    disk.remove_file(&dir().join("strange"));
+    disk.remove_file(&dir().join("log/strange"));
     disk.edit(&segment(1), |bytes| {
         bytes[8] = 9;
         let checksum = crc32(0, &bytes[..60]);
@@ -247,55 +260,8 @@ fn rejects_unknown_file_and_newer_segment() {
 #[test]
 fn ignores_lost_and_found() {
     let (disk, written, _) = crashed_log();
-    disk.create_dir_all(&dir().join("lost+found")).unwrap();
+    disk.create_dir_all(&dir().join("log/lost+found")).unwrap();
     assert_eq!(open(&disk).unwrap().all_entries(), written);
-}
-
-/// A record from a newer format version has a valid checksum, so it may have been acknowledged. It
-/// must not be discarded as a torn tail.
-#[test]
-fn rejects_newer_record_without_truncating() {
-    // Byte 4 of a record is its version and byte 5 is its kind. Set each to an unknown value.
-    for (byte, value) in [(4, 2), (5, 21), (5, 9)] {
-        let disk = new_disk();
-        let mut log = open(&disk).unwrap();
-        for index in 1..=3 {
-            log.storage.append(&[entry(index, 1)]).unwrap();
-            log.sync().unwrap();
-        }
-        drop(log);
-        disk.edit(&segment(1), |bytes| {
-            let last = bytes.windows(8).rposition(|magic| magic == b"JRAFTGRP").unwrap();
-            let (chain, record) = (get_u32(bytes, last + 44), last + 48);
-            bytes[record + byte] = value;
-            let end = record + get_u32(bytes, record) as usize - 4;
-            let crc = crc32(chain, &bytes[record..end]);
-            bytes[end..end + 4].copy_from_slice(&crc.to_le_bytes());
-        });
-        let original_bytes = disk.bytes(&segment(1));
-        let error = open(&disk).err().expect("open must fail").to_string();
-        assert!(error.contains("newer version") && error.contains("00001.wal"), "{error}");
-        assert_eq!(disk.bytes(&segment(1)), original_bytes);
-    }
-}
-
-#[test]
-fn oldest_segment_without_first_batch_is_data_loss() {
-    let disk = new_disk();
-    let mut log = open(&disk).unwrap();
-    for index in 1..=3 {
-        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
-    }
-    log.storage.truncate_prefix(3.into()).unwrap();
-    log.sync().unwrap();
-    assert!(!disk.paths().contains(&segment(2)) && disk.paths().contains(&segment(3)));
-    // Zeroing erases all watermarks. Even without `END`, recovery can infer that the segment's
-    // first batch was durable: compaction removed the earlier segments, which it does only after
-    // that batch is durable.
-    disk.edit(&segment(3), |bytes| bytes[4096..].fill(0));
-    remove_end_as_in_earlier_version(&disk);
-    let text = data_loss(&disk);
-    assert!(text.contains("in the oldest segment"), "{text}");
 }
 
 #[test]
@@ -317,53 +283,20 @@ fn ignores_batch_from_other_checksum_chain() {
     append(&forked_disk, &mut forked_log, 3, 2);
     // Replace the third batch of the first version with that of the second version.
     let stale = forked_disk.bytes(&segment(1))[batch_offset..end].to_vec();
-    assert!(stale.starts_with(b"JRAFTGRP"));
+    assert!(stale.starts_with(b"JRAFTBAT"));
     disk.edit(&segment(1), |bytes| bytes[batch_offset..end].copy_from_slice(&stale));
+    drop(log);
     assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=2, 1));
 }
 
 #[test]
 fn nonzero_padding_is_data_loss() {
     let (disk, _) = closed_log();
-    let bytes = disk.bytes(&segment(1));
-    let length = u32::from_le_bytes(bytes[4096 + 12..][..4].try_into().unwrap()) as usize;
-    assert!(!length.is_multiple_of(8), "the batch must have padding");
-    disk.edit(&segment(1), |bytes| bytes[4096 + 48 + length] = 1);
+    let last = stored_records(&disk).pop().unwrap();
+    assert!(!last.bytes.end.is_multiple_of(8), "the batch must have padding");
+    disk.edit(&last.path, |bytes| bytes[last.bytes.end] = 1);
     let text = data_loss(&disk);
     assert!(text.contains("padding"), "{text}");
-}
-
-#[test]
-fn rejects_segment_from_other_directory() {
-    let disk = new_disk();
-    let options = |directory_id| WalOptions {
-        segment_bytes: TINY_SEGMENT,
-        directory_id,
-        ..WalOptions::default()
-    };
-    let shared = || crate::testing::shared(disk.clone());
-    drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
-    let error = WalEngine::open(shared(), dir(), options(8), null_logger()).err().unwrap();
-    assert!(error.to_string().contains("another data directory"), "{error}");
-    drop(WalEngine::open(shared(), dir(), options(7), null_logger()).unwrap());
-}
-
-#[test]
-fn data_loss_names_byte_and_entry() {
-    let (disk, _, _) = crashed_log();
-    // Corrupt a record in the first batch.
-    disk.edit(&segment(1), |bytes| bytes[4096 + 48 + 50 + 40] ^= 1);
-    let text = data_loss(&disk);
-    assert!(text.contains("01.wal is corrupt at byte 4096: "), "{text}");
-    let (disk, _, _) = crashed_log();
-    let batch_offset = {
-        let bytes = disk.bytes(&segment(1));
-        let magic = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTGRP");
-        (4104..bytes.len()).step_by(8).find(magic).unwrap()
-    };
-    disk.edit(&segment(1), |bytes| bytes[batch_offset + 60] ^= 1);
-    let text = data_loss(&disk);
-    assert!(text.contains(&format!("is corrupt at byte {batch_offset} at entry 4: ")), "{text}");
 }
 
 #[test]
@@ -415,7 +348,7 @@ fn appends_after_torn_batch() {
 fn bad_magic_drops_only_last_batch() {
     let (disk, written, _) = crashed_log();
     let bytes = disk.bytes(&segment(3));
-    let is_batch = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTGRP");
+    let is_batch = |offset: &usize| bytes[*offset..].starts_with(b"JRAFTBAT");
     let last = (4096..bytes.len()).step_by(8).rfind(is_batch).unwrap();
     disk.edit(&segment(3), |bytes| bytes[last] = 0);
     assert_eq!(open(&disk).unwrap().all_entries(), written[..7]);
@@ -432,7 +365,7 @@ fn torn_tail_is_zeroed_and_logged_once() {
     for lines in &mut lines {
         let (log, captured) = capturing_logger();
         let options = WalOptions { segment_bytes: TINY_SEGMENT, ..WalOptions::default() };
-        drop(WalEngine::open(crate::testing::shared(disk.clone()), dir(), options, log).unwrap());
+        DataDirEngine::new(shared(disk.clone()), &dir(), options, log).groups().unwrap();
         lines.extend(captured.lock().iter().filter(|line| line.contains("torn tail")).cloned());
     }
     assert_eq!(lines[0].len(), 1, "{lines:?}");
@@ -454,11 +387,7 @@ fn recovery_rewrites_pages_dropped_by_failed_fsync() {
     runner.disk.fail_next_sync_and_drop_pages();
     assert!(runner.run(&[Call::Sync]).is_err());
     runner.crash(Crash::Kill).unwrap();
-    let recovered = runner.log.as_ref().unwrap().all_entries().len();
+    assert_eq!(runner.current()[&group("g")].entries.len(), 4);
+    // The model now requires these entries, because recovered entries must be durable.
     runner.crash(Crash::LoseUnsynced).unwrap();
-    assert_eq!(
-        runner.log.as_ref().unwrap().all_entries().len(),
-        recovered,
-        "recovered entries must be durable"
-    );
 }

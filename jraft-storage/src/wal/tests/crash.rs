@@ -24,7 +24,11 @@ fn script() -> Vec<Call> {
         Append(3, 0),
         Sync,
         Append(1, 700),
+        Elect,
         AppendConfiguration,
+        Select("h"),
+        Append(2, 0),
+        Select("g"),
         Sync,
         TruncateSuffix(2),
         Append(4, 300),
@@ -44,6 +48,10 @@ fn script() -> Vec<Call> {
         TruncateSuffix(1),
         Append(1, 10),
         Sync,
+        Select("h"),
+        Remove,
+        Elect,
+        Select("g"),
         Reset(5),
         Append(2, 2000),
         Sync,
@@ -56,7 +64,7 @@ fn script() -> Vec<Call> {
 }
 
 /// Asserts that `error` was injected. Any other failure is a bug.
-fn assert_injected(error: &StorageError) {
+pub(super) fn assert_injected(error: &StorageError) {
     let text = error.to_string();
     assert!(text.contains("injected"), "unexpected error: {text}");
 }
@@ -114,9 +122,7 @@ fn script_spans_several_segments() {
     let mut runner = Runner::new();
     for call in script() {
         runner.run(&[call]).unwrap();
-        if runner.log.is_some() {
-            runner.assert_matches_model();
-        }
+        runner.assert_matches_model();
     }
     let paths = runner.disk.paths();
     assert!(paths.iter().any(|path| *path >= segment(5)), "{paths:?}");
@@ -199,6 +205,10 @@ fn call() -> impl Strategy<Value = Call> {
         2 => (0..20_u64).prop_map(Call::TruncatePrefix),
         2 => (0..8_u64).prop_map(Call::TruncateSuffix),
         1 => (0..9_u64).prop_map(Call::Reset),
+        4 => prop::sample::select(&["g", "h", "i"][..]).prop_map(Call::Select),
+        2 => Just(Call::Elect),
+        1 => Just(Call::Remove),
+        1 => Just(Call::Maintain),
         6 => Just(Call::Sync),
         1 => Just(Call::Reopen),
     ]
@@ -214,7 +224,7 @@ proptest! {
     /// Simulates several process lifetimes, each of which ends in a crash at a random operation.
     #[test]
     fn survives_random_truncations_and_crashes(
-        runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..60_usize, crash()), 1..6)
+        runs in prop::collection::vec((prop::collection::vec(call(), 1..40), 0..100_usize, crash()), 1..6)
     ) {
         let mut runner = Runner::new();
         for (script, op_index, mode) in runs {

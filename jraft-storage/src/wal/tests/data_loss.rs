@@ -1,13 +1,11 @@
 //! Tests for the `END` file, for the repair of a corrupt log, and for corruption of entries that
 //! are no longer needed.
 
-use jraft_spi::entity::LogIndex;
-
-use super::model::{Call, Crash, Runner};
+use super::model::Crash;
 use super::*;
 use crate::Disk;
 use crate::sim_disk::{HookAction, HookPhase};
-use crate::testing::{ManualExecutor, Op, entry, new_disk, sample_size, shared, sized_entry};
+use crate::testing::{Op, entry, new_disk, sample_size, sized_entry};
 
 const ENTRY_COUNT: u64 = 30;
 
@@ -15,11 +13,9 @@ fn written() -> Vec<LogEntry> {
     (1..=ENTRY_COUNT).map(|index| sized_entry(index, /* term */ 1, 1000)).collect()
 }
 
-/// Writes three segments, with one entry per batch. Entries 12 and 23 start a segment.
+/// Writes three segments, with one entry per batch. Entries 11 and 21 start a segment.
 fn write_log(disk: &SimDisk) -> (Log, ManualExecutor) {
-    let mut log = open(disk).unwrap();
-    let executor = ManualExecutor::default();
-    log.engine.preallocate_on(executor.env());
+    let (mut log, executor) = open_with_worker(disk, SMALL_SEGMENT);
     for entry in written() {
         log.storage.append(&[entry]).unwrap();
         log.sync().unwrap();
@@ -33,32 +29,31 @@ fn closed_log() -> SimDisk {
     disk.crash(Crash::LoseUnsynced)
 }
 
-/// Returns the segment and the offset of the payload of entry `index`.
+/// Returns the segment and the offset of the record of entry `index`.
 fn locate(disk: &SimDisk, index: u64) -> (PathBuf, u64) {
-    // A record has its index and term at offset 16, and its payload at offset 32.
-    let id = [index.to_le_bytes(), 1_u64.to_le_bytes()].concat();
-    let needle = [&id[..], &written()[index as usize - 1].data[..8]].concat();
-    let find = |path: PathBuf| {
-        let offset = disk.bytes(&path).windows(needle.len()).position(|bytes| bytes == needle)?;
-        Some((path, offset as u64 + 16))
-    };
-    segments(disk).into_iter().find_map(find).unwrap()
+    let record = stored_records(disk).into_iter().find(|r| r.header.has_entry(1, index)).unwrap();
+    (record.path, record.bytes.start as u64)
 }
 
 fn flip_entry(disk: &SimDisk, index: u64) {
-    let (path, offset) = locate(disk, index);
-    disk.flip_bit(&path, offset + 100, /* bit */ 0);
+    flip_entry_of(disk, /* group number */ 1, index);
+}
+
+/// Opens the log and reads it, so that corruption in any segment is found and repaired.
+fn open(disk: &SimDisk) -> Result<Log, StorageError> {
+    let mut engine = engine(disk);
+    open_and_read(&mut engine, "g")?;
+    sync(&mut engine)?;
+    Log::open(engine)
 }
 
 /// Opens the log of a node whose newest snapshot ends at `snapshot_index`.
 fn open_with_snapshot(disk: &SimDisk, snapshot_index: u64) -> Log {
-    let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
-    let (disk, paths) = (shared(disk.clone()), (dir(), end_file()));
-    let mut engine =
-        WalEngine::open_with(disk, paths, options, LogIndex(snapshot_index), null_logger())
-            .unwrap();
-    let opened = engine.open(&"g".parse().unwrap()).unwrap();
-    Log { engine, storage: opened.storage, reader: opened.reader, recovered: opened.recovered }
+    let snapshot = dir().join(format!("snapshot/1-g/snapshot_{snapshot_index}"));
+    disk.create_dir_all(&snapshot).unwrap();
+    let log = open(disk).unwrap();
+    disk.remove_dir(&snapshot).unwrap();
+    log
 }
 
 /// Asserts that `log` reports a data loss and has exactly the entries up to `last`.
@@ -84,7 +79,7 @@ fn deleted_newest_segment_is_data_loss_even_right_after_crash() {
     let _stalled_timer = write_log(&disk);
     let disk = disk.crash(Crash::LoseUnsynced);
     disk.remove_file(&segment(3));
-    assert_lost_after(&open(&disk).unwrap(), 22);
+    assert_lost_after(&open(&disk).unwrap(), 20);
 }
 
 #[test]
@@ -138,76 +133,69 @@ fn missing_or_corrupt_end_is_data_loss() {
         for _ in 0..2 {
             let log = open(&disk).unwrap();
             assert_lost_after(&log, 30);
-            assert!(log.recovered.data_loss.unwrap().starts_with("/data/log/END is "));
+            assert!(log.recovered.data_loss.unwrap().starts_with("/data/END is "));
         }
-    }
-}
-
-#[test]
-fn log_from_before_end_existed_opens_and_is_protected_afterwards() {
-    let original = closed_log();
-    remove_end_as_in_earlier_version(&original);
-    for (op_count, seed) in (0..16).flat_map(|ops| (0..4).map(move |seed| (ops, seed))) {
-        let disk = original.fork();
-        disk.fail_after(op_count, |_| true);
-        drop(open(&disk));
-        let disk = disk.crash(Crash::Tear(seed));
-        assert_intact_from(&open(&disk).unwrap(), 1);
-        disk.remove_file(&end_file());
-        assert_lost_after(&open(&disk).unwrap(), 30);
     }
 }
 
 #[test]
 fn loss_is_reported_until_cleared() {
-    let mut disk = closed_log();
-    flip_entry(&disk, 15);
-    let reason = open(&disk).unwrap().recovered.data_loss;
-    for crash in [Crash::Kill, Crash::LoseUnsynced] {
-        disk = disk.crash(crash);
+    // The corruption is in an old segment or in the newest one.
+    for index in [15, 25] {
+        let mut disk = closed_log();
+        flip_entry(&disk, index as u64);
+        let reason = open(&disk).unwrap().recovered.data_loss;
+        for crash in [Crash::Kill, Crash::LoseUnsynced] {
+            disk = disk.crash(crash);
+            let mut log = open(&disk).unwrap();
+            assert_lost_after(&log, index - 1);
+            assert_eq!(log.recovered.data_loss, reason);
+            log.engine.close().unwrap();
+        }
         let mut log = open(&disk).unwrap();
-        assert_lost_after(&log, 14);
-        drop(log.storage);
-        assert_eq!(log.engine.open(&"g".parse().unwrap()).unwrap().recovered.data_loss, reason);
-        log.engine.close().unwrap();
+        log.storage.clear_data_loss().unwrap();
+        log.storage.append(&written()[index - 1..]).unwrap();
+        log.sync().unwrap();
+        assert_intact_from(&open(&disk.crash(Crash::LoseUnsynced)).unwrap(), 1);
     }
-    let mut log = open(&disk).unwrap();
-    log.storage.clear_data_loss().unwrap();
-    let disk = disk.crash(Crash::LoseUnsynced);
-    let mut log = open(&disk).unwrap();
-    log.storage.append(&written()[14..]).unwrap();
-    log.sync().unwrap();
-    assert_intact_from(&open(&disk.crash(Crash::LoseUnsynced)).unwrap(), 1);
 }
 
 #[test]
 fn keeps_only_files_of_last_repair() {
     let disk = closed_log();
-    flip_entry(&disk, 15);
-    let damaged = [segment(2), segment(3)].map(|path| disk.bytes(&path));
-    open(&disk).unwrap().storage.clear_data_loss().unwrap();
     let contents =
         || set_aside_files(&disk).iter().map(|path| disk.bytes(path)).collect::<Vec<_>>();
+    disk.flip_bit(&segment(3), /* byte */ 4200, /* bit */ 0);
+    let damaged = [segment(2), segment(3)].map(|path| disk.bytes(&path));
+    open(&disk).unwrap().engine.close().unwrap();
     assert_eq!(contents(), damaged);
     flip_entry(&disk, 13);
-    let damaged = [disk.bytes(&segment(2))];
+    // Segment 3 is now a new, empty one.
+    let damaged = [segment(2), segment(3)].map(|path| disk.bytes(&path));
     assert_lost_after(&open(&disk).unwrap(), 12);
     assert_eq!(contents(), damaged);
 }
 
+/// With a single voter, these segments hold the only copy of the truncated entries.
+#[test]
+fn sets_aside_old_segments_with_truncated_entries() {
+    let disk = closed_log();
+    flip_entry(&disk, 5);
+    let damaged = disk.bytes(&segment(1));
+    let mut log = open(&disk).unwrap();
+    log.storage.reset(100.into()).unwrap();
+    log.sync().unwrap();
+    assert_eq!(disk.bytes(&segment(1).with_extension("wal.corrupt")), damaged);
+}
+
 #[test]
 fn operator_can_undo_repair_after_finding_misplaced_segment() {
-    for sequence in 1..=3 {
-        let disk = closed_log();
-        let misplaced = disk.bytes(&segment(sequence));
-        disk.remove_file(&segment(sequence));
-        open(&disk).unwrap().storage.clear_data_loss().unwrap();
-        for path in set_aside_files(&disk) {
-            disk.rename(&path, &path.with_extension("")).unwrap();
-        }
-        disk.put_file(&segment(sequence), &misplaced);
-        assert_intact_from(&open(&disk).unwrap(), 1);
-    }
+    let disk = closed_log();
+    let misplaced = disk.bytes(&segment(3));
+    disk.remove_file(&segment(3));
+    assert_lost_after(&open(&disk).unwrap(), 20);
+    disk.put_file(&segment(3), &misplaced);
+    assert_intact_from(&open(&disk).unwrap(), 1);
 }
 
 #[test]
@@ -215,16 +203,17 @@ pub(super) fn crash_during_repair_keeps_loss_and_prefix() {
     type Damage = fn(&SimDisk);
     let cases: [(Damage, usize); 5] = [
         (|disk| flip_entry(disk, 1), 0),
-        (|disk| flip_entry(disk, 15), 14),
-        (|disk| disk.remove_file(&segment(2)), 11),
-        (|disk| disk.flip_bit(&segment(3), /* byte */ 20, /* bit */ 0), 22),
+        (|disk| flip_entry(disk, 25), 24),
+        (|disk| disk.remove_file(&segment(2)), 10),
+        (|disk| disk.flip_bit(&segment(3), /* byte */ 20, /* bit */ 0), 20),
         (|disk| disk.truncate(&segment(3), locate(disk, 25).1), 24),
     ];
     for (damage, last) in cases {
         let damaged = closed_log();
         damage(&damaged);
         let repaired = damaged.fork();
-        drop(open(&repaired).unwrap());
+        // Only a loss in the newest segment is repaired before any group is opened.
+        engine(&repaired).groups().unwrap();
         for op_count in 0.. {
             let mut is_complete = false;
             let tears = (0..sample_size(12)).map(|i| Crash::Tear((op_count * 12 + i) as u64));
@@ -283,7 +272,7 @@ fn end_catches_up_after_full_disk() {
 #[test]
 fn corrupt_entry_is_harmless_exactly_if_snapshot_covers_it() {
     let original = closed_log();
-    for index in [1, 2, 11, 12, 22, 29] {
+    for index in [1, 2, 10, 11, 20] {
         let disk = original.fork();
         flip_entry(&disk, index);
         assert_lost_after(&open_with_snapshot(&disk.fork(), index - 1), index as usize - 1);
@@ -302,13 +291,13 @@ fn corrupt_entry_is_harmless_exactly_if_snapshot_covers_it() {
 
 #[test]
 fn lost_segment_is_harmless_if_snapshot_covers_it() {
-    for (sequence, first) in [(1, 12), (2, 23)] {
+    for sequence in [1, 2] {
         let (deleted, zeroed) = (closed_log(), closed_log());
         deleted.remove_file(&segment(sequence));
         zeroed.edit(&segment(sequence), |bytes| bytes.fill(0));
         for disk in [deleted, zeroed] {
-            assert_intact_from(&open_with_snapshot(&disk, 25), first);
-            assert_intact_from(&open(&disk).unwrap(), first);
+            assert_intact_from(&open_with_snapshot(&disk, 25), 26);
+            assert_intact_from(&open(&disk).unwrap(), 26);
         }
     }
 }
@@ -321,14 +310,51 @@ fn corrupt_last_batch_is_data_loss_despite_snapshot() {
     assert_lost_after(&open_with_snapshot(&disk, ENTRY_COUNT), 29);
 }
 
+/// The lost records may include the reset that made the log consistent with the snapshot.
 #[test]
-fn keeps_entries_between_harmless_corruption_and_loss() {
+fn snapshot_does_not_excuse_corrupt_entries_after_loss() {
     let disk = closed_log();
     flip_entry(&disk, 5);
     flip_entry(&disk, 25);
-    let log = open_with_snapshot(&disk, 10);
-    assert!(log.recovered.data_loss.as_ref().unwrap().contains("at entry 25"));
-    assert_eq!(log.all_entries(), written()[5..24]);
+    assert_lost_after(&open_with_snapshot(&disk, 10), 4);
+}
+
+#[test]
+fn rebuilds_corrupt_index_from_its_segment() {
+    let disk = closed_log();
+    let index = stored_records(&disk).into_iter().find(|r| r.header.kind == Kind::Index).unwrap();
+    assert_eq!(index.path, segment(2));
+    disk.flip_bit(&index.path, index.bytes.end as u64 - 5, /* bit */ 0);
+    assert_intact_from(&Log::open(engine(&disk.fork())).unwrap(), 1);
+    // If that segment is corrupt too, opening finds the loss.
+    flip_entry(&disk, 5);
+    assert_lost_after(&Log::open(engine(&disk)).unwrap(), 4);
+}
+
+#[test]
+fn missing_or_truncated_old_segment_is_found_when_opening() {
+    let damages: [fn(&SimDisk); 2] = [
+        |disk| disk.remove_file(&segment(2)),
+        |disk| disk.truncate(&segment(2), locate(disk, 11).1),
+    ];
+    for damage in damages {
+        let disk = closed_log();
+        damage(&disk);
+        assert_lost_after(&Log::open(engine(&disk)).unwrap(), 10);
+    }
+}
+
+#[test]
+fn corrupt_entry_found_by_read_is_repaired_after_restart() {
+    let disk = closed_log();
+    flip_entry(&disk, 15);
+    let mut log = Log::open(engine(&disk)).unwrap();
+    assert_eq!(log.recovered.data_loss, None, "opening does not read old segments");
+    let limit = jraft_spi::storage::ReadLimit { entries: 99, bytes: usize::MAX };
+    let error = log.reader.read(1.into(), limit, &mut Vec::new()).unwrap_err();
+    assert!(matches!(error, StorageError::Corrupt { index, .. } if index.0 == 15), "{error}");
+    log.engine.maintain().unwrap();
+    assert_lost_after(&Log::open(engine(&disk.crash(Crash::LoseUnsynced))).unwrap(), 14);
 }
 
 #[test]
@@ -338,47 +364,6 @@ fn corrupt_prepared_segment_is_harmless() {
     executor.run_to_completion();
     log.engine.close().unwrap();
     disk.truncate(&segment(4), 10);
-    assert_intact_from(&open(&disk).unwrap(), 1);
+    assert_intact_from(&Log::open(engine(&disk)).unwrap(), 1);
     assert!(!disk.exists(&segment(4)).unwrap());
-}
-
-/// The corrupt batch may hold a truncation or a reset, on which the later batches depend.
-#[test]
-fn log_without_reported_loss_is_exact_despite_corrupt_control_records() {
-    use Call::{Append, Reopen, Reset, TruncatePrefix, TruncateSuffix};
-    let calls = [
-        Append(6, 50),
-        TruncateSuffix(3),
-        Append(2, 50),
-        Reset(4),
-        Append(5, 50),
-        TruncatePrefix(2),
-        Append(2, 50),
-        TruncateSuffix(4),
-        Append(3, 50),
-        TruncateSuffix(1),
-        Append(1, 50),
-    ];
-    let (mut runner, mut harmless) = (Runner::new(), 0);
-    for call in calls {
-        runner.run(&[call, Reopen]).unwrap();
-        let expected = open(&runner.disk.fork()).unwrap();
-        let (first, last) = (expected.recovered.first.0, expected.recovered.last.0);
-        let bytes = runner.disk.bytes(&segment(1));
-        for batch in (0..bytes.len()).filter(|&at| bytes[at..].starts_with(b"JRAFTGRP")) {
-            for snapshot_index in [first - 1, last] {
-                let disk = runner.disk.fork();
-                disk.flip_bit(&segment(1), batch as u64 + 60, /* bit */ 0);
-                let log = open_with_snapshot(&disk, snapshot_index);
-                if log.recovered.data_loss.is_none() {
-                    let from = log.recovered.first.0;
-                    assert!((first..=snapshot_index + 1).contains(&from), "{:?}", log.recovered);
-                    assert_eq!(log.recovered.last.0, last);
-                    assert_eq!(log.all_entries(), read(&*expected.reader, from, usize::MAX));
-                    harmless += 1;
-                }
-            }
-        }
-    }
-    assert!(harmless > 50, "{harmless}");
 }

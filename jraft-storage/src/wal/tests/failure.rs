@@ -28,6 +28,11 @@ fn assert_all_calls_fail(log: &mut Log) {
         log.storage.truncate_suffix(LogIndex(1)),
         log.storage.reset(next),
         log.sync(),
+        log.storage.save_meta(b"meta"),
+        log.storage.clear_data_loss(),
+        log.engine.open(&group("h")).map(drop),
+        log.engine.remove(&group("h")),
+        log.engine.maintain().map(drop),
         log.engine.close(),
         log.reader.read(LogIndex(1), limit, &mut out),
     ] {
@@ -58,9 +63,9 @@ fn assert_failure_is_permanent(fault: Fault) {
     let error = log.sync().unwrap_err().to_string();
     assert!(error.contains("injected") && error.contains("00001.wal"), "{error}");
     let op_count = disk.ops().len();
+    assert_eq!(log.engine.sync_count(), 1);
     assert_all_calls_fail(&mut log);
     assert_eq!(disk.ops().len(), op_count, "a failed log must not access the disk");
-    assert_eq!(log.engine.sync_count(), 1);
     let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!(log.all_entries(), entries(1..=3, 1));
 }
@@ -108,33 +113,14 @@ fn rejected_call_leaves_log_unchanged() {
     assert_rejected(log.storage.append(&[entry(4, 1), entry(6, 1)]), "expected index 5, got 6");
     assert_rejected(log.storage.append(&[entry(3, 1)]), "expected index 4, got 3");
     assert_rejected(log.storage.reset(LogIndex(0)), "cannot reset");
+    assert_rejected(log.storage.save_meta(&[]), "expected 1 to 65536 bytes, got 0");
+    assert_rejected(log.engine.open(&group("g")).map(drop), "already open");
+    assert_rejected(log.engine.remove(&group("g")), "already open");
     log.storage.append(&[entry(4, 1)]).unwrap();
     log.sync().unwrap();
     assert_eq!(read(&*log.reader, /* from */ 1, /* count */ 9), entries(1..=4, 1));
     log.storage.reset(LogIndex(50)).unwrap();
     assert_rejected(log.storage.append(&[entry(0, 1)]), "expected index 50, got 0");
-}
-
-#[test]
-fn rejects_second_group_and_double_open() {
-    let disk = new_disk();
-    let mut log = open(&disk).unwrap();
-    let mut assert_rejected = |name: &str, expected: &str| {
-        let error = log.engine.open(&name.parse().unwrap()).err().unwrap().to_string();
-        assert!(error.contains(expected), "{error}");
-    };
-    assert_rejected("g", "already open");
-    assert_rejected("h", "holds the log of group g; group h needs its own data directory");
-    log.storage.append(&entries(1..=3, 1)).unwrap();
-    log.sync().unwrap();
-    let disk = disk.crash(Crash::LoseUnsynced);
-    let options = WalOptions { segment_bytes: SMALL_SEGMENT, ..WalOptions::default() };
-    let mut engine =
-        WalEngine::open(crate::testing::shared(disk), dir(), options, null_logger()).unwrap();
-    assert!(!engine.is_new());
-    let error = engine.open(&"h".parse().unwrap()).err().unwrap().to_string();
-    assert!(error.contains("holds the log of group g"), "{error}");
-    assert_eq!(engine.open(&"g".parse().unwrap()).unwrap().recovered.last.0, 3);
 }
 
 #[test]
@@ -152,7 +138,7 @@ fn rejects_segment_size_out_of_range() {
     for (bytes, is_valid) in
         [(0, false), (4096, false), (8192, true), (10_000, true), (1 << 40, false)]
     {
-        let disk = crate::testing::shared(new_disk());
+        let disk = shared(new_disk());
         assert_eq!(open_at(disk, &dir(), bytes).is_ok(), is_valid, "{bytes}");
     }
 }

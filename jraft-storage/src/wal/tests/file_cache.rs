@@ -95,9 +95,8 @@ impl CountingDisk {
     /// retired. A retired segment no longer exists as a segment file.
     fn compact(&self, log: &mut Log) {
         log.storage.truncate_prefix(LogIndex(119)).unwrap();
-        while self.segment_count() > 3 {
-            log.sync().unwrap();
-        }
+        (0..40).for_each(|_| log.sync().unwrap());
+        assert!(self.segment_count() <= 4, "{:?}", self.disk.paths());
     }
 
     fn segment_count(&self) -> usize {
@@ -213,11 +212,8 @@ fn open_files_are_bounded() {
     assert!(total_opens <= 2 * disk.segment_count() + 2, "{total_opens} files were opened");
     assert_eq!(log.all_entries(), written);
     // Retired segments must be closed, or their space is not freed.
-    log.storage.truncate_prefix(LogIndex(119)).unwrap();
-    while disk.segment_count() > 3 {
-        log.sync().unwrap();
-    }
-    assert!(disk.counts.open.load(Ordering::Relaxed) <= 3 + MAX_OLDER_FILES);
+    disk.compact(&mut log);
+    assert!(disk.counts.open.load(Ordering::Relaxed) <= 4 + MAX_OLDER_FILES);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::model::{Call, Crash, Model};
+use super::model::{Call, Crash, Runner};
 use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{Op, new_disk, sized_entry};
@@ -35,7 +35,7 @@ fn full_disk_blocks_appends_until_space_is_freed() {
     let text = error.to_string();
     assert!(text.contains("no space left for /data/log") && text.contains("free some"), "{text}");
     assert!(text.contains(&format!("the next log segment needs {SMALL_SEGMENT} bytes")), "{text}");
-    assert_eq!(written.len(), 12, "the entries must fill one segment");
+    assert_eq!(written.len(), 11, "the entries must fill one segment");
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
     assert_eq!(bytes_after, used_bytes, "a failed preallocation must release its space");
     for _ in 0..3 {
@@ -109,8 +109,9 @@ fn script() -> Vec<Call> {
 /// because a quota is exceeded if `is_quota_error` is set. Returns whether that operation was
 /// reached, and whether the script completed.
 fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
-    let disk = new_disk();
-    let mut log = open(&disk).unwrap();
+    let mut runner = Runner::new();
+    runner.open().unwrap();
+    let disk = runner.disk.clone();
     let count = Arc::new(AtomicUsize::new(0));
     let hook_count = Arc::clone(&count);
     let kind = if is_quota_error { ErrorKind::QuotaExceeded } else { ErrorKind::StorageFull };
@@ -119,16 +120,12 @@ fn run_with_full_disk(op_index: usize, is_quota_error: bool) -> (bool, bool) {
             phase == HookPhase::Before && hook_count.fetch_add(1, Ordering::Relaxed) == op_index;
         if should_fail { HookAction::Fail(kind) } else { HookAction::Proceed }
     })));
-    // The model runs each call on the log, and tracks the states to which the log may recover.
-    let mut model = Model::new();
-    let result = script().iter().try_for_each(|call| model.run(&mut log, call));
+    let result = runner.run(&script());
     disk.set_hook(None);
     if result.is_ok() {
-        assert_eq!(read(&*log.reader, model.first(), 999).len(), model.len());
+        runner.assert_matches_model();
     }
-    drop(log);
-    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
-    model.check_recovery(&log).unwrap_or_else(|reason| panic!("full disk at {op_index}: {reason}"));
+    runner.crash(Crash::LoseUnsynced).unwrap();
     (count.load(Ordering::Relaxed) > op_index, result.is_ok())
 }
 

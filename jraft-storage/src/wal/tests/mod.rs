@@ -16,32 +16,33 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_spi::entity::LogEntry;
-use jraft_spi::storage::{LogEngine, LogReader, LogStorage, Recovered, StorageError};
+use jraft_spi::storage::{LogEngine, Recovered, StorageError};
 
-use super::{WalEngine, WalOptions};
-use crate::testing::{SimDisk, null_logger, read, sync};
+use super::WalOptions;
+use super::format::{BATCH_HEADER_BYTES, BatchHeader, DATA_START, get_u32};
+use super::record::{Header, Kind, Record};
+use crate::DataDirEngine;
+use crate::testing::{
+    Log, ManualExecutor, SMALL_SEGMENT, SimDisk, engine, engine_at, group, null_logger, open,
+    open_and_read, read, shared, sync,
+};
 
-/// A small segment size, in bytes: a 4 KiB header page and 12 KiB for records.
-const SMALL_SEGMENT: u64 = 16 * 1024;
-
-/// A WAL engine and the open log of its only group.
-struct Log {
-    engine: WalEngine,
-    storage: Box<dyn LogStorage>,
-    reader: Arc<dyn LogReader>,
-    recovered: Recovered,
-}
-
+/// Returns the data directory.
 fn dir() -> PathBuf {
-    PathBuf::from("/data/log")
+    PathBuf::from("/data")
 }
 
 fn segment(sequence: u64) -> PathBuf {
-    dir().join(format!("{sequence:020}.wal"))
+    dir().join(format!("log/{sequence:020}.wal"))
 }
 
 fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|kind| kind == "wal")
+}
+
+/// Returns whether `path` is a spare: an unused file that is kept to become a segment later.
+fn is_spare(path: &Path) -> bool {
+    path.extension().is_some_and(|kind| kind == "spare")
 }
 
 /// Returns the segment files, excluding spare files that are kept for future segments.
@@ -51,23 +52,11 @@ fn segments(disk: &SimDisk) -> Vec<PathBuf> {
 
 /// Returns the segment files and the spares.
 fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
-    disk.paths().into_iter().filter(|path| *path != end_file()).collect()
+    disk.paths().into_iter().filter(|path| is_segment(path) || is_spare(path)).collect()
 }
 
 fn end_file() -> PathBuf {
     dir().join("END")
-}
-
-/// Removes `END`, and the marker after each segment header which shows that the file must exist.
-fn remove_end_as_in_earlier_version(disk: &SimDisk) {
-    disk.remove_file(&end_file());
-    for path in segments(disk) {
-        disk.edit(&path, |bytes| bytes[64..72].fill(0));
-    }
-}
-
-fn open(disk: &SimDisk) -> Result<Log, StorageError> {
-    open_at(Arc::new(disk.clone()), &dir(), SMALL_SEGMENT)
 }
 
 fn open_at(
@@ -75,33 +64,56 @@ fn open_at(
     dir: &Path,
     segment_bytes: u64,
 ) -> Result<Log, StorageError> {
-    open_with(disk, dir, WalOptions { segment_bytes, ..WalOptions::default() })
+    Log::open(engine_at(disk, dir, segment_bytes))
 }
 
-fn open_with(
-    disk: Arc<dyn crate::Disk>,
-    dir: &Path,
-    options: WalOptions,
-) -> Result<Log, StorageError> {
-    let mut engine = WalEngine::open(disk, dir, options, null_logger())?;
-    let opened_log = engine.open(&"g".parse().expect("the group name must be valid"))?;
-    let (storage, reader, recovered) =
-        (opened_log.storage, opened_log.reader, opened_log.recovered);
-    Ok(Log { engine, storage, reader, recovered })
+fn open_with(disk: &SimDisk, options: WalOptions) -> Result<Log, StorageError> {
+    Log::open(DataDirEngine::new(shared(disk.clone()), &dir(), options, null_logger()))
 }
 
-impl Log {
-    fn sync(&mut self) -> Result<(), StorageError> {
-        sync(&mut self.engine)
-    }
+/// Opens a log whose file worker and `END` timer are tasks of the returned executor.
+fn open_with_worker(disk: &SimDisk, segment_bytes: u64) -> (Log, ManualExecutor) {
+    let executor = ManualExecutor::default();
+    let engine = engine_at(shared(disk.clone()), &dir(), segment_bytes);
+    (Log::open(engine.preallocate_on(executor.env())).unwrap(), executor)
+}
 
-    /// Reads all entries, and asserts that they span the recovered index range.
-    fn all_entries(&self) -> Vec<LogEntry> {
-        let (first, last) = (self.recovered.first.0, self.recovered.last.0);
-        let all_entries = read(&*self.reader, first, usize::MAX);
-        assert_eq!(all_entries.len() as u64, last + 1 - first, "{:?}", self.recovered);
-        all_entries
+/// A record in a segment file.
+#[derive(Clone, Debug)]
+struct StoredRecord {
+    path: PathBuf,
+    /// The offset of the record's batch.
+    batch: usize,
+    bytes: std::ops::Range<usize>,
+    header: Header,
+}
+
+/// Returns the records in the valid batches of all segments, in log order.
+fn stored_records(disk: &SimDisk) -> Vec<StoredRecord> {
+    let mut records = Vec::new();
+    for path in segments(disk) {
+        let bytes = disk.bytes(&path);
+        let (seed, mut batch) = (get_u32(&bytes, 60), DATA_START as usize);
+        while let Some(header) = BatchHeader::decode(&bytes[batch..], batch as u64, seed) {
+            let mut at = batch + BATCH_HEADER_BYTES;
+            while let Ok(record) = Record::parse(&bytes[at..], get_u32(&bytes, at - 4))
+                && (at as u64) < header.records_end()
+            {
+                let (path, bytes) = (path.clone(), at..at + record.length());
+                at = bytes.end;
+                records.push(StoredRecord { path, batch, bytes, header: record.header });
+            }
+            batch = header.end() as usize;
+        }
     }
+    records
+}
+
+/// Flips a bit in the last record that holds the entry `index` of the group with the given number.
+fn flip_entry_of(disk: &SimDisk, number: u32, index: u64) {
+    let records = stored_records(disk);
+    let record = records.iter().rfind(|record| record.header.has_entry(number, index)).unwrap();
+    disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
 }
 
 #[test]

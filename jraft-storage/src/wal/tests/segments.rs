@@ -20,11 +20,6 @@ fn is_sync(op: &Op) -> bool {
     matches!(op, Op::Sync(_))
 }
 
-/// Returns whether `path` is a spare: an unused file that is kept to become a segment later.
-fn is_spare(path: &Path) -> bool {
-    path.extension().is_some_and(|kind| kind == "spare")
-}
-
 /// Returns the disk operations that `run` performs.
 fn recorded_ops(disk: &SimDisk, run: impl FnOnce()) -> Vec<Op> {
     let op_count = disk.ops().len();
@@ -73,7 +68,7 @@ fn no_op_calls_write_nothing() {
 #[test]
 fn large_pending_buffer_is_written_before_sync() {
     let disk = new_disk();
-    let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), 8 << 20).unwrap();
+    let mut log = open_at(shared(disk.clone()), &dir(), 8 << 20).unwrap();
     let batch: Vec<LogEntry> = (1..=5).map(|index| sized_entry(index, 1, 600 << 10)).collect();
     let ops = recorded_ops(&disk, || log.storage.append(&batch).unwrap());
     let writes = ops.iter().filter(|op| matches!(op, Op::Write(..))).count();
@@ -87,7 +82,7 @@ fn large_pending_buffer_is_written_before_sync() {
 fn preallocates_in_small_steps_without_background_thread() {
     let disk = new_disk();
     let size = 8 << 20;
-    let mut log = open_at(crate::testing::shared(disk.clone()), &dir(), size).unwrap();
+    let mut log = open_at(shared(disk.clone()), &dir(), size).unwrap();
     let mut max_spare_writes = 0;
     for index in 1..=100 {
         let ops = recorded_ops(&disk, || {
@@ -107,12 +102,8 @@ fn preallocates_in_small_steps_without_background_thread() {
 /// Opens a log that keeps at most five segment files, unless its live entries need more:
 /// `target_bytes` is the size of two segments, and the engine allows three files beyond the target.
 fn open_with_small_target(disk: &SimDisk) -> Log {
-    let options = WalOptions {
-        segment_bytes: SMALL_SEGMENT,
-        target_bytes: 2 * SMALL_SEGMENT,
-        ..WalOptions::default()
-    };
-    open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap()
+    let options = WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 2 * SMALL_SEGMENT };
+    open_with(disk, options).unwrap()
 }
 
 #[test]
@@ -157,16 +148,15 @@ fn shrinks_to_target_size_after_compaction() {
     let paths = log_files(&disk);
     assert_eq!(
         (paths.len(), segments(&disk).len()),
-        (5, 2),
-        "expected one active and one prepared segment: {paths:?}"
+        (5, 3),
+        "expected the previous, the active and a prepared segment: {paths:?}"
     );
     let copy = disk.fork();
     drop(open(&copy).unwrap());
     assert_eq!(log_files(&copy).len(), 5, "spares must survive a restart: {:?}", copy.paths());
     // Reopening with a lower target size removes spares.
-    let options =
-        WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0, ..WalOptions::default() };
-    let log = open_with(crate::testing::shared(disk.clone()), &dir(), options).unwrap();
+    let options = WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0 };
+    let log = open_with(&disk, options).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (61, 60));
     assert_eq!(log_files(&disk).len(), 3, "{:?}", disk.paths());
 }
@@ -225,10 +215,10 @@ fn oversized_entry_gets_dedicated_segment() {
     assert_eq!(log.all_entries(), written);
     // Oversized segments are removed, not recycled.
     log.storage.truncate_prefix(LogIndex(6)).unwrap();
-    for index in 6..12 {
+    for index in 6..15 {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
-    log.storage.truncate_prefix(LogIndex(11)).unwrap();
+    log.storage.truncate_prefix(LogIndex(14)).unwrap();
     log.sync().unwrap();
     log.sync().unwrap();
     for path in disk.paths() {
@@ -262,11 +252,11 @@ fn has_stale_batch(disk: &SimDisk) -> bool {
     segments(disk).iter().any(|path| {
         let bytes = disk.bytes(path);
         // Batches follow the 4096-byte segment header, are aligned to 8 bytes, and start with the
-        // magic `JRAFTGRP`. The field offsets are those of `SegmentHeader::sequence` (16) and
+        // magic `JRAFTBAT`. The field offsets are those of `SegmentHeader::sequence` (16) and
         // `BatchHeader::durable` (24).
         let sequence = get_u64(&bytes, 16);
         (4096..bytes.len()).step_by(8).any(|offset| {
-            bytes[offset..].starts_with(b"JRAFTGRP") && get_u64(&bytes, offset + 24) + 1 < sequence
+            bytes[offset..].starts_with(b"JRAFTBAT") && get_u64(&bytes, offset + 24) + 1 < sequence
         })
     })
 }
@@ -346,7 +336,7 @@ fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for factor in [1, 2, 4, 1, 2] {
         let mut log =
-            open_at(crate::testing::shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
+            open_at(shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
         assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
         fill_until_next_segment(&disk, &mut log, &mut written);
     }
@@ -403,7 +393,7 @@ fn retired_segment_does_not_collide_with_spare() {
 }
 
 /// The sync callback runs after the fsync but before segments are retired. A truncation made in the
-/// callback is therefore not durable yet, and the engine must persist it before retiring a segment.
+/// callback is therefore not durable yet, and must not free a segment.
 #[test]
 fn persists_truncation_from_sync_callback_before_retiring() {
     let disk = new_disk();
@@ -416,7 +406,9 @@ fn persists_truncation_from_sync_callback_before_retiring() {
         result.unwrap();
         storage.truncate_prefix(LogIndex(8)).unwrap();
     }));
-    assert!(!disk.paths().contains(&segment(1)), "the same sync must retire the segment");
+    assert!(disk.paths().contains(&segment(1)));
+    log.engine.maintain().unwrap();
+    assert!(!disk.paths().contains(&segment(1)), "maintenance must retire the segment");
     let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (8, 8));
 }

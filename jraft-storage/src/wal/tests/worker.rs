@@ -9,21 +9,13 @@ use jraft_spi::entity::LogIndex;
 use super::model::Crash;
 use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
-use crate::testing::{ManualExecutor, Op, entry, new_disk, sized_entry};
+use crate::testing::{Op, entry, new_disk, sized_entry};
 
 /// A segment size that the file worker fills in four steps of 256 KiB.
 const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
 
 fn open_with_large_segments(disk: &SimDisk) -> (Log, ManualExecutor) {
-    let mut log = open_at(Arc::new(disk.clone()), &dir(), LARGE_SEGMENT_BYTES).unwrap();
-    let executor = ManualExecutor::default();
-    // Run the file worker as a task of `executor`.
-    log.engine.preallocate_on(executor.env());
-    (log, executor)
-}
-
-fn is_spare(path: &Path) -> bool {
-    !is_segment(path) && *path != end_file()
+    open_with_worker(disk, LARGE_SEGMENT_BYTES)
 }
 
 fn append_and_sync(log: &mut Log, index: u64, bytes: usize) {
@@ -71,13 +63,13 @@ fn writer_uses_spare_when_worker_is_stalled() {
     let op_count = disk.ops().len();
     (61..=90).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
     let ops = disk.ops().split_off(op_count);
-    // Ignore writes of up to 72 bytes to a spare: they write its segment header and do not fill it.
+    // Ignore writes of up to 64 bytes to a spare: they write its segment header and do not fill it.
     let is_fill = |op: &&Op| {
         matches!(op, Op::Create(_))
-            || matches!(op, Op::Write(path, _, length) if is_spare(path) && *length > 72)
+            || matches!(op, Op::Write(path, _, length) if is_spare(path) && *length > 64)
     };
     assert_eq!(ops.iter().filter(is_fill).count(), 0, "{ops:?}");
-    assert!(ops.iter().filter(|op| matches!(op, Op::Rename(..))).count() == 1, "{ops:?}");
+    assert!(ops.iter().any(|op| matches!(op, Op::Rename(_, to) if is_segment(to))), "{ops:?}");
 }
 
 #[test]
@@ -142,9 +134,7 @@ fn worker_is_throttled_during_writes_and_never_blocks_them() {
 #[test]
 fn worker_fills_larger_chunks_when_segment_is_nearly_full() {
     let disk = new_disk();
-    let mut log = open_at(Arc::new(disk.clone()), &dir(), 8 << 20).unwrap();
-    let executor = ManualExecutor::default();
-    log.engine.preallocate_on(executor.env());
+    let (mut log, executor) = open_with_worker(&disk, 8 << 20);
     let filled_by_one_step = |disk: &SimDisk| -> usize {
         let op_count = disk.ops().len();
         executor.poll_once();
@@ -189,7 +179,7 @@ fn recovery_removes_partially_filled_spare() {
             let disk = disk.crash(mode);
             let (mut log, executor) = open_with_large_segments(&disk);
             let mut files = disk.files();
-            files.retain(|(path, _)| *path != end_file());
+            files.retain(|(path, _)| path.starts_with("/data/log"));
             assert!(
                 files.iter().all(|(_, length)| *length == LARGE_SEGMENT_BYTES),
                 "{mode:?}, {steps}: {files:?}"
