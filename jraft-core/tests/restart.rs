@@ -12,7 +12,7 @@ use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
-use jraft_storage::{FileMetaStorage, RealDisk, WalEngine, WalOptions};
+use jraft_storage::{DataDirEngine, FileMetaStorage, RealDisk, WalOptions};
 
 /// The resources that outlive a node's restarts.
 struct Host {
@@ -27,8 +27,8 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let disk = Arc::new(RealDisk::new());
-        let wal = WalEngine::open(disk, dir.path().join("log"), WalOptions::default(), log);
-        let engine = SharedLogEngine::new(wal.unwrap());
+        let wal = DataDirEngine::new(disk, dir.path(), WalOptions::default(), log);
+        let engine = SharedLogEngine::new(wal);
         Self { dir, engine, runtime: runtime(), network: Network::new() }
     }
 

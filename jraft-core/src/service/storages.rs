@@ -40,15 +40,11 @@ impl Storages {
         let log = env.log.clone();
         let task = async move {
             let disk = std::sync::Arc::new(jraft_storage::RealDisk::new()) as _;
-            let group = (&group, &members);
+            let engine = jraft_storage::DataDirEngine::new(disk, &path, Default::default(), log);
+            let result = engine.dir().recover((&group, &members), &snapshot_dir);
+            drop(engine);
             // The caller may have dropped its future.
-            drop(sender.send(jraft_storage::DataDir::recover(
-                &disk,
-                &path,
-                group,
-                &snapshot_dir,
-                &log,
-            )));
+            drop(sender.send(result));
         };
         env.spawn_on_thread("recover", /* thread_name */ "recover", task);
         let stopped_error =
@@ -66,7 +62,7 @@ impl Storages {
         runtime: &super::runtime::Runtime,
         log: &slog::Logger,
     ) -> Self {
-        use jraft_storage::{DataDir, RealDisk, WalOptions};
+        use jraft_storage::{FileMetaStorage, RealDisk, WalOptions};
         let disk = std::sync::Arc::new(RealDisk::new());
         let mut wal =
             WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
@@ -79,12 +75,23 @@ impl Storages {
         }
         let max_snapshots = options.max_snapshots as usize;
         let Self { engine, meta, snapshots } = self;
+        let (engine, default_snapshots) = match engine {
+            Some(engine) => {
+                let (disk, root) = (disk.clone(), path.join("snapshot"));
+                (
+                    engine,
+                    jraft_storage::FileSnapshotStorage::new(disk, root, max_snapshots, log.clone()),
+                )
+            }
+            None => {
+                let (engine, dir) = runtime.directory_engine(path, wal, log);
+                (engine, dir.snapshots(group, max_snapshots, log.clone()))
+            }
+        };
         Self {
-            engine: engine.or_else(|| Some(runtime.directory_engine(path, wal, log))),
-            meta: meta.or_fallback(DataDir::meta(disk.clone(), path, group)),
-            snapshots: snapshots.or_else(|| {
-                Some(Box::new(DataDir::snapshots(disk, path, group, max_snapshots, log.clone())))
-            }),
+            engine: Some(engine),
+            meta: meta.or_fallback(FileMetaStorage::new(disk, path.join("raft_meta"))),
+            snapshots: snapshots.or_else(|| Some(Box::new(default_snapshots))),
         }
     }
 }
@@ -94,9 +101,9 @@ mod tests {
     use std::sync::Arc;
 
     use jraft_spi::snapshot::{SnapshotStorage, SnapshotTable, TABLE_NAME};
-    use jraft_spi::storage::{ForcedConfiguration, RaftMetaStorage};
+    use jraft_spi::storage::{ForcedConfiguration, LogEngine, RaftMeta, StoredMeta};
     use jraft_spi::{Configuration, ConfigurationEntry, GroupId, LogId, LogIndex, Term};
-    use jraft_storage::{DataDir, RealDisk};
+    use jraft_storage::{DataDirEngine, FileSnapshotStorage, RealDisk};
 
     #[test]
     fn recovery_from_snapshot_forces_configuration() {
@@ -107,13 +114,8 @@ mod tests {
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let group: GroupId = "g".parse().unwrap();
         let members: Configuration = "a:1,b:1".parse().unwrap();
-        let mut snapshots = DataDir::snapshots(
-            disk.clone(),
-            &old_dir,
-            &group,
-            /* max_snapshots */ 1,
-            log.clone(),
-        );
+        let mut snapshots =
+            FileSnapshotStorage::new(disk.clone(), old_dir.join("snapshot"), 1, log.clone());
         snapshots.open().unwrap();
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));
@@ -123,12 +125,12 @@ mod tests {
         snapshots.publish(draft, is_installed_from_leader).unwrap();
 
         let copy = old_dir.join("snapshot/snapshot_5");
-        let dyn_disk = disk.clone() as Arc<_>;
-        DataDir::recover(&dyn_disk, &new_dir, (&group, &members), &copy, &log).unwrap();
-        let meta = DataDir::meta(disk, &new_dir, &group)
-            .load()
-            .unwrap()
-            .expect("recovery must save the metadata");
+        let mut engine = DataDirEngine::new(disk, &new_dir, Default::default(), log);
+        engine.dir().recover((&group, &members), &copy).unwrap();
+        let StoredMeta::Here(Some(meta)) = engine.open(&group).unwrap().meta else {
+            panic!("recovery must save the metadata")
+        };
+        let meta = RaftMeta::decode(&meta).unwrap();
         assert_eq!(
             meta.forced_conf,
             Some(ForcedConfiguration { members: members.clone(), up_to_term: Term(2) })
@@ -139,9 +141,7 @@ mod tests {
         let nested_snapshot = copy.join("snapshot_9");
         std::fs::create_dir(&nested_snapshot).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();
-        let third_dir = dirs.path().join("third");
-        let error =
-            DataDir::recover(&dyn_disk, &third_dir, (&group, &members), &copy, &log).unwrap_err();
+        let error = engine.dir().recover((&"h".parse().unwrap(), &members), &copy).unwrap_err();
         assert!(error.to_string().ends_with("snapshot_5/snapshot_9"), "{error}");
     }
 }

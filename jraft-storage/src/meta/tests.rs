@@ -158,8 +158,7 @@ fn save_and_load_replace_file_through_fsync_and_rename() {
     let disk = new_disk();
     let mut storage = storage(&disk);
     save(&mut storage, &meta(1, "a:1")).unwrap();
-    let (tmp, path) =
-        (PathBuf::from("/data/raft_meta/raft_meta.tmp"), storage.path.clone());
+    let (tmp, path) = (PathBuf::from("/data/raft_meta/raft_meta.tmp"), storage.path.clone());
     let length = disk.bytes(&path).len();
     let expected = [
         Op::Create(tmp.clone()),

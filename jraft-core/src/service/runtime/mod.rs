@@ -54,8 +54,12 @@ pub(super) struct Inner {
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
     #[cfg(feature = "wal")]
-    engines_by_dir:
-        Mutex<std::collections::BTreeMap<std::path::PathBuf, super::engine::WeakEngine>>,
+    engines_by_dir: Mutex<
+        std::collections::BTreeMap<
+            std::path::PathBuf,
+            (super::engine::WeakEngine, jraft_storage::DataDir),
+        >,
+    >,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     pub(super) members: Members,
     pub(super) repeats: Arc<Repeats>,
@@ -305,21 +309,23 @@ impl Runtime {
         path: &std::path::Path,
         options: jraft_storage::WalOptions,
         log: &slog::Logger,
-    ) -> super::engine::SharedLogEngine {
+    ) -> (super::engine::SharedLogEngine, jraft_storage::DataDir) {
         let mut engines_by_dir = self.inner.engines_by_dir.lock();
         // Canonicalize the path if it exists, so that all paths to one directory yield the same
         // engine.
         let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if let Some(engine) = engines_by_dir.get(&key).and_then(super::engine::WeakEngine::upgrade)
+        if let Some((engine, dir)) = engines_by_dir.get(&key)
+            && let Some(engine) = engine.upgrade()
         {
-            return engine;
+            return (engine, dir.clone());
         }
         let disk = Arc::new(jraft_storage::RealDisk::new());
         let engine = jraft_storage::DataDirEngine::new(disk, path, options, log.clone());
         let engine = engine.preallocate_on(self.env());
+        let dir = engine.dir();
         let engine = super::engine::SharedLogEngine::new(engine);
-        engines_by_dir.insert(key, engine.downgrade());
-        engine
+        engines_by_dir.insert(key, (engine.downgrade(), dir.clone()));
+        (engine, dir)
     }
 }
 

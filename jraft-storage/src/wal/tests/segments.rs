@@ -335,8 +335,7 @@ fn fill_until_next_segment(disk: &SimDisk, log: &mut Log, written: &mut Vec<LogE
 fn segment_size_can_change_between_restarts() {
     let (disk, mut written) = (new_disk(), Vec::new());
     for factor in [1, 2, 4, 1, 2] {
-        let mut log =
-            open_at(shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
+        let mut log = open_at(shared(disk.clone()), &dir(), factor * SMALL_SEGMENT).unwrap();
         assert_eq!(log.all_entries(), written, "segment size multiplied by {factor}");
         fill_until_next_segment(&disk, &mut log, &mut written);
     }

@@ -18,7 +18,7 @@ use jraft_core::storage::{
     ReadLimit, StorageError, SyncCallback, Term,
 };
 use jraft_storage::sim_disk::SimDisk;
-use jraft_storage::{DataDir, DataDirEngine, FileMetaStorage, WalOptions};
+use jraft_storage::{DataDirEngine, FileMetaStorage, WalOptions};
 use parking_lot::Mutex;
 
 use crate::checks::Observation;
@@ -365,8 +365,8 @@ pub struct SimMeta {
 
 impl SimMeta {
     /// Creates the storage of `group`, and starts its disk thread.
-    pub fn new(context: StorageContext, group: &GroupId) -> Self {
-        let file = DataDir::meta(Arc::new(context.disk.clone()), Path::new(DATA_DIR), group);
+    pub fn new(context: StorageContext, _group: &GroupId) -> Self {
+        let file = FileMetaStorage::new(Arc::new(context.disk.clone()), meta_dir());
         let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<JobQueue<_>>::default());
         let task = run_saves(context.clone(), Arc::clone(&file), Arc::clone(&saves));
         context.executor.spawn(Some(context.pid), "meta disk", Box::pin(task));

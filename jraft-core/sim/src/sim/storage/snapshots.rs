@@ -10,7 +10,7 @@ use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
-use jraft_storage::{DataDir, FileSnapshotStorage};
+use jraft_storage::FileSnapshotStorage;
 use parking_lot::Mutex;
 
 use super::log::{DATA_DIR, StorageContext};
@@ -31,11 +31,16 @@ pub struct SimSnapshots {
 
 impl SimSnapshots {
     /// Creates the storage of `group`, which retains the newest `max_snapshots` snapshots.
-    pub fn new(context: StorageContext, group: &GroupId, max_snapshots: usize) -> Self {
+    pub fn new(context: StorageContext, _group: &GroupId, max_snapshots: usize) -> Self {
         let (disk, log) =
             (Arc::new(context.disk.clone()), slog::Logger::root(slog::Discard, slog::o!()));
         Self {
-            inner: DataDir::snapshots(disk, Path::new(DATA_DIR), group, max_snapshots, log),
+            inner: FileSnapshotStorage::new(
+                disk,
+                Path::new(DATA_DIR).join("snapshot"),
+                max_snapshots,
+                log,
+            ),
             context,
         }
     }

@@ -10,7 +10,7 @@ use jraft_core::status::NodeStatus;
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{AppHandle, Node, PeerId, RaftGroupService, Runtime};
 use jraft_storage::sim_disk::{Crash, SimDisk};
-use jraft_storage::{DataDir, DataDirEngine, FileSnapshotStorage, WalOptions};
+use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
 use parking_lot::Mutex;
 
 use super::ledger::{Ledger, Version, Versions};
@@ -132,9 +132,8 @@ impl Cluster {
             })
             .rpc(net.factory(pid, &env))
             .runtime(&Runtime::builder().env(env).build()?)
-            .log_engine(&SharedLogEngine::new(engine))
-            .meta_storage(DataDir::meta(Arc::new(disk.clone()), dir, &group))
-            .snapshot_storage(snapshots(&disk, DATA_DIR, &group));
+            .snapshot_storage(engine.dir().snapshots(&group, 1, discard_logger()))
+            .log_engine(&SharedLogEngine::new(engine));
         Ok(builder.start_app(Ledger::default()).await?)
     }
 
@@ -160,8 +159,10 @@ impl Cluster {
         draft.seal(backup.table())?;
         storage.publish(draft, /* is_from_leader */ false)?;
         let copy = format!("{BACKUP_DIR}/snapshot/snapshot_{}", backup.table().last.id.index);
-        let (disk, group) = (Arc::new(disk.clone()) as _, (&group, &self.members));
-        Ok(DataDir::recover(&disk, Path::new(DATA_DIR), group, copy.as_ref(), &discard_logger())?)
+        let wal = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
+        let engine =
+            DataDirEngine::new(Arc::new(disk.clone()), DATA_DIR.as_ref(), wal, discard_logger());
+        Ok(engine.dir().recover((&group, &self.members), copy.as_ref())?)
     }
 
     /// Proposes commands on `node` until its process ends.
@@ -227,9 +228,14 @@ fn term_and_leader(status: NodeStatus) -> (u64, Option<PeerId>) {
     (status.term.0, status.leader)
 }
 
-fn snapshots(disk: &SimDisk, dir: &str, group: &GroupId) -> FileSnapshotStorage {
+fn snapshots(disk: &SimDisk, dir: &str, _group: &GroupId) -> FileSnapshotStorage {
     let max_snapshots = 1;
-    DataDir::snapshots(Arc::new(disk.clone()), dir.as_ref(), group, max_snapshots, discard_logger())
+    FileSnapshotStorage::new(
+        Arc::new(disk.clone()),
+        Path::new(dir).join("snapshot"),
+        max_snapshots,
+        discard_logger(),
+    )
 }
 
 fn discard_logger() -> slog::Logger {
