@@ -25,6 +25,7 @@ mod reads;
 mod recovery;
 mod removed_files;
 mod restart;
+mod shared_directory;
 mod snapshot_install;
 mod snapshot_links;
 mod snapshot_validation;

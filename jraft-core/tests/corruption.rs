@@ -4,11 +4,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::status::Role;
 use jraft_core::{AppHandle, Node, RaftGroupService};
 use jraft_rpc::io::PipeNet;
+use jraft_storage::{FileMetaStorage, RealDisk};
 
 use crate::recovery::builder;
 use crate::support::counter::Counter;
@@ -25,14 +27,20 @@ const BLOCK_BYTES: usize = 4096;
 struct Cluster {
     dirs: tempfile::TempDir,
     net: PipeNet,
+    /// Whether the metadata is stored in `raft_meta/` instead of the log.
+    has_separate_meta: bool,
     services: [Option<RaftGroupService<AppHandle<Counter>>>; 3],
 }
 
 impl Cluster {
     /// Starts all members, makes A the leader, and counts to 10.
     async fn start_and_add_10() -> Self {
-        let dirs = tempfile::tempdir().unwrap();
-        let mut cluster = Self { dirs, net: PipeNet::new(), services: Default::default() };
+        Self::start_with(/* has_separate_meta */ false).await
+    }
+
+    async fn start_with(has_separate_meta: bool) -> Self {
+        let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
+        let mut cluster = Self { dirs, net, has_separate_meta, services: Default::default() };
         cluster.start(&[A, B, C]).await;
         cluster.make_leader(A).await;
         cluster.add(A, 10).await;
@@ -43,7 +51,12 @@ impl Cluster {
     async fn start(&mut self, members: &[usize]) {
         for &i in members {
             let builder = builder(&self.net, PEERS[i], &PEERS.join(","), &self.path(i, ""));
-            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
+            let mut builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
+            if self.has_separate_meta {
+                let dir = self.path(i, "raft_meta");
+                builder =
+                    builder.meta_storage(FileMetaStorage::new(Arc::new(RealDisk::new()), dir));
+            }
             self.services[i] = Some(builder.start_app(Counter::default()).await.unwrap());
         }
     }
@@ -153,7 +166,10 @@ async fn assert_b_and_c_wait_for_a(mut cluster: Cluster, corrupt: impl FnOnce(&C
 
 /// Returns a group that has counted to 60, and in which C was stopped at 10.
 async fn cluster_with_lagging_c() -> Cluster {
-    let mut cluster = Cluster::start_and_add_10().await;
+    with_lagging_c(Cluster::start_and_add_10().await).await
+}
+
+async fn with_lagging_c(mut cluster: Cluster) -> Cluster {
     cluster.stop(&[C]).await;
     cluster.add(A, 50).await;
     cluster
@@ -191,7 +207,7 @@ fn flipped_bit_in_last_entry_after_kill_loses_no_write() {
         let cluster = cluster_with_lagging_c().await;
         sleep_ms(5000).await;
         // The files of a running node are what a kill would leave.
-        let files: Vec<_> = ["", "log", "raft_meta"]
+        let files: Vec<_> = ["", "log"]
             .into_iter()
             .flat_map(|dir| fs::read_dir(cluster.path(B, dir)).unwrap())
             .map(|entry| entry.unwrap().path())
@@ -210,9 +226,11 @@ fn missing_or_corrupt_metadata_is_repaired() {
     in_virtual_time(async {
         let meta = |cluster: &Cluster| cluster.path(B, "raft_meta/raft_meta");
         let delete = |cluster: &Cluster| fs::remove_file(meta(cluster)).unwrap();
-        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, delete).await;
+        let start =
+            async || with_lagging_c(Cluster::start_with(/* has_separate_meta */ true).await).await;
+        assert_b_and_c_wait_for_a(start().await, delete).await;
         let flip_bit = |cluster: &Cluster| flip_bit_near_end(meta(cluster));
-        assert_b_and_c_wait_for_a(cluster_with_lagging_c().await, flip_bit).await;
+        assert_b_and_c_wait_for_a(start().await, flip_bit).await;
     });
 }
 
@@ -235,7 +253,6 @@ fn missing_snapshot_is_replaced_and_can_be_brought_back_until_then() {
         cluster.assert_no_leader(C).await;
 
         cluster.stop(&[C]).await;
-        fs::remove_dir_all(&snapshots).unwrap();
         fs::rename(&moved, &snapshots).unwrap();
         cluster.start(&[C]).await;
         let log = cluster.node(C).report().log;
@@ -256,7 +273,7 @@ fn forced_configuration_recovers_group_with_too_few_intact_voters() {
     in_virtual_time(async {
         let mut cluster = cluster_with_lagging_c().await;
         cluster.stop(&[B, A]).await;
-        fs::remove_file(cluster.path(A, "raft_meta/raft_meta")).unwrap();
+        fs::remove_file(cluster.path(A, "END")).unwrap();
         fs::remove_file(cluster.newest_segment(B)).unwrap();
         cluster.start(&[A, B, C]).await;
         cluster.assert_no_leader(C).await;
@@ -299,7 +316,7 @@ fn leader_sends_snapshot_in_place_of_corrupt_entry() {
     }
 }
 
-/// B has checked its log at startup, but applies it only once there is a leader.
+/// B reads its old entries only once there is a leader, in order to apply them.
 #[test]
 fn restart_repairs_corrupt_entry_that_is_not_applied() {
     in_virtual_time(async {
@@ -318,14 +335,14 @@ fn restart_repairs_corrupt_entry_that_is_not_applied() {
 }
 
 #[test]
-fn single_voter_without_metadata_waits_for_operator() {
+fn single_voter_that_may_have_lost_entries_waits_for_operator() {
     in_virtual_time(async {
         let (dir, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
         let start = || builder(&net, "a:1", "a:1", dir.path()).start_app(Counter::default());
         let service = start().await.unwrap();
         service.handle().propose(3).await.unwrap();
         service.shutdown().await;
-        fs::remove_file(dir.path().join("raft_meta/raft_meta")).unwrap();
+        fs::remove_file(dir.path().join("END")).unwrap();
         let service = start().await.unwrap();
         service.node().wait_for_leader(Duration::from_secs(5)).await.unwrap_err();
         let warnings = service.node().report().warnings.concat();
@@ -349,13 +366,14 @@ fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
             edit(cluster.segments(i).remove(0), |bytes| bytes[BLOCK_BYTES + 2000] ^= 1);
         }
         cluster.start(&[A, B]).await;
-        for i in [A, B] {
-            let report = cluster.node(i).report();
-            assert!(!report.lost_data && report.log.first > 1, "{:?}", report.log);
-        }
         cluster.node(A).wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        // The leader finds the corruption when it reads the entries for C.
         cluster.start(&[C]).await;
         cluster.assert_repaired(61).await;
+        assert!(cluster.node(C).report().log.snapshot > 60);
+        cluster.stop(&[C, B, A]).await;
+        cluster.start(&[A, B]).await;
+        assert!([A, B].iter().all(|&i| !cluster.node(i).report().lost_data));
     });
 }
 
@@ -363,7 +381,7 @@ fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
 async fn save_snapshot(cluster: &Cluster, i: usize) -> PathBuf {
     cluster.handle(i).read(|_| ()).await.unwrap();
     let last = cluster.node(i).snapshot().await.unwrap();
-    cluster.path(i, &format!("snapshot/snapshot_{}", last.index))
+    cluster.path(i, &format!("snapshot/1-sum/snapshot_{}", last.index))
 }
 
 /// The group is idle, and C needs the snapshot because it has an empty disk.

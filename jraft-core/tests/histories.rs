@@ -103,7 +103,8 @@ impl Site {
         let name = format!("snapshot_{}", last.index);
         let copy = self.dirs.path().join(format!("backup-{disks}")).join(&name);
         std::fs::create_dir_all(&copy).unwrap();
-        for file in std::fs::read_dir(self.dir(disks, 0).join("snapshot").join(name)).unwrap() {
+        let snapshot = self.dir(disks, 0).join(format!("snapshot/1-{}/{name}", self.group));
+        for file in std::fs::read_dir(snapshot).unwrap() {
             let file = file.unwrap();
             std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
         }

@@ -96,6 +96,7 @@ fn every_public_future_runs_without_tokio() {
         StatusWatch::until(&mut watch, |_| true);
         RaftGroupService::stopped(&leader);
         RaftGroupService::shutdown(leader);
+        RaftGroupService::destroy(raw);
         Runtime::shutdown(&runtime);
     }
     driver.run("AppHandle::while_leading", while_leading);
@@ -204,11 +205,14 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
         "RaftGroupBuilder::start_with_version",
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",
+        "Runtime::stored_groups",
         "UserClient::invoke",
     ];
     driver.0.extend(names.map(str::to_owned));
     #[cfg(feature = "sim")]
     drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1, |_| Ok(1)););
+    #[cfg(feature = "wal")]
+    drive!(driver, Runtime::stored_groups(runtime, "missing"););
     #[cfg(feature = "http")]
     drive!(driver, Runtime::serve_status(runtime, "127.0.0.1:0"););
     #[cfg(all(feature = "http", feature = "tls"))]

@@ -66,7 +66,7 @@ async fn start(
 
 fn only_snapshot(dir: &Path) -> PathBuf {
     let entries =
-        std::fs::read_dir(dir.join("snapshot")).unwrap().map(|entry| entry.unwrap().path());
+        std::fs::read_dir(dir.join("snapshot/1-sum")).unwrap().map(|entry| entry.unwrap().path());
     let paths: Vec<_> = entries.collect();
     assert_eq!(paths.len(), 1, "{paths:?}");
     paths[0].clone()

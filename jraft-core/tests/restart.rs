@@ -27,8 +27,8 @@ impl Host {
         let dir = tempfile::tempdir().unwrap();
         let log = slog::Logger::root(slog::Discard, slog::o!());
         let disk = Arc::new(RealDisk::new());
-        let wal = DataDirEngine::new(disk, dir.path(), WalOptions::default(), log);
-        let engine = SharedLogEngine::new(wal);
+        let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
+        let engine = SharedLogEngine::new(DataDirEngine::new(disk, dir.path(), options, log));
         Self { dir, engine, runtime: runtime(), network: Network::new() }
     }
 
@@ -70,11 +70,13 @@ fn failed_start_releases_log() {
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 7).await, 7);
         service.shutdown().await;
-        // Fail to start twice: first because the metadata is missing, then because the port is in
-        // use. Each failure must release the log, or the last start could not open it.
-        let without_meta = host.builder("g").meta_storage(MemoryMetaStorage::new());
+        // Fail to start twice: first because the metadata cannot be read, then because the port is
+        // in use. Each failure must release the log, or the last start could not open it.
+        // A file cannot contain a directory.
+        let unreadable = meta_storage(&host.dir.path().join("FORMAT"));
+        let without_meta = host.builder("g").meta_storage(unreadable);
         let error = without_meta.start(Sum::default()).await.unwrap_err();
-        assert!(error.to_string().contains("are missing, but its log ends"), "{error}");
+        assert!(matches!(error, StartError::Storage(_)), "{error}");
         let other_runtime = runtime();
         let port_owner =
             RaftGroupService::builder("h", "a:1").initial_conf("a:1").runtime(&other_runtime);
@@ -142,7 +144,7 @@ fn non_blocking_engine_outlives_first_runtime() {
 
 #[cfg(feature = "bolt")]
 #[test]
-fn groups_share_port_but_not_data_directory() {
+fn groups_share_port_with_or_without_sharing_directory() {
     // Uses real time, because the groups share a TCP port.
     in_real_time(async {
         let (dir, runtime) = (tempfile::tempdir().unwrap(), runtime());
@@ -155,10 +157,8 @@ fn groups_share_port_but_not_data_directory() {
             builder.options(test_options()).start(Sum::default())
         };
         let first = start("g", "one").await.unwrap();
-        let error = start("h", "one").await.unwrap_err().to_string();
-        assert!(error.contains("group h needs its own data directory"), "{error}");
-        let second = start("h", "two").await.unwrap();
-        assert_eq!((add(&first, 5).await, add(&second, 1).await), (5, 1));
+        let (second, third) = (start("h", "one").await.unwrap(), start("i", "two").await.unwrap());
+        assert_eq!((add(&first, 5).await, add(&second, 1).await, add(&third, 2).await), (5, 1, 2));
         runtime.shutdown().await;
     });
 }

@@ -284,7 +284,7 @@ fn rejects_install_while_saving_snapshot() {
         let (saved, ()) = tokio::join!(follower.service.node().snapshot(), install_during_save);
         assert_eq!(saved, Ok(next));
         assert_eq!(follower.text(), "ten!");
-        let table = format!("snapshot/snapshot_{}/{TABLE_NAME}", next.index);
+        let table = format!("snapshot/1-scripted/snapshot_{}/{TABLE_NAME}", next.index);
         let table = std::fs::read(dir.path().join(table)).unwrap();
         let digest = sha256(|writer| writer.write_all(b"ten!")).unwrap();
         assert!(
@@ -411,11 +411,12 @@ fn local_files_are_reused_unless_corrupt() {
             assert_eq!(names, [&[TABLE_NAME], expected_files].concat(), "{index}");
             // Corrupt the local copy, so that the next install must download it again.
             if index == 30 {
-                let common = dir.path().join("snapshot/snapshot_30/common");
+                let common = dir.path().join("snapshot/1-scripted/snapshot_30/common");
                 std::fs::write(common, [8; 500]).unwrap();
             }
         }
-        let common = std::fs::read(dir.path().join("snapshot/snapshot_40/common")).unwrap();
+        let common =
+            std::fs::read(dir.path().join("snapshot/1-scripted/snapshot_40/common")).unwrap();
         assert_eq!(common, [7; 500]);
     });
 }

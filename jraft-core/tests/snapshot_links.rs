@@ -82,7 +82,8 @@ fn removing_snapshot_keeps_linked_files() {
         builder.data_dir(&data_dir).start(database.clone()).await.unwrap()
     };
     // Create the partial snapshot that a crash during the first save would leave behind.
-    let partial_snapshot = data_dir.join("snapshot/temp");
+    in_virtual_time(async { start().await.shutdown().await });
+    let partial_snapshot = data_dir.join("snapshot/1-db/temp");
     fs::create_dir_all(&partial_snapshot).unwrap();
     database.link_into(&partial_snapshot);
     symlink(&database.0, partial_snapshot.join("directory")).unwrap();

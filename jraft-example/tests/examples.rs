@@ -254,7 +254,7 @@ async fn kv_replicates_and_recovers_from_snapshots() {
 
     for (member, me) in members.iter_mut().zip(&peers) {
         member.child.kill().await.unwrap();
-        let snapshot_dir = dir.path().join(port_of(me)).join("snapshot");
+        let snapshot_dir = dir.path().join(port_of(me)).join("snapshot/1-kv");
         assert_eq!(std::fs::read_dir(snapshot_dir).unwrap().count(), 1, "a snapshot must exist");
     }
     let mut members: Vec<HttpMember> = peers.iter().map(start).collect();

@@ -152,6 +152,15 @@ impl LogEngine for DataDirEngine {
 }
 
 impl DataDir {
+    /// Returns whether the directory has been created, even if some of its files are missing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if the directory cannot be read.
+    pub fn exists(&self) -> Result<bool, StorageError> {
+        open::exists(&*self.disk, &self.path)
+    }
+
     /// Returns the snapshot store of `group`, which retains the newest `max_snapshots` snapshots
     /// (at least one).
     ///

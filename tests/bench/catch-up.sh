@@ -64,7 +64,7 @@ for port in "${ports[@]:0:2}"; do start "$port" "${args[@]}"; done
 sleep 62 # the warmup takes 60 s, so the third member starts just after the measurement begins
 late_port=${ports[2]} start_ns=$(date +%s%N)
 start "$late_port" "${args[@]}"
-until compgen -G "$data/$late_port/snapshot/snapshot_*" >/dev/null || [ $(($(date +%s%N) - start_ns)) -gt 120000000000 ]; do sleep 0.1; done
+until compgen -G "$data/$late_port/snapshot/*/snapshot_*" >/dev/null || [ $(($(date +%s%N) - start_ns)) -gt 120000000000 ]; do sleep 0.1; done
 install_ms=$((($(date +%s%N) - start_ns) / 1000000))
 result=$(wait_for_result 120)
 print_row "half load, while the third member installs $mib MiB" "$result"

@@ -263,7 +263,7 @@ fn status_fails_for_old_disk_after_restore() {
     block_on(member.node().snapshot()).unwrap();
     block_on(member.shutdown());
     block_on(leader.shutdown());
-    let backup = dir.path().join(format!("lost/snapshot/snapshot_{index}"));
+    let backup = dir.path().join(format!("lost/snapshot/1-unit/snapshot_{index}"));
     let (leader, member) = (start(&voter, "new", Some(&backup)), start(&learner, "old", None));
     world.until("the leader is rejected", || member.node().status().no_leader.is_some());
     let (exit, out, _) = admin.run(&["status"]);

@@ -117,11 +117,10 @@ impl Stored<'_> {
     fn meta_loss(&self) -> Option<String> {
         let (last, last_term) = (self.log.last.max(self.snapshot.last.id.index), self.last_term());
         match self.meta {
-            None => (last > LogIndex::ZERO).then(|| {
-                format!("term and vote (raft_meta) are missing, but its log ends at index {last}")
-            }),
+            None => (last > LogIndex::ZERO)
+                .then(|| format!("term and vote are missing, but its log ends at index {last}")),
             Some(RaftMeta { term, .. }) => (last_term > *term).then(|| {
-                format!("the log ends in term {last_term}, but raft_meta has term {term}")
+                format!("the log ends in term {last_term}, but the metadata has term {term}")
             }),
         }
     }

@@ -166,8 +166,16 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Stores the log, Raft metadata and snapshots in this directory. Each node of each group needs
-    /// its own directory.
+    /// Stores the log, Raft metadata and snapshots in this directory, which is created if necessary.
+    ///
+    /// Groups with the same [runtime](Self::runtime) and address can share a directory. They then
+    /// share one write-ahead log and its fsyncs, and all stop if it fails. The option
+    /// `log_dir_bytes` limits their total log size. Two members of one group cannot share a
+    /// directory, and neither can two runtimes.
+    ///
+    /// With a custom [log engine](Self::log_engine), the snapshots are stored in
+    /// `groups/<group>/snapshot`, and the metadata in `groups/<group>/raft_meta` unless the engine
+    /// stores it.
     #[cfg(feature = "wal")]
     pub fn data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         self.data_dir = Some(path.into());
@@ -176,9 +184,10 @@ impl RaftGroupBuilder {
 
     /// Bootstraps a new group from a snapshot copy, after the old group was lost.
     ///
-    /// `snapshot` is a directory such as `<data directory>/snapshot/snapshot_4711`. Every member
-    /// needs the same copy, the same [`Self::initial_conf`] and an empty data directory. The group
-    /// starts once all members are up.
+    /// `snapshot` is a directory such as `<data directory>/snapshot/1-counter/snapshot_4711`. Every
+    /// member needs the same copy, the same [`Self::initial_conf`], and a data directory without
+    /// entries of this group; custom storage is not supported. The group starts once all members
+    /// are up. Other groups in the directory are not affected.
     ///
     /// Members reject each other if their snapshots are from different groups, or from before and
     /// after an earlier recovery. [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader)
@@ -408,14 +417,8 @@ impl RaftGroupBuilder {
         if self.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
             return Err(missing("the data directory path", "data_dir"));
         }
-        #[cfg(feature = "wal")]
-        if let Some(path) = &self.data_dir {
-            storages = storages.or_in_directory(path, &id.group, &options.raft, &runtime, &env.log);
-        }
         Ok(StartPlan {
-            engine: storages.engine.ok_or_else(|| missing("log storage", "data_dir"))?,
-            meta: storages.meta,
-            snapshots: storages.snapshots,
+            storages,
             rpc: rpc
                 .or_else(|| runtime.inner().net.default_transport(&env, &options.rpc))
                 .ok_or_else(|| missing("a transport", "rpc"))?,
@@ -434,7 +437,10 @@ impl RaftGroupBuilder {
             event_loop,
             processors: self.processors,
             #[cfg(feature = "wal")]
-            snapshot_recovery: self.data_dir.zip(self.recover_from),
+            data_dir: self.data_dir.map(|path| super::storages::DataDirPlan {
+                path: super::runtime::directories::DirPath::new(path),
+                recover_from: self.recover_from,
+            }),
         })
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
+use jraft_spi::GroupId;
 use jraft_spi::env::Env;
-use jraft_spi::storage::LogEngine;
+use jraft_spi::storage::{LogEngine, StorageError};
 
 use crate::sync::Mutex;
 use crate::worker::log::LogThread;
@@ -23,6 +24,9 @@ pub struct SharedLogEngine(Arc<Inner>);
 struct Inner {
     engine: Mutex<Option<Box<dyn LogEngine>>>,
     workers: OnceLock<Workers>,
+    /// Set if this is the engine of a data directory.
+    #[cfg(feature = "wal")]
+    data_dir: OnceLock<jraft_storage::DataDir>,
 }
 
 #[derive(Clone)]
@@ -38,7 +42,39 @@ impl SharedLogEngine {
     /// Wraps `engine` for sharing. The workers start when the first group uses the engine.
     pub fn new(engine: impl LogEngine) -> Self {
         let engine: Box<dyn LogEngine> = Box::new(engine);
-        Self(Arc::new(Inner { engine: Mutex::new(Some(engine)), workers: OnceLock::new() }))
+        Self(Arc::new(Inner {
+            engine: Mutex::new(Some(engine)),
+            workers: OnceLock::new(),
+            #[cfg(feature = "wal")]
+            data_dir: OnceLock::new(),
+        }))
+    }
+
+    #[cfg(feature = "wal")]
+    pub(super) fn for_data_dir(engine: jraft_storage::DataDirEngine) -> Self {
+        let dir = engine.dir();
+        let shared = Self::new(engine);
+        shared.0.data_dir.get_or_init(|| dir);
+        shared
+    }
+
+    #[cfg(feature = "wal")]
+    pub(super) fn data_dir(&self) -> Option<jraft_storage::DataDir> {
+        self.0.data_dir.get().cloned()
+    }
+
+    /// Persists the removal of a closed group, and then deletes its snapshots from the data
+    /// directory. If the process crashes in between, the engine deletes them when it is next opened.
+    #[cfg_attr(not(feature = "wal"), expect(unused_variables, reason = "there are no files"))]
+    pub(super) async fn remove(&self, group: GroupId, env: &Env) -> Result<(), StorageError> {
+        let workers = self.0.workers.get().expect("a group must have started the workers");
+        workers.log.remove(group).await?;
+        jraft_spi::sim_point!("group removed");
+        #[cfg(feature = "wal")]
+        if let Some(dir) = self.data_dir() {
+            run_blocking(env, "delete snapshots", move || dir.delete_removed_snapshots()).await?;
+        }
+        Ok(())
     }
 
     /// Returns the workers. The first call starts them on `env`, which must belong to an event loop
@@ -79,6 +115,23 @@ impl SharedLogEngine {
     pub(super) fn downgrade(&self) -> WeakEngine {
         WeakEngine(Arc::downgrade(&self.0))
     }
+}
+
+/// Runs slow file I/O on a worker thread. The work continues if the future is dropped.
+#[cfg(feature = "wal")]
+pub(super) async fn run_blocking<T: Send + 'static>(
+    env: &Env,
+    name: &'static str,
+    work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
+) -> Result<T, StorageError> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    env.spawn_on_thread(
+        name,
+        /* thread_name */ name,
+        async move { drop(sender.send(work())) },
+    );
+    let stopped_error = |_| Err(StorageError::Other(format!("the task \"{name}\" has stopped")));
+    receiver.await.unwrap_or_else(stopped_error)
 }
 
 #[cfg(feature = "wal")]

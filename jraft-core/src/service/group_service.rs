@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jraft_spi::Status;
+use jraft_spi::storage::StorageError;
 use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
@@ -75,7 +76,8 @@ impl<H> RaftGroupService<H> {
         self.member.0.listener.lock().as_mut().map_or(Ok(()), |listener| listener.add(processor))
     }
 
-    /// Returns the number of fsyncs in this node's data directory since it was opened.
+    /// Returns the number of fsyncs in this node's data directory since it was opened, for all of
+    /// its groups.
     pub fn fsyncs(&self) -> u64 {
         self.member.0.node.fsyncs()
     }
@@ -90,6 +92,39 @@ impl<H> RaftGroupService<H> {
     /// If the future is dropped, the shutdown continues in the background.
     pub async fn shutdown(self) {
         self.member.0.stop().await;
+    }
+
+    /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots. Other
+    /// groups in the data directory keep running.
+    ///
+    /// This affects only the local member. If the group is to continue, remove the member from its
+    /// configuration first. A member that is started again after `destroy` is treated like one with
+    /// an empty data directory: it has a new incarnation, and does not count toward the quorum
+    /// until a leader has restored and readmitted it.
+    ///
+    /// After a crash during this call, the group is either intact or completely removed.
+    /// [`Runtime::stored_groups`] shows which. With a custom log engine or snapshot storage, the
+    /// caller must delete the snapshots before it starts the group again.
+    ///
+    /// # Errors
+    /// The node is shut down in any case.
+    /// - [`StorageError::Other`] if [`Runtime::shutdown`] has already stopped the service, if the
+    ///   metadata is not stored in the log, or if the log engine cannot remove groups. Nothing is
+    ///   deleted.
+    /// - [`StorageError::Io`] or [`StorageError::Full`] if the removal cannot be persisted, or the
+    ///   snapshots cannot be deleted.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped after its first poll, the removal continues in the background.
+    pub async fn destroy(self) -> Result<(), StorageError> {
+        let (sender, receiver) = oneshot::channel();
+        let member = Arc::clone(&self.member.0);
+        // This clone keeps the log open after the node has released it.
+        let engine = member.engine.lock().clone();
+        let task = async move { drop(sender.send(member.destroy(engine).await)) };
+        self.node().inner().env.spawn_on_loop("destroy", task);
+        let stopped_error = |_| Err(StorageError::Other("the event loop has stopped".into()));
+        receiver.await.unwrap_or_else(stopped_error)
     }
 
     /// Waits until the node stops. Returns an OK status after a shutdown, and otherwise the error
@@ -169,6 +204,21 @@ impl Member {
                 .await_shutdown_step(/* component */ "the disk", engine.release())
                 .await;
         }
+    }
+
+    async fn destroy(&self, engine: Option<SharedLogEngine>) -> Result<(), StorageError> {
+        self.release().await;
+        let (node, group) = (self.node.inner(), self.node.group());
+        let error = |reason| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
+        let engine = engine.ok_or_else(|| error("its runtime has been shut down"))?;
+        // Separate metadata would outlive the log. It can hold the incarnation, with which a new
+        // node would appear to have the entries that were deleted.
+        let result = match node.storage.is_meta_in_log {
+            true => engine.remove(group.clone(), &node.env).await,
+            false => Err(error("its metadata is not stored in the log")),
+        };
+        node.await_shutdown_step(/* component */ "the disk", engine.release()).await;
+        result
     }
 
     async fn release(&self) {

@@ -1,26 +1,20 @@
 //! Starts a node from validated settings.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-#[cfg(feature = "wal")]
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, UserProcessor};
-use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
-use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::Member;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
-#[cfg(feature = "wal")]
 use super::storages::Storages;
 use crate::fsm::StateMachine;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
-use crate::worker::log::MetaLocation;
 
 /// The application's factory for one request processor.
 pub(super) type MakeProcessor = Box<dyn FnOnce(&Node) -> Arc<dyn UserProcessor> + Send>;
@@ -58,17 +52,14 @@ pub(super) struct StartPlan {
     pub(super) runtime: Runtime,
     pub(super) env: Env,
     pub(super) event_loop: Arc<EventLoop>,
-    pub(super) engine: SharedLogEngine,
-    pub(super) meta: MetaLocation,
-    pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
+    pub(super) storages: Storages,
     pub(super) rpc: Arc<dyn RaftRpcFactory>,
     /// Identifies the transport of `rpc`. Nodes that share a listener must use the same transport.
     pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
-    /// The path of the data directory, and the path of a copied snapshot from which the directory
-    /// is initialized if it is new.
+    /// Provides the storage that `storages` lacks.
     #[cfg(feature = "wal")]
-    pub(super) snapshot_recovery: Option<(PathBuf, PathBuf)>,
+    pub(super) data_dir: Option<super::storages::DataDirPlan>,
 }
 
 impl StartPlan {
@@ -79,18 +70,25 @@ impl StartPlan {
         shared.flatten().unwrap_or_else(|| self.rpc.client())
     }
 
+    /// Completes `storages` from the data directory, and takes the log engine out of it.
+    async fn take_engine(&mut self) -> Result<super::engine::SharedLogEngine, StartError> {
+        #[cfg(feature = "wal")]
+        if let Some(dir) = self.data_dir.take() {
+            let node = (&self.id, &self.initial_conf, &self.options.raft);
+            self.storages.fill_from_directory(dir, node, &self.runtime, &self.env).await?;
+        }
+        let missing = StartError::Missing { missing: "log storage", call: "data_dir" };
+        self.storages.engine.take().ok_or(missing)
+    }
+
     /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
     pub(super) async fn execute(
-        self,
+        mut self,
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<Member>, StartError> {
         let client = self.client();
-        #[cfg(feature = "wal")]
-        if let Some((path, snapshot_dir)) = self.snapshot_recovery {
-            let group = (self.id.group.clone(), self.initial_conf.clone());
-            Storages::recover_from_snapshot(path, snapshot_dir, group, &self.env).await?;
-        }
-        let workers = self.engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
+        let engine = self.take_engine().await?;
+        let workers = engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
         let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,
@@ -104,15 +102,15 @@ impl StartPlan {
             log: workers.log,
             reader: workers.read,
             file_reader: workers.file_read,
-            meta: self.meta,
-            snapshots: self.snapshots,
+            meta: self.storages.meta,
+            snapshots: self.storages.snapshots,
             files: Arc::clone(&self.runtime.inner().manager.files),
             machine,
         };
         let node = match NodeImpl::open(parts).await {
             Ok(inner) => Node::new(inner),
             Err(error) => {
-                self.engine.release().await;
+                engine.release().await;
                 return Err(error.into());
             }
         };
@@ -122,14 +120,14 @@ impl StartPlan {
             Ok(processors) => processors,
             Err(panic) => {
                 node.shutdown().await;
-                self.engine.release().await;
+                engine.release().await;
                 resume_unwind(panic);
             }
         };
         let member = Arc::new(Member {
             node: node.clone(),
             runtime: self.runtime,
-            engine: Mutex::new(Some(self.engine)),
+            engine: Mutex::new(Some(engine)),
             listener: Mutex::new(None),
             released: tokio::sync::Mutex::new(false),
         });

@@ -1,8 +1,17 @@
 //! Selects a node's log, metadata and snapshot storage.
 
+#[cfg(feature = "wal")]
+use std::path::PathBuf;
+
 use jraft_spi::snapshot::SnapshotStorage;
+#[cfg(feature = "wal")]
+use jraft_spi::{Configuration, GroupId, NodeId, RaftOptions, env::Env, storage::StorageError};
 
 use super::engine::SharedLogEngine;
+#[cfg(feature = "wal")]
+use super::{
+    engine::run_blocking, error::StartError, runtime::Runtime, runtime::directories::DirPath,
+};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
 use crate::worker::log::MetaLocation;
 
@@ -25,74 +34,111 @@ impl Storages {
             snapshots: snapshots.or_else(|| Some(Box::new(MemorySnapshotStorage::new()))),
         }
     }
+}
 
-    /// Initializes a data directory from a copy of a snapshot. Runs on its own thread, because
-    /// copying the files is slow.
-    #[cfg(feature = "wal")]
-    pub(super) async fn recover_from_snapshot(
-        path: std::path::PathBuf,
-        snapshot_dir: std::path::PathBuf,
-        (group, members): (jraft_spi::GroupId, jraft_spi::Configuration),
-        env: &jraft_spi::env::Env,
-    ) -> Result<(), jraft_spi::storage::StorageError> {
-        use jraft_spi::storage::StorageError;
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let log = env.log.clone();
-        let task = async move {
-            let disk = std::sync::Arc::new(jraft_storage::RealDisk::new()) as _;
-            let engine = jraft_storage::DataDirEngine::new(disk, &path, Default::default(), log);
-            let result = engine.dir().recover((&group, &members), &snapshot_dir);
-            drop(engine);
-            // The caller may have dropped its future.
-            drop(sender.send(result));
-        };
-        env.spawn_on_thread("recover", /* thread_name */ "recover", task);
-        let stopped_error =
-            |_| Err(StorageError::Other("the snapshot recovery thread has stopped".into()));
-        receiver.await.unwrap_or_else(stopped_error)
-    }
+/// The builder's settings for a data directory.
+#[cfg(feature = "wal")]
+pub(super) struct DataDirPlan {
+    pub(super) path: DirPath,
+    /// A copied snapshot from which the group is initialized if it is new.
+    pub(super) recover_from: Option<PathBuf>,
+}
 
-    /// Fills unset storage with implementations in the data directory.
-    #[cfg(feature = "wal")]
-    pub(super) fn or_in_directory(
-        self,
-        path: &std::path::Path,
-        group: &jraft_spi::GroupId,
-        options: &jraft_spi::RaftOptions,
-        runtime: &super::runtime::Runtime,
-        log: &slog::Logger,
-    ) -> Self {
-        use jraft_storage::{FileMetaStorage, RealDisk, WalOptions};
-        let disk = std::sync::Arc::new(RealDisk::new());
-        let mut wal =
-            WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
-        if options.snapshot_log_bytes > 0 {
-            // The WAL must hold the retained log and the growth between two snapshots. Members take
-            // their snapshots at different times. The leader is the last to do so, and waits until
-            // the log has grown by twice `snapshot_log_bytes`.
-            let max_growth = options.snapshot_log_bytes.saturating_mul(2);
-            wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
+#[cfg(feature = "wal")]
+impl Storages {
+    /// Fills unset storage with implementations in the data directory, and restores the group from
+    /// a snapshot if that is requested.
+    pub(super) async fn fill_from_directory(
+        &mut self,
+        DataDirPlan { path, recover_from }: DataDirPlan,
+        (id, members, options): (&NodeId, &Configuration, &RaftOptions),
+        runtime: &Runtime,
+        env: &Env,
+    ) -> Result<(), StartError> {
+        let has_separate_meta = matches!(self.meta, MetaLocation::Separate(_));
+        let is_custom = self.engine.is_some() || self.snapshots.is_some() || has_separate_meta;
+        if recover_from.is_some() && is_custom {
+            let text = "`recover_from` requires that the log, the metadata and the snapshots are \
+                        all in the data directory";
+            return Err(StorageError::Other(text.into()).into());
         }
         let max_snapshots = options.max_snapshots as usize;
-        let Self { engine, meta, snapshots } = self;
-        let (engine, default_snapshots) = match engine {
-            Some(engine) => {
-                let (disk, root) = (disk.clone(), path.join("snapshot"));
-                (
-                    engine,
-                    jraft_storage::FileSnapshotStorage::new(disk, root, max_snapshots, log.clone()),
-                )
-            }
-            None => {
-                let (engine, dir) = runtime.directory_engine(path, wal, log);
-                (engine, dir.snapshots(group, max_snapshots, log.clone()))
-            }
-        };
-        Self {
-            engine: Some(engine),
-            meta: meta.or_fallback(FileMetaStorage::new(disk, path.join("raft_meta"))),
-            snapshots: snapshots.or_else(|| Some(Box::new(default_snapshots))),
+        if self.engine.is_some() {
+            self.fill_beside_custom_engine(&path, (&id.group, max_snapshots), runtime, env);
+            return Ok(());
         }
+        let engine = runtime.inner().directories.engine(&path, (id, options), env, runtime).await?;
+        let dir = engine.data_dir().expect("the engine of a directory must have that directory");
+        self.snapshots.get_or_insert_with(|| {
+            Box::new(dir.snapshots(&id.group, max_snapshots, env.log.clone()))
+        });
+        if let Some(backup) = recover_from {
+            let (group, members) = (id.group.clone(), members.clone());
+            let recover = move || dir.recover((&group, &members), &backup);
+            if let Err(error) = run_blocking(env, "recover", recover).await {
+                engine.release().await;
+                return Err(error.into());
+            }
+        }
+        self.engine = Some(engine);
+        Ok(())
+    }
+
+    /// Uses the data directory for what a custom log engine does not store.
+    fn fill_beside_custom_engine(
+        &mut self,
+        path: &DirPath,
+        (group, max_snapshots): (&GroupId, usize),
+        runtime: &Runtime,
+        env: &Env,
+    ) {
+        use jraft_storage::{FileMetaStorage, FileSnapshotStorage};
+        let disk = || std::sync::Arc::clone(&runtime.inner().directories.disk);
+        let root = path.given.join("groups").join(group.as_str());
+        let meta = FileMetaStorage::new(disk(), root.join("raft_meta"));
+        self.meta = std::mem::take(&mut self.meta).or_fallback(meta);
+        self.snapshots.get_or_insert_with(|| {
+            let root = root.join("snapshot");
+            Box::new(FileSnapshotStorage::new(disk(), root, max_snapshots, env.log.clone()))
+        });
+    }
+}
+
+#[cfg(feature = "wal")]
+impl Runtime {
+    /// Returns the groups that are stored in the data directory `dir`, running or not, in ascending
+    /// order. A directory that does not exist has none, and is not created.
+    ///
+    /// A process calls this after a restart to learn which groups to start:
+    ///
+    /// ```no_run
+    /// # use jraft_core::{RaftGroupService, Runtime, StateMachine};
+    /// # async fn example<M: StateMachine + Default>() -> Result<(), Box<dyn std::error::Error>> {
+    /// let runtime = Runtime::new()?;
+    /// let starts = runtime.stored_groups("data").await?.into_iter().map(|group| {
+    ///     let builder = RaftGroupService::builder(group, "10.0.0.1:8081");
+    ///     // Needed if the process stopped before the group's first election.
+    ///     let builder = builder.initial_conf("10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081");
+    ///     builder.runtime(&runtime).data_dir("data").start(M::default())
+    /// });
+    /// // Concurrent starts share their fsyncs.
+    /// let services = futures_util::future::try_join_all(starts).await?;
+    /// # drop(services);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`StorageError::Locked`] if another runtime or process has the directory open, and
+    /// any other [`StorageError`] if its log cannot be opened.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn stored_groups(
+        &self,
+        dir: impl Into<PathBuf>,
+    ) -> Result<Vec<GroupId>, StorageError> {
+        self.inner().directories.groups(&DirPath::new(dir.into()), &self.env()).await
     }
 }
 

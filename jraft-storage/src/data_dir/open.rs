@@ -68,6 +68,11 @@ impl OpenDir {
     }
 }
 
+pub(super) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
+    let format = path.join(FORMAT);
+    Ok(disk.exists(&format).context("stat", &format)? || Wal::exists(disk, path)?)
+}
+
 /// Creates the log and `FORMAT`.
 ///
 /// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must

@@ -171,7 +171,8 @@ fn digest_resumes_from_snapshot() {
     assert!(load["p99_saving_us"].is_u64(), "{load}");
 
     let data = dir.path().join(format!("{}.data", me.replace(':', "-")));
-    let snapshots = fs::read_dir(data.join("snapshot")).unwrap();
+    let group_dir = fs::read_dir(data.join("snapshot")).unwrap().next().unwrap().unwrap().path();
+    let snapshots = fs::read_dir(group_dir).unwrap();
     let latest_snapshot = snapshots.map(|entry| entry.unwrap().path()).max().unwrap();
     assert_eq!(fs::metadata(latest_snapshot.join("state")).unwrap().len(), 3 << 20);
     let text = fs::read_to_string(latest_snapshot.join("digest")).unwrap();

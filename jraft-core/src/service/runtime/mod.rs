@@ -28,7 +28,7 @@ use jraft_spi::{Endpoint, RpcOptions};
 /// The threads that run nodes, and their shared listeners, log engines and clock.
 ///
 /// By default, each service creates its own runtime. Groups that are given the same runtime share
-/// its threads and can share a port:
+/// its threads, and can share a port and a data directory:
 ///
 /// ```
 /// # use jraft_core::{RaftGroupService, Runtime};
@@ -54,12 +54,7 @@ pub(super) struct Inner {
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
     #[cfg(feature = "wal")]
-    engines_by_dir: Mutex<
-        std::collections::BTreeMap<
-            std::path::PathBuf,
-            (super::engine::WeakEngine, jraft_storage::DataDir),
-        >,
-    >,
+    pub(super) directories: directories::Directories,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     pub(super) members: Members,
     pub(super) repeats: Arc<Repeats>,
@@ -91,6 +86,8 @@ pub struct RuntimeBuilder {
     pub(super) net: NetSettings,
     pub(super) rebalance_interval: Option<Duration>,
     limits: LimitSettings,
+    #[cfg(feature = "wal")]
+    directories: directories::Directories,
 }
 
 impl RuntimeBuilder {
@@ -154,6 +151,13 @@ impl RuntimeBuilder {
         self
     }
 
+    /// Stores data directories on `disk` instead of the file system. Intended for fault injection.
+    #[cfg(all(feature = "sim", feature = "wal"))]
+    pub fn disk(mut self, disk: Arc<dyn jraft_storage::Disk>) -> Self {
+        self.directories.disk = disk;
+        self
+    }
+
     /// Builds the runtime and starts its threads.
     ///
     /// # Errors
@@ -182,7 +186,7 @@ impl RuntimeBuilder {
             listeners: Listeners::new(Arc::clone(&manager)),
             manager,
             #[cfg(feature = "wal")]
-            engines_by_dir: Mutex::default(),
+            directories: self.directories,
             user_client: Mutex::new(None),
             members: Members::default(),
             log,
@@ -299,34 +303,6 @@ impl Runtime {
     pub(super) fn inner(&self) -> &Arc<Inner> {
         &self.inner
     }
-
-    /// Returns the log engine of a data directory, reusing the engine if it is already open. Reuse
-    /// gives a better error if two groups are given the same directory by mistake: the engine
-    /// rejects the second group and names the first.
-    #[cfg(feature = "wal")]
-    pub(super) fn directory_engine(
-        &self,
-        path: &std::path::Path,
-        options: jraft_storage::WalOptions,
-        log: &slog::Logger,
-    ) -> (super::engine::SharedLogEngine, jraft_storage::DataDir) {
-        let mut engines_by_dir = self.inner.engines_by_dir.lock();
-        // Canonicalize the path if it exists, so that all paths to one directory yield the same
-        // engine.
-        let key = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        if let Some((engine, dir)) = engines_by_dir.get(&key)
-            && let Some(engine) = engine.upgrade()
-        {
-            return (engine, dir.clone());
-        }
-        let disk = Arc::new(jraft_storage::RealDisk::new());
-        let engine = jraft_storage::DataDirEngine::new(disk, path, options, log.clone());
-        let engine = engine.preallocate_on(self.env());
-        let dir = engine.dir();
-        let engine = super::engine::SharedLogEngine::new(engine);
-        engines_by_dir.insert(key, (engine.downgrade(), dir.clone()));
-        (engine, dir)
-    }
 }
 
 impl std::fmt::Debug for Runtime {
@@ -419,6 +395,8 @@ impl RaftClientService for NoTransport {
         ready(Err(Self::error(to)))
     }
 }
+#[cfg(feature = "wal")]
+pub(super) mod directories;
 mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;

@@ -108,6 +108,7 @@ pub(crate) enum Command {
     },
     /// Remove a closed group, and respond once the removal is durable.
     Remove(GroupId, Reply<()>),
+    #[cfg(feature = "wal")]
     ListGroups(Reply<Vec<GroupId>>),
 }
 
@@ -167,6 +168,7 @@ impl LogThread {
     }
 
     /// Returns the stored groups, open or not.
+    #[cfg(feature = "wal")]
     pub(crate) async fn groups(&self) -> Result<Vec<GroupId>, StorageError> {
         self.request(Command::ListGroups).await
     }

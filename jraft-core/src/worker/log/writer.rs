@@ -188,9 +188,9 @@ impl Worker for LogWorker {
                 let result = self.check_closed(&group).and_then(|()| self.engine.remove(&group));
                 self.reply_when_durable(reply, result);
             }
+            #[cfg(feature = "wal")]
             Command::ListGroups(reply) => {
-                let result = self.check_not_failed().and_then(|()| self.engine.groups());
-                self.reply_when_durable(reply, result);
+                drop(reply.send(self.check_not_failed().and_then(|()| self.engine.groups())));
             }
         }
     }

@@ -7,7 +7,7 @@
 //!
 //! A restarted voter does not know which leases it granted. Before it votes or campaigns, it
 //! therefore waits for the duration of the longest lease that it may have granted. The voter
-//! persists that duration in the `raft_meta` file before it confirms a lease. After a restart of
+//! persists that duration in its `RaftMeta` before it confirms a lease. After a restart of
 //! the whole group, this wait delays the election by up to an election timeout.
 
 use std::time::Duration;

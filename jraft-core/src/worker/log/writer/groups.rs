@@ -10,6 +10,7 @@ use jraft_spi::{GroupId, sim_point};
 use super::{Group, LogWorker};
 use crate::raft::state::event::Event;
 use crate::worker::log::{MetaLocation, OpenGroup, OpenedGroup, closed_error};
+use crate::worker::thread::Worker;
 use crate::worker::{Inbox, describe_corruption, storage_error_status};
 
 /// The engine's files are checked in one of this many rounds of maintenance.
@@ -60,6 +61,11 @@ impl LogWorker {
 
     /// Fails if `group` is open or the engine has failed.
     pub(super) fn check_closed(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        let slot = self.slots.get(group);
+        if self.closing.iter().any(|(closing, _)| Some(closing) == slot) {
+            // The group's shutdown has stopped waiting for a stalled disk.
+            self.end_batch();
+        }
         self.check_not_failed()?;
         if !self.slots.contains_key(group) {
             return Ok(());

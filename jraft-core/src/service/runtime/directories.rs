@@ -1,0 +1,188 @@
+//! The data directories of a runtime. The groups of a directory share its log engine.
+
+use std::collections::BTreeMap;
+use std::path::{Component, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::env::Env;
+use jraft_spi::storage::{LogEngine, StorageError};
+use jraft_spi::{GroupId, NodeId, RaftOptions};
+use jraft_storage::{DataDirEngine, Disk, RealDisk, WalOptions};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::service::engine::{SharedLogEngine, WeakEngine, run_blocking};
+use crate::service::error::StartError;
+use crate::sync::Mutex;
+use crate::worker::log::LogThread;
+
+/// How long to wait for the previous engine of a directory to close. If its disk is stalled for
+/// longer, opening the directory fails because it is still locked.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The path of a data directory.
+#[derive(Clone)]
+pub(in crate::service) struct DirPath {
+    /// The path as the application wrote it.
+    pub(in crate::service) given: PathBuf,
+    /// Equal for all paths to one directory, before and after it is created.
+    resolved: PathBuf,
+}
+
+impl DirPath {
+    /// Resolves symbolic links, `.` and `..`. Accesses the file system.
+    pub(in crate::service) fn new(given: PathBuf) -> Self {
+        let absolute = std::path::absolute(&given).unwrap_or_else(|_| given.clone());
+        let mut resolved = PathBuf::new();
+        for component in absolute.components() {
+            if component == Component::ParentDir {
+                resolved.pop();
+            } else {
+                resolved.push(component);
+                resolved = resolved.canonicalize().unwrap_or(resolved);
+            }
+        }
+        Self { given, resolved }
+    }
+}
+
+pub(in crate::service) struct Directories {
+    pub(in crate::service) disk: Arc<dyn Disk>,
+    /// The latest engine of each directory. Its lock is held while an engine is created, so that a
+    /// directory never has two.
+    engines: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<DirEngine>>>>>,
+}
+
+/// The engine of a directory, and the settings of the group that opened it.
+struct DirEngine {
+    engine: WeakEngine,
+    /// The worker outlives the last user of `engine`, and unlocks the directory when it stops.
+    worker: Arc<LogThread>,
+    first_node: NodeId,
+    segment_bytes: u64,
+}
+
+impl Default for Directories {
+    fn default() -> Self {
+        Self { disk: Arc::new(RealDisk::new()), engines: Mutex::default() }
+    }
+}
+
+impl Directories {
+    /// Returns the engine of a directory for the node `id`, and starts it if no other group uses
+    /// it. `loop_owner` keeps the event loop of `env` running.
+    pub(in crate::service) async fn engine(
+        &self,
+        path: &DirPath,
+        (id, options): (&NodeId, &RaftOptions),
+        env: &Env,
+        loop_owner: &(impl Clone + Send + 'static),
+    ) -> Result<SharedLogEngine, StartError> {
+        let (mut latest, engine) = self.lock(path, env).await;
+        if let Some((latest, engine)) = latest.as_ref().zip(engine) {
+            latest.check_settings(path, id, options, &env.log)?;
+            return Ok(engine);
+        }
+        let disk = Arc::clone(&self.disk);
+        let engine = DataDirEngine::new(disk, &path.given, wal_options(options), env.log.clone());
+        let engine = SharedLogEngine::for_data_dir(engine.preallocate_on(env.clone()));
+        *latest = Some(DirEngine {
+            engine: engine.downgrade(),
+            worker: engine.workers(env, id.group.as_str(), loop_owner).log,
+            first_node: id.clone(),
+            segment_bytes: options.wal_segment_bytes,
+        });
+        Ok(engine)
+    }
+
+    /// Returns the groups that are stored in a directory.
+    pub(in crate::service) async fn groups(
+        &self,
+        path: &DirPath,
+        env: &Env,
+    ) -> Result<Vec<GroupId>, StorageError> {
+        let (latest, engine) = self.lock(path, env).await;
+        if let Some((worker, engine)) =
+            latest.as_ref().map(|latest| Arc::clone(&latest.worker)).zip(engine)
+        {
+            drop(latest);
+            let groups = worker.groups().await;
+            engine.release().await;
+            return groups;
+        }
+        // Groups cannot share this engine, because it does not have their options. They wait until
+        // it is closed, even if the caller has dropped this future.
+        let (disk, options) = (Arc::clone(&self.disk), WalOptions::default());
+        let mut engine = DataDirEngine::new(disk, &path.given, options, env.log.clone());
+        run_blocking(env, "list groups", move || {
+            let _latest = latest;
+            if !engine.dir().exists()? {
+                return Ok(Vec::new());
+            }
+            let groups = engine.groups()?;
+            engine.close().map(|()| groups)
+        })
+        .await
+    }
+
+    /// Locks the entry of a directory, and returns it with the engine if that is in use. Otherwise
+    /// waits until the previous engine has closed.
+    async fn lock(
+        &self,
+        path: &DirPath,
+        env: &Env,
+    ) -> (OwnedMutexGuard<Option<DirEngine>>, Option<SharedLogEngine>) {
+        let entry = Arc::clone(self.engines.lock().entry(path.resolved.clone()).or_default());
+        let latest = entry.lock_owned().await;
+        let engine = latest.as_ref().and_then(|latest| latest.engine.upgrade());
+        if let Some(closing) = latest.as_ref().filter(|_| engine.is_none()) {
+            tokio::select! {
+                biased;
+                () = closing.worker.thread.wait_stopped() => {}
+                () = env.sleep(CLOSE_TIMEOUT) => {}
+            }
+        }
+        (latest, engine)
+    }
+}
+
+impl DirEngine {
+    /// Checks that the node `id` can share this engine.
+    fn check_settings(
+        &self,
+        path: &DirPath,
+        id: &NodeId,
+        options: &RaftOptions,
+        log: &slog::Logger,
+    ) -> Result<(), StartError> {
+        let owner = self.first_node.peer.endpoint();
+        if owner != id.peer.endpoint() {
+            let reason = format!(
+                "its data directory {} is in use by the member at {owner}. Groups that share a \
+                 directory must have the same address",
+                path.given.display()
+            );
+            return Err(StartError::Identity { node: id.clone(), reason });
+        }
+        if options.wal_segment_bytes != self.segment_bytes {
+            slog::warn!(
+                log, "ignoring wal_segment_bytes, because another group has opened the directory";
+                "node" => %id, "ignored" => options.wal_segment_bytes,
+                "used" => self.segment_bytes, "opened_by" => %self.first_node.group
+            );
+        }
+        Ok(())
+    }
+}
+
+fn wal_options(options: &RaftOptions) -> WalOptions {
+    let mut wal = WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
+    if options.snapshot_log_bytes > 0 {
+        // The WAL must hold the retained log and the growth between two snapshots. Members take
+        // their snapshots at different times. The leader is the last to do so, and waits until the
+        // log has grown by twice `snapshot_log_bytes`.
+        let max_growth = options.snapshot_log_bytes.saturating_mul(2);
+        wal.target_bytes = max_growth.saturating_add(options.log_retention_bytes);
+    }
+    wal
+}

@@ -1,0 +1,175 @@
+//! A full, hung or corrupt disk, and the size limit of a directory.
+
+use futures_util::future::join_all;
+use jraft_core::members::GroupId;
+use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::status::Role;
+use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
+use jraft_core::{NodeOptions, Task};
+use tokio::sync::watch;
+
+use super::*;
+use crate::support::{PEERS, block, blocking_runtime, in_virtual_time, wait_until};
+
+fn used_bytes(disk: &SimDisk) -> u64 {
+    disk.files().iter().map(|(_, len)| len).sum()
+}
+
+fn is_disk_full(service: &RaftGroupService) -> bool {
+    service.node().status().disk_full.is_some()
+}
+
+#[test]
+fn full_disk_is_reported_to_each_waiting_group_and_all_resume() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let services = join_all(["a", "b", "c"].map(|group| host.start(group))).await;
+        join_all(services.iter().map(|service| add(service, 1))).await;
+        let removed = host.start("removed").await;
+        host.disk.set_capacity(Some(used_bytes(&host.disk)));
+        let free_space = async {
+            wait_until(|| services.iter().all(is_disk_full)).await;
+            removed.destroy().await.unwrap();
+            host.disk.set_capacity(None);
+        };
+        // The first command needs a new segment file. The others are queued behind it.
+        let commands = services.iter().zip([1 << 20, 1, 2]);
+        let (totals, ()) = tokio::join!(
+            join_all(commands.map(|(service, bytes)| add(service, bytes))),
+            free_space
+        );
+        assert_eq!(totals, [(1 << 20) + 1, 2, 3]);
+        assert!(!services.iter().any(is_disk_full));
+    });
+}
+
+/// An engine whose fsyncs block the log worker while the flag is set.
+struct HangingEngine(MemoryLogEngine, watch::Receiver<bool>);
+
+impl LogEngine for HangingEngine {
+    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
+        self.0.open(group)
+    }
+
+    fn sync(&mut self, done: SyncCallback) {
+        while *self.1.borrow_and_update() && block(self.1.changed()).is_ok() {}
+        done.succeed();
+    }
+}
+
+#[test]
+fn hung_disk_makes_all_its_leaders_step_down() {
+    in_virtual_time(async {
+        let (runtime, network, is_hung) =
+            (blocking_runtime(), Network::new(), watch::channel(false));
+        let hanging = SharedLogEngine::new(HangingEngine(MemoryLogEngine::new(), is_hung.1));
+        let mut groups = Vec::new();
+        for group in ["g", "h", "i"] {
+            let members = PEERS.map(|address| {
+                let builder = RaftGroupService::builder(group, address).runtime(&runtime);
+                // The numbers after `::` are election priorities.
+                let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").in_memory(&network);
+                let builder = if address == "a:1" { builder.log_engine(&hanging) } else { builder };
+                async { builder.start(ByteCount::default()).await.unwrap() }
+            });
+            groups.push(join_all(members).await);
+        }
+        let leader_count = || groups.iter().filter(|group| group[0].node().is_leader()).count();
+        wait_until(|| leader_count() == 3).await;
+        sleep_ms(5000).await;
+        assert_eq!(leader_count(), 3);
+        is_hung.0.send(true).unwrap();
+        while leader_count() > 0 {
+            groups.iter().for_each(|group| drop(group[0].node().apply(Task::new("x"))));
+            sleep_ms(100).await;
+        }
+        for group in &groups {
+            assert!(add(leader(&[&group[1], &group[2]]).await, 1).await > 1);
+        }
+        is_hung.0.send(false).unwrap();
+        runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn corrupt_entry_affects_only_its_group() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let (victim, other) = (host.start("victim").await, host.start("other").await);
+        add(&other, 1).await;
+        victim.node().propose::<usize>("marker").await.unwrap();
+        // Fill several segments, because corruption of the newest one affects all groups.
+        for _ in 0..20 {
+            add(&other, 10 << 10).await;
+        }
+        host.runtime.shutdown().await;
+        host.disk.edit(&host.files(".wal")[0], |bytes| {
+            let offset = bytes.windows(6).position(|window| window == b"marker").unwrap();
+            bytes[offset] ^= 1;
+        });
+
+        let (victim, other) = (host.start("victim").await, host.start("other").await);
+        wait_until(|| victim.node().status().role == Role::Error).await;
+        assert_eq!(add(&other, 1).await, (200 << 10) + 2);
+        victim.shutdown().await;
+        assert!(host.start("victim").await.node().report().lost_data);
+        other.shutdown().await;
+        let other = host.start("other").await;
+        assert_eq!(add(&other, 1).await, (200 << 10) + 3);
+    });
+}
+
+const MIB: usize = 1 << 20;
+
+const fn limit_to_8_mib(options: &mut NodeOptions) {
+    options.raft.log_dir_bytes = 8 << 20;
+    options.raft.wal_segment_bytes = 1 << 20;
+}
+
+/// Writes 4 MiB a second until it has written `mib` MiB or a command is rejected. Returns the
+/// largest size of the group's log in MiB.
+async fn write_steadily(service: &RaftGroupService, mib: usize) -> usize {
+    service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+    let mut max_bytes = 0;
+    for _ in 0..mib * 2 {
+        if service.node().propose::<usize>(vec![7; MIB / 2]).await.is_err() {
+            break;
+        }
+        sleep_ms(125).await;
+        max_bytes = max_bytes.max(service.node().report().log.disk_bytes);
+    }
+    max_bytes as usize / MIB
+}
+
+#[test]
+fn budget_limits_log_only_if_directory_is_shared() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let builder = host.builder("busy").configure(limit_to_8_mib);
+        let busy = builder.start(ByteCount::default()).await.unwrap();
+        assert!(write_steadily(&busy, 15).await >= 14);
+        let _idle = host.start("idle").await;
+        sleep_ms(3000).await;
+        // The log is checked once a second.
+        assert!(write_steadily(&busy, 20).await <= 8 + 4 + 1);
+        assert_eq!(add(&busy, 1).await, 35 * MIB + 1, "no command must have been rejected");
+    });
+}
+
+#[test]
+fn group_without_snapshots_does_not_fill_disk_for_others() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let start = |group| {
+            let machine = ByteCount { total: 0, lacks_snapshots: true };
+            host.builder(group).configure(limit_to_8_mib).start(machine)
+        };
+        let (large, small) = (start("large").await.unwrap(), start("small").await.unwrap());
+        assert!((8..=14).contains(&write_steadily(&large, 20).await));
+        let error = large.node().propose::<usize>("x").await.unwrap_err();
+        assert!(error.is_rejected() && error.to_string().contains("`log_dir_bytes`"), "{error}");
+        assert_eq!(add(&small, MIB).await, MIB);
+        large.destroy().await.unwrap();
+        assert_eq!(add(&small, 5 * MIB).await, 6 * MIB);
+    });
+}

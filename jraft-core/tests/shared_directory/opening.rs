@@ -1,0 +1,204 @@
+//! Starting, listing and restoring the groups of a directory, and the fsyncs that they share.
+
+use std::sync::Mutex;
+
+use futures_util::future::join_all;
+use jraft_core::StartError;
+use jraft_core::memory::MemoryLogEngine;
+use jraft_core::storage::SharedLogEngine;
+use jraft_storage::sim_disk::{Crash, HookAction, Op};
+
+use super::*;
+use crate::support::{block, blocking_runtime, in_virtual_time, runtime_with_log, wait_until};
+
+#[test]
+fn groups_are_listed_and_restart_after_power_loss() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        assert!(host.stored_groups().await.is_empty() && host.disk.files().is_empty());
+        let services = join_all(["c", "a", "b"].map(|group| host.start(group))).await;
+        for (service, bytes) in services.iter().zip([3, 1, 2]) {
+            add(service, bytes).await;
+        }
+        services[1].node().snapshot().await.unwrap();
+        assert_eq!(add(&services[1], 10).await, 11);
+        assert_eq!(host.stored_groups().await, ["a", "b", "c"]);
+
+        let host = Host::alone(host.disk.fork().crash(Crash::LoseUnsynced));
+        assert_eq!(host.stored_groups().await, ["a", "b", "c"]);
+        for (group, total) in [("b", 102), ("a", 111), ("c", 103)] {
+            let service = host.start(group).await;
+            assert_eq!(add(&service, 100).await, total);
+            service.shutdown().await;
+        }
+    });
+}
+
+#[test]
+fn all_spellings_of_new_directory_share_its_log() {
+    in_virtual_time(async {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::create_dir(root.path().join("real")).unwrap();
+        std::os::unix::fs::symlink("real", root.path().join("link")).unwrap();
+        let runtime = Runtime::builder().env(runtime().env()).net(Arc::new(PipeNet::new()));
+        let host = Host { runtime: runtime.build().unwrap(), ..Host::alone(SimDisk::new(1)) };
+        let start = |(group, path)| {
+            host.builder(group).data_dir(root.path().join(path)).start(ByteCount::default())
+        };
+        let paths = [("a", "real/x/data"), ("b", "link/./x/data/"), ("c", "link/x/../x/data")];
+        let mut services = join_all(paths.map(start)).await;
+        services.push(start(("d", "link/x/data")).await);
+        for service in &services {
+            assert_eq!(add(service.as_ref().unwrap(), 1).await, 1);
+        }
+        host.runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn start_waits_until_previous_log_has_closed() {
+    in_virtual_time(async {
+        let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &blocking_runtime());
+        let first = host.start("first").await;
+        add(&first, 1).await;
+        let is_closing = Arc::new(Mutex::new(false));
+        let (flag, env) = (Arc::clone(&is_closing), host.runtime.env());
+        host.disk.set_hook(Some(Arc::new(move |op, _| {
+            // Closing the log records its end.
+            let is_end = matches!(op, Op::Sync(path) if path.ends_with("END"));
+            if is_end && !std::mem::replace(&mut *flag.lock().unwrap(), true) {
+                block(env.sleep(std::time::Duration::from_millis(200)));
+            }
+            HookAction::Proceed
+        })));
+        drop(first);
+        wait_until(|| *is_closing.lock().unwrap()).await;
+        assert_eq!(add(&host.start("first").await, 1).await, 2);
+    });
+}
+
+#[test]
+fn rejects_second_member_and_warns_about_other_segment_size() {
+    in_virtual_time(async {
+        let lines = Lines::default();
+        let base = runtime_with_log(slog::Logger::root(lines.clone(), slog::o!()));
+        let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &base);
+        let service = host.start("g").await;
+        let error = host.builder("g").start(ByteCount::default()).await.unwrap_err();
+        assert!(error.to_string().starts_with("group g is already running"), "{error}");
+        for group in ["g", "h"] {
+            let builder = RaftGroupService::builder(group, "b:1").runtime(&host.runtime);
+            let error = builder.data_dir(DIR).start(ByteCount::default()).await.unwrap_err();
+            assert!(matches!(error, StartError::Identity { .. }), "{error}");
+            assert!(error.to_string().contains("/data is in use by the member at a:1"), "{error}");
+        }
+        assert_eq!((add(&service, 1).await, host.stored_groups().await), (1, vec!["g".into()]));
+
+        let has_warned = || lines.0.lock().unwrap().concat().contains("ignoring wal_segment_bytes");
+        assert!(!has_warned());
+        let builder = host.builder("h").configure(|options| options.raft.wal_segment_bytes *= 2);
+        assert_eq!(add(&builder.start(ByteCount::default()).await.unwrap(), 1).await, 1);
+        assert!(has_warned());
+    });
+}
+
+/// Collects log messages.
+#[derive(Clone, Default)]
+struct Lines(Arc<Mutex<Vec<String>>>);
+
+impl slog::Drain for Lines {
+    type Ok = ();
+    type Err = slog::Never;
+
+    fn log(&self, record: &slog::Record<'_>, _: &slog::OwnedKVList) -> Result<(), slog::Never> {
+        self.0.lock().unwrap().push(record.msg().to_string());
+        Ok(())
+    }
+}
+
+/// Returns the number of fsyncs of files and directories since the disk began recording.
+fn fsyncs(disk: &SimDisk) -> usize {
+    disk.ops().iter().filter(|op| matches!(op, Op::Sync(_) | Op::SyncDir(_))).count()
+}
+
+#[test]
+fn concurrent_starts_elections_and_shutdowns_share_fsyncs() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let start = |number| {
+            let builder = host.builder(&format!("g{number}"));
+            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 1 << 20);
+            async { builder.start(ByteCount::default()).await.unwrap() }
+        };
+        // Do not count the creation of the directory.
+        let _first = start(0).await;
+        sleep_ms(2000).await;
+        host.disk.start_recording();
+        let services = join_all((1..=300).map(start)).await;
+        join_all(services.iter().map(|service| add(service, 1))).await;
+        join_all(services.into_iter().map(RaftGroupService::shutdown)).await;
+        assert!((3..=20).contains(&fsyncs(&host.disk)), "{} fsyncs", fsyncs(&host.disk));
+    });
+}
+
+#[test]
+fn vote_costs_one_fsync() {
+    in_virtual_time(async {
+        let net = PipeNet::new();
+        let hosts = [("a:1", 1), ("b:1", 2)].map(|(address, seed)| {
+            Host::new((address, "a:1,b:1"), SimDisk::new(seed), &net, &runtime())
+        });
+        let services = join_all(hosts.iter().map(|host| host.start("g"))).await;
+        let old_leader = leader(&[&services[0], &services[1]]).await;
+        let voter = &hosts[usize::from(std::ptr::eq(old_leader, &services[1]))];
+        sleep_ms(3000).await;
+        voter.disk.start_recording();
+        old_leader.node().transfer_leadership(None, TEST_TIMEOUT).await.unwrap();
+        sleep_ms(3000).await;
+        let is_log_fsync = |op: &Op| matches!(op, Op::Sync(path) if !path.ends_with("END"));
+        let ops = voter.disk.ops();
+        // One for the term and the vote, and one for the first entry of the new leader.
+        assert_eq!(ops.iter().filter(|op| is_log_fsync(op)).count(), 2, "{ops:?}");
+        assert!(!ops.iter().any(|op| matches!(op, Op::SyncDir(_))), "{ops:?}");
+    });
+}
+
+#[test]
+fn one_group_is_restored_while_another_runs() {
+    in_virtual_time(async {
+        let host = Host::alone(SimDisk::new(1));
+        let other = host.start("other").await;
+        add(&other, 5).await;
+        let index = other.node().snapshot().await.unwrap().index;
+        let backup = format!("{DIR}/snapshot/1-other/snapshot_{index}");
+        let restore = |group| host.builder(group).recover_from(&backup).start(ByteCount::default());
+        let restored = restore("restored").await.unwrap();
+        assert_eq!((add(&restored, 1).await, add(&other, 2).await), (6, 7));
+        assert!(restore("other").await.is_err(), "a running group must not be restored");
+        restored.shutdown().await;
+        assert_eq!(add(&restore("restored").await.unwrap(), 1).await, 7);
+
+        let builder = host.builder("custom").recover_from(&backup);
+        let builder = builder.log_engine(&SharedLogEngine::new(MemoryLogEngine::new()));
+        let error = builder.start(ByteCount::default()).await.unwrap_err();
+        assert!(error.to_string().starts_with("`recover_from` requires"), "{error}");
+    });
+}
+
+#[test]
+fn groups_of_custom_engine_keep_separate_snapshots() {
+    in_virtual_time(async {
+        let (host, engine) = (Host::alone(SimDisk::new(1)), MemoryLogEngine::new());
+        let engine = SharedLogEngine::new(engine);
+        for round in 1..=2 {
+            for (group, bytes) in [("a", 1), ("b", 10)] {
+                let builder = host.builder(group).log_engine(&engine);
+                let service = builder.start(ByteCount::default()).await.unwrap();
+                assert_eq!(add(&service, bytes).await, round * bytes);
+                service.node().snapshot().await.unwrap();
+                service.shutdown().await;
+            }
+        }
+        assert!(!host.files("/data/groups/b/snapshot/snapshot_").is_empty());
+    });
+}
