@@ -19,6 +19,7 @@ mod many_groups_admin;
 mod membership;
 mod old_data;
 mod plugin_panics;
+mod process_limits;
 mod proposals;
 mod public_futures;
 mod reads;

@@ -227,17 +227,22 @@ impl DedupTable {
         self.reply_bytes += reply.len();
         self.future_reply_bytes += future_bytes;
         if self.reply_bytes > max_reply_bytes() {
-            self.evict_replies();
+            self.evict_replies(max_reply_bytes());
         }
     }
 
-    /// Evicts the oldest replies until the rest fit.
-    fn evict_replies(&mut self) {
+    pub(super) const fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// Evicts the oldest replies until the rest fit into `limit` bytes, or belong to future IDs.
+    pub(super) fn evict_replies(&mut self, limit: usize) {
+        let limit = limit.max(self.future_reply_bytes);
         let Some(start) = self.last_evicted_reply.or_else(|| self.requests.first_key()) else {
             return;
         };
         for (id, entry) in self.requests.iter_mut_from(start) {
-            if self.reply_bytes <= max_reply_bytes() {
+            if self.reply_bytes <= limit {
                 return;
             }
             self.last_evicted_reply = Some(id);

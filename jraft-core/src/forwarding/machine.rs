@@ -21,6 +21,7 @@ use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
 use super::pending::tracker::Applied;
+use super::reply_budget::ReplyCharge;
 use super::sessions::SessionTable;
 use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
@@ -40,6 +41,7 @@ pub(super) struct EnvelopeMachine {
     version: u32,
     dedup: DedupTable,
     sessions: SessionTable,
+    reply_charge: ReplyCharge,
     /// The results for local callers, which are delivered together at the end of `on_apply`.
     applied: Applied,
     /// The envelopes of the batch that is passed to `inner` next.
@@ -60,6 +62,7 @@ impl EnvelopeMachine {
             version: 1,
             dedup: DedupTable::default(),
             sessions: SessionTable::default(),
+            reply_charge: ReplyCharge::default(),
             applied: Applied::default(),
             envelopes: Vec::new(),
             infos: Vec::new(),
@@ -306,6 +309,7 @@ impl StateMachine for EnvelopeMachine {
         // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
         // to the last entry.
         catch_panic("wake_at", || self.set_alarm())?;
+        self.reply_charge.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
         self.complete_local_commands(entries);
         Ok(())
     }

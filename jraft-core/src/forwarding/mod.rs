@@ -53,6 +53,7 @@ mod metadata;
 mod pending;
 mod proposal;
 mod read;
+mod reply_budget;
 mod request_id;
 mod sender;
 mod sessions;

@@ -131,14 +131,19 @@ impl SessionTable {
             self.reply_bytes += reply.len();
         }
         if self.reply_bytes > max_reply_bytes() {
-            self.evict_replies();
+            // Free a quarter of the space, so that the scan is rare.
+            self.evict_replies(max_reply_bytes() / 4 * 3);
         }
     }
 
-    /// Evicts the oldest replies. It frees a quarter of the space, so that the scan is rare.
-    fn evict_replies(&mut self) {
+    pub(super) const fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// Evicts the oldest replies until the rest fit into `limit` bytes.
+    pub(super) fn evict_replies(&mut self, limit: usize) {
         for call in self.sessions.values_mut().flat_map(|session| &mut session.calls) {
-            if self.reply_bytes <= max_reply_bytes() / 4 * 3 {
+            if self.reply_bytes <= limit {
                 return;
             }
             self.reply_bytes -= call.reply.take().map_or(0, |reply| reply.len());

@@ -121,6 +121,7 @@ impl NodeDriver {
 
     fn iterate(&mut self, iteration: Iteration) {
         self.take_tasks(iteration);
+        self.effects = mem::take(&mut self.node.event_loop.effects.lock());
         let mut events = mem::take(&mut self.events);
         let mut tasks = mem::take(&mut self.tasks);
         let applied = self.node.view.applied();
@@ -145,6 +146,7 @@ impl NodeDriver {
                 }
             });
         }
+        *self.node.event_loop.effects.lock() = mem::take(&mut self.effects);
     }
 
     /// Runs `change` under the state lock and publishes the resulting view. The `Step` gives

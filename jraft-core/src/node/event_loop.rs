@@ -7,6 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::{Env, Rng, SeededRng};
 
 use super::limits::ProcessLimits;
+use crate::raft::state::effect::Effect;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::timer::Timer;
@@ -29,6 +30,9 @@ pub(crate) struct EventLoop {
     pub(crate) env: Env,
     pub(crate) timer: Timer,
     pub(crate) limits: Arc<ProcessLimits>,
+    /// An empty buffer, which the driver that is running borrows. Sharing it keeps it in the CPU
+    /// cache.
+    pub(super) effects: Mutex<Vec<Effect>>,
     /// The number of running nodes.
     nodes: AtomicUsize,
     /// The address of the node that last took proposals from one of its queues.
@@ -43,6 +47,7 @@ impl EventLoop {
             timer: Timer::start(&env),
             env,
             limits,
+            effects: Mutex::default(),
             nodes: AtomicUsize::new(0),
             last_proposer: AtomicUsize::new(0),
             new_checks: Arc::default(),
@@ -50,22 +55,32 @@ impl EventLoop {
     }
 
     pub(super) fn add_node(&self) {
-        self.nodes.fetch_add(1, Ordering::Relaxed);
-        self.limits.memory.nodes.fetch_add(1, Ordering::Relaxed);
+        for count in self.node_counts() {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn remove_node(&self) {
-        self.nodes.fetch_sub(1, Ordering::Relaxed);
-        self.limits.memory.nodes.fetch_sub(1, Ordering::Relaxed);
+        for count in self.node_counts() {
+            count.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    fn node_counts(&self) -> [&AtomicUsize; 3] {
+        [&self.nodes, &self.limits.memory.nodes, &self.limits.replies.nodes]
+    }
+
+    pub(super) fn node_count(&self) -> usize {
+        self.nodes.load(Ordering::Relaxed)
     }
 
     /// Returns whether more than one node runs on this loop.
     pub(crate) fn is_shared(&self) -> bool {
-        self.nodes.load(Ordering::Relaxed) > 1
+        self.node_count() > 1
     }
 
     pub(super) fn has_many_nodes(&self) -> bool {
-        self.nodes.load(Ordering::Relaxed) > MANY_NODES
+        self.node_count() > MANY_NODES
     }
 
     /// Records that `node` takes proposals. Returns whether no other node on this loop has done so

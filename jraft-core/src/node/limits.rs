@@ -26,7 +26,10 @@ impl Default for LimitSettings {
 
 /// The limits of a runtime, and their current usage.
 pub(crate) struct ProcessLimits {
+    /// The memory for log entries and pending commands.
     pub(crate) memory: MemoryBudget,
+    /// The memory for the replies that forwarding groups store for retries.
+    pub(crate) replies: MemoryBudget,
     /// The slots for saving, sending and fetching snapshots. See `node::snapshot_slots`.
     pub(super) saves: Semaphore,
     pub(super) sends: Semaphore,
@@ -38,11 +41,8 @@ impl ProcessLimits {
     pub(crate) fn new(settings: LimitSettings) -> Arc<Self> {
         let slots = || Semaphore::new(settings.snapshot_transfers.clamp(1, Semaphore::MAX_PERMITS));
         Arc::new(Self {
-            memory: MemoryBudget {
-                limit: settings.log_memory_bytes,
-                used: AtomicUsize::new(0),
-                nodes: AtomicUsize::new(0),
-            },
+            memory: MemoryBudget::new(settings.log_memory_bytes),
+            replies: MemoryBudget::new(settings.log_memory_bytes / 4),
             saves: slots(),
             sends: slots(),
             fetches: slots(),
@@ -51,7 +51,7 @@ impl ProcessLimits {
     }
 }
 
-/// The memory that the nodes use for log entries and pending commands.
+/// An amount of memory that the nodes share.
 ///
 /// While the budget lasts, any node may use it. Once it is exhausted, backpressure applies only to
 /// the nodes that use more than an equal share, so a stuck group cannot stop the others.
@@ -62,6 +62,10 @@ pub(crate) struct MemoryBudget {
 }
 
 impl MemoryBudget {
+    fn new(limit: usize) -> Self {
+        Self { limit, used: AtomicUsize::new(0), nodes: AtomicUsize::new(0) }
+    }
+
     /// Records that a buffer has changed its size from `old` to `new` bytes.
     pub(crate) fn resize(&self, old: usize, new: usize) {
         let (old, new) = (old - old % CHARGE_UNIT, new - new % CHARGE_UNIT);

@@ -24,6 +24,11 @@ use crate::worker::Inbox;
 
 /// The groups of an event loop send their heartbeats in this many bursts per interval.
 const HEARTBEAT_PHASES: u32 = 4;
+/// The heartbeat period is one heartbeat interval for each this many nodes on the event loop.
+const NODES_PER_INTERVAL: usize = 100;
+/// The period does not grow beyond this fraction of the leader lease, so that a late heartbeat or
+/// two cause no election.
+const MIN_HEARTBEATS_PER_LEASE: u32 = 3;
 /// The number of grid points within the random part of an election timeout.
 const JITTER_STEPS: u32 = 8;
 
@@ -88,23 +93,29 @@ fn delay_adjuster(
     options: &NodeOptions,
     event_loop: Arc<EventLoop>,
 ) -> Adjust {
-    let interval = Timing::new(options).heartbeat_interval;
-    let phase = (stable_hash(id.group.as_str()) % u64::from(HEARTBEAT_PHASES)) as u32;
+    let timing = Timing::new(options);
+    let interval = timing.heartbeat_interval;
+    let phase = u32::from(stable_hash(id.group.as_str()) as u8);
     let heartbeats = Grid { step: interval, offset: interval / HEARTBEAT_PHASES * phase };
     let purpose = match kind {
         TimerKind::Election => "election timeout",
         TimerKind::Vote => "vote timeout",
         // Round down, so that a timer that has fired slightly late keeps its period.
-        TimerKind::StepDown | TimerKind::Heartbeat => {
-            return Box::new(move |period| match event_loop.is_shared() {
-                true => {
-                    Grid { step: interval.min(period), ..heartbeats }.shorten(period, &event_loop)
-                }
-                false => period,
+        TimerKind::Heartbeat => {
+            return Box::new(move |_| {
+                let step = heartbeat_period(&timing, event_loop.node_count());
+                let grid = Grid { step, ..heartbeats };
+                if event_loop.is_shared() { grid.shorten(step, &event_loop) } else { step }
+            });
+        }
+        TimerKind::StepDown => {
+            return Box::new(move |period| {
+                let grid = Grid { step: interval.min(period), ..heartbeats };
+                if event_loop.is_shared() { grid.shorten(period, &event_loop) } else { period }
             });
         }
         // With many groups, most commits are followed by a pause, and a broadcast for each would
-        // double the number of messages. The next heartbeat carries the commit index instead.
+        // double the number of messages. Broadcast at most once per heartbeat interval instead.
         TimerKind::CommitBroadcast => {
             return Box::new(move |delay| match event_loop.has_many_nodes() {
                 true => heartbeats.extend(Duration::ZERO, &event_loop),
@@ -119,6 +130,17 @@ fn delay_adjuster(
         true => grid.extend(random_in(period, max_jitter - grid.step, &mut stream), &event_loop),
         false => random_in(period, max_jitter, &mut stream),
     })
+}
+
+/// Returns the time between heartbeats on an event loop with `nodes` nodes.
+///
+/// A heartbeat touches the state of its group in both processes, which with hundreds of groups is
+/// no longer in the CPU cache. The period therefore grows with their number, as far as that is safe.
+fn heartbeat_period(timing: &Timing, nodes: usize) -> Duration {
+    let interval = timing.heartbeat_interval;
+    let longest = timing.leader_lease / MIN_HEARTBEATS_PER_LEASE;
+    let max_multiple = (longest.as_nanos() / interval.as_nanos()) as usize;
+    interval * (nodes / NODES_PER_INTERVAL).min(max_multiple).max(1) as u32
 }
 
 /// The points in time `n * step - offset` on the event loop's clock.
@@ -138,5 +160,21 @@ impl Grid {
     /// Returns the shortest delay of more than `delay` that ends on the grid.
     fn extend(self, delay: Duration, event_loop: &EventLoop) -> Duration {
         self.shorten(delay + self.step, event_loop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeat_period_grows_with_nodes_up_to_third_of_lease() {
+        let period_ms = |factor, nodes| {
+            let mut options = NodeOptions::default();
+            options.raft.election_heartbeat_factor = factor;
+            heartbeat_period(&Timing::new(&options), nodes).as_millis()
+        };
+        assert_eq!([1, 199, 200, 300, 10_000].map(|n| period_ms(10, n)), [100, 100, 200, 300, 300]);
+        assert_eq!([period_ms(5, 10_000), period_ms(2, 10_000)], [200, 500]);
     }
 }

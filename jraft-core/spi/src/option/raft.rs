@@ -37,7 +37,8 @@ options! {
         /// the limit, the node applies backpressure and accepts no new entries. -1 means unlimited,
         /// which lets a slow disk exhaust memory (bytes; SOFAJRaft: -1).
         max_logs_in_memory_bytes: i64 = 256 * 1024 * 1024, OrMinusOne(1..=i64::MAX);
-        /// The number of heartbeats per election timeout (SOFAJRaft: 10).
+        /// The number of heartbeats per election timeout. An event loop with 200 groups or more
+        /// sends fewer, but at least three per leader lease (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=JAVA_INT_MAX;
         /// Ignored. In SOFAJRaft, the maximum number of tasks or reads dequeued at a time (tasks;
         /// SOFAJRaft: 32).

@@ -1,0 +1,286 @@
+//! What the groups of one runtime share: connections, leaderships, memory and snapshot slots.
+#![cfg(feature = "app")]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use jraft_core::memory::Network;
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, RaftGroupBuilder, RaftGroupService, Runtime,
+    RuntimeBuilder, StateMachine,
+};
+
+use crate::support::{
+    PEERS, TEST_TIMEOUT, block, blocking_runtime, in_virtual_time, runtime, sleep_ms, wait_until,
+};
+
+const SNAPSHOT_BYTES: usize = 1 << 20;
+const REPLY_BYTES: usize = 32 << 10;
+/// The command on which a [`Machine`] blocks for longer than any test runs.
+const STUCK: &[u8] = b"stuck";
+
+/// Records how many operations ran at the same time.
+#[derive(Default)]
+struct Concurrency {
+    current: AtomicUsize,
+    peak: AtomicUsize,
+}
+
+impl Concurrency {
+    fn block_for_100_ms(&self) {
+        self.peak.fetch_max(self.current.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        block(sleep_ms(100));
+        self.current.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// A state machine whose snapshots take 100 ms to save and to load, if it has a `Concurrency`.
+#[derive(Clone, Default)]
+struct Machine(Option<Arc<Concurrency>>);
+
+impl StateMachine for Machine {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        for entry in entries {
+            if entry.data()[..] == *STUCK {
+                block(std::future::pending::<()>());
+            }
+            entry.reply(Bytes::from(vec![0; REPLY_BYTES]));
+        }
+        Ok(())
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        self.0.iter().for_each(|concurrency| concurrency.block_for_100_ms());
+        Some(SaveSnapshot::new(|writer| Ok(writer.write("state", &vec![0; SNAPSHOT_BYTES])?)))
+    }
+
+    fn on_snapshot_load(&mut self, _: &SnapshotReader) -> Result<(), ApplyError> {
+        self.0.iter().for_each(|concurrency| concurrency.block_for_100_ms());
+        Ok(())
+    }
+}
+
+impl ForwardingStateMachine for Machine {}
+
+/// Builds a runtime whose state machines may block.
+fn build(builder: RuntimeBuilder) -> Runtime {
+    builder.env(blocking_runtime().env()).build().unwrap()
+}
+
+fn member(runtime: &Runtime, network: &Network, group: usize, me: &str) -> RaftGroupBuilder {
+    RaftGroupService::builder(format!("g{group}"), me).runtime(runtime).in_memory(network)
+}
+
+/// Starts `count` groups whose only voter is `me`, and commits one command in each.
+async fn start_single_voters(
+    (runtime, network, me): (&Runtime, &Network, &str),
+    groups: std::ops::Range<usize>,
+    machine: &Machine,
+) -> Vec<RaftGroupService> {
+    join_all(groups.map(|group| async move {
+        let builder = member(runtime, network, group, me).initial_conf(me);
+        let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
+        let service = builder.start(machine.clone()).await.unwrap();
+        service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        service.node().propose::<()>(vec![1]).await.unwrap();
+        service
+    }))
+    .await
+}
+
+/// Saves a snapshot in each group, and waits until the logs are compacted.
+async fn compact(services: &[RaftGroupService]) {
+    join_all(services.iter().map(|service| async {
+        let last = service.node().snapshot().await.unwrap();
+        wait_until(|| service.node().report().log.first > last.index.0).await;
+    }))
+    .await;
+}
+
+/// Adds a learner `me` in `runtime` to each of `leaders`, whose first group has number `first`.
+async fn add_learners(
+    (runtime, network, me): (&Runtime, &Network, &str),
+    (leaders, first): (&[RaftGroupService], usize),
+    machine: &Machine,
+) -> Vec<RaftGroupService> {
+    join_all(leaders.iter().zip(first..).map(|(leader, group)| async move {
+        let learner = member(runtime, network, group, me).start(machine.clone()).await.unwrap();
+        leader.node().add_learners([me]).await.unwrap();
+        wait_until(|| learner.node().status().applied.0 > 0).await;
+        learner
+    }))
+    .await
+}
+
+#[test]
+fn last_process_to_start_does_not_lead_all_new_groups() {
+    in_virtual_time(async {
+        let network = Network::new();
+        let mut processes = Vec::new();
+        for me in PEERS {
+            let runtime = runtime();
+            let start = |group| {
+                let builder = member(&runtime, &network, group, me).initial_conf(PEERS.join(","));
+                async { builder.start(Machine::default()).await.unwrap() }
+            };
+            processes.push(join_all((0..150).map(start)).await);
+            sleep_ms(100).await;
+        }
+        wait_until(|| processes[0].iter().all(|service| service.node().leader().is_some())).await;
+        for services in &processes {
+            let leaders = services.iter().filter(|service| service.node().is_leader()).count();
+            assert!((25..=75).contains(&leaders), "{leaders} of 150");
+        }
+    });
+}
+
+#[test]
+fn saves_few_snapshots_at_a_time() {
+    in_virtual_time(async {
+        let (runtime, saves) = (build(Runtime::builder().snapshot_transfers(3)), Arc::default());
+        let machine = Machine(Some(Arc::clone(&saves)));
+        compact(&start_single_voters((&runtime, &Network::new(), "a:1"), 0..10, &machine).await)
+            .await;
+        assert_eq!(saves.peak.load(Ordering::SeqCst), 3);
+    });
+}
+
+#[test]
+fn stuck_state_machines_do_not_keep_snapshot_slots() {
+    in_virtual_time(async {
+        let (runtime, network) = (build(Runtime::builder()), Network::new());
+        let services =
+            start_single_voters((&runtime, &network, "a:1"), 0..3, &Machine::default()).await;
+        for service in &services[..2] {
+            let node = service.node().clone();
+            drop(node.propose::<()>(STUCK));
+            sleep_ms(10).await;
+            runtime.env().spawn_on_loop("snapshot", async move { drop(node.snapshot().await) });
+            wait_until(|| service.node().status().snapshot_progress.is_some()).await;
+        }
+        compact(&services[2..]).await;
+    });
+}
+
+/// Returns how many snapshots were loaded at the same time, when two processes with four groups
+/// each restore a third process.
+async fn peak_installs(sends: usize, fetches: usize) -> usize {
+    let (network, loads) = (Network::new(), Arc::<Concurrency>::default());
+    let receiver = build(Runtime::builder().snapshot_transfers(fetches));
+    let machine = Machine(Some(Arc::clone(&loads)));
+    let restore = |me, first| {
+        let (network, receiver, machine) = (&network, &receiver, &machine);
+        async move {
+            let sender = (&build(Runtime::builder().snapshot_transfers(sends)), network, me);
+            let leaders = start_single_voters(sender, first..first + 4, &Machine::default()).await;
+            compact(&leaders).await;
+            add_learners((receiver, network, "c:1"), (&leaders, first), machine).await
+        }
+    };
+    drop(tokio::join!(restore("a:1", 0), restore("b:1", 4)));
+    loads.peak.load(Ordering::SeqCst)
+}
+
+#[test]
+fn sends_and_fetches_few_snapshots_at_a_time() {
+    in_virtual_time(async {
+        assert_eq!(peak_installs(/* sends */ 1, /* fetches */ 100).await, 2);
+        assert_eq!(peak_installs(/* sends */ 100, /* fetches */ 3).await, 3);
+    });
+}
+
+#[test]
+fn downloads_share_rate_limit() {
+    in_virtual_time(async {
+        let (network, machine) = (Network::new(), Machine::default());
+        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..6, &machine).await;
+        compact(&leaders).await;
+        let receiver = build(Runtime::builder().snapshot_bytes_per_sec(SNAPSHOT_BYTES as u64));
+        let start = receiver.env().clock.now();
+        drop(add_learners((&receiver, &network, "b:1"), (&leaders, 0), &machine).await);
+        let elapsed = receiver.env().clock.now().since(start);
+        assert!((5500..7000).contains(&elapsed.as_millis()), "{elapsed:?}");
+    });
+}
+
+#[test]
+fn stuck_group_gets_backpressure_at_memory_limit_of_process() {
+    in_virtual_time(async {
+        let (runtime, network) =
+            (build(Runtime::builder().log_memory_bytes(8 << 20)), Network::new());
+        let services =
+            start_single_voters((&runtime, &network, "a:1"), 0..2, &Machine::default()).await;
+        let (stuck, healthy) = (services[0].node(), services[1].node());
+        drop(stuck.propose::<()>(STUCK));
+        sleep_ms(10).await;
+        let last = stuck.status().last_log.index;
+        for _ in 0..20 {
+            drop(stuck.propose::<()>(vec![0; 1 << 20]));
+            sleep_ms(10).await;
+        }
+        let accepted = stuck.status().last_log.index.0 - last.0;
+        assert!((8..=9).contains(&accepted), "accepted {accepted} MiB");
+        for _ in 0..20 {
+            healthy.propose::<()>(vec![0; 1 << 20]).await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn stored_replies_share_budget() {
+    in_virtual_time(async {
+        // The budget holds 16 replies. A single group could store 128.
+        let runtime = build(Runtime::builder().log_memory_bytes(4 * 16 * REPLY_BYTES));
+        let network = Network::new();
+        let mut groups = Vec::new();
+        for (group, requests) in [(0, 1), (1, 40)] {
+            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let service = builder.start_forwarding(Machine::default()).await.unwrap();
+            service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+            let mut ids = Vec::new();
+            for _ in 0..requests {
+                ids.push(service.handle().new_request_id());
+                service.handle().propose_once(ids[ids.len() - 1], vec![1]).await.unwrap();
+            }
+            groups.push((service, ids));
+        }
+        let has_reply = async |group: usize, request: usize| {
+            let (service, ids) = &groups[group];
+            service.handle().propose_once(ids[request], vec![1]).await.is_ok()
+        };
+        assert!(has_reply(0, 0).await && has_reply(1, 39).await);
+        assert!(!has_reply(1, 0).await);
+    });
+}
+
+#[cfg(feature = "bolt")]
+#[test]
+fn groups_share_connections() {
+    crate::support::in_real_time(async {
+        let ports = [(); 2].map(|()| crate::support::ports::ReservedPort::new());
+        let [leader, follower] = ports.each_ref().map(|port| port.address());
+        let (runtimes, conf) = ([runtime(), runtime()], format!("{leader},{follower}"));
+        let start = |group: usize, runtime, me: &str| {
+            let builder = RaftGroupService::builder(format!("g{group}"), me).runtime(runtime);
+            let log = jraft_core::storage::SharedLogEngine::new(
+                jraft_core::memory::MemoryLogEngine::new(),
+            );
+            let builder =
+                builder.log_engine(&log).meta_storage(jraft_core::memory::MemoryMetaStorage::new());
+            builder.initial_conf(&conf).start(Machine::default())
+        };
+        let starts = (0..20).flat_map(|group| {
+            [start(group, &runtimes[0], &leader), start(group, &runtimes[1], &follower)]
+        });
+        let services: Vec<_> = join_all(starts).await.into_iter().map(Result::unwrap).collect();
+        wait_until(|| services.iter().all(|service| service.node().status().applied.0 > 0)).await;
+        let metrics = runtimes[1].prometheus_text();
+        let lines = metrics.lines().filter(|line| line.contains("_connections{"));
+        let count: u32 =
+            lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u32>().unwrap()).sum();
+        assert!((1..=3).contains(&count), "{count} connections in {metrics}");
+    });
+}
