@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
@@ -108,7 +109,8 @@ async fn add_learners(
 ) -> Vec<RaftGroupService> {
     join_all(leaders.iter().zip(first..).map(|(leader, group)| async move {
         let learner = member(runtime, network, group, me).start(machine.clone()).await.unwrap();
-        leader.node().add_learners([me]).await.unwrap();
+        let change = ConfigurationChange::add_learners([me.parse().unwrap()]);
+        leader.node().change_members(change).await.unwrap();
         wait_until(|| learner.node().status().applied.0 > 0).await;
         learner
     }))

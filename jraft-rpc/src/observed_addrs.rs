@@ -75,7 +75,7 @@ fn has_ip_host(member: &Endpoint) -> bool {
 const MAX_MEMBERS: usize = 256;
 /// How long an observation is valid. A member without a leader campaigns again within this time.
 const OBSERVATION_TTL: Duration = Duration::from_secs(10);
-/// How long an observed address is tried. A client has two connections to each member, and both
+/// How long an observed address is tried. A client has several connections to each member, and all
 /// must have time to reconnect.
 const TRIAL_DURATION: Duration = Duration::from_secs(3);
 /// Minimum time between the starts of two trial periods.

@@ -1,6 +1,6 @@
-//! How a client routes requests over its two connections to a server, and how those connections
-//! share liveness information. The *bulk* connection carries log entries and user requests, and the
-//! *urgent* one carries heartbeats and votes. Each is the *sibling* of the other.
+//! How a client routes requests over its connections to a server, and how those connections share
+//! liveness information. The *bulk* connection carries log entries, the *urgent* one heartbeats and
+//! votes, and a third one user requests. They are *siblings* of each other.
 
 use std::time::Duration;
 
@@ -32,10 +32,10 @@ async fn connect(
 }
 
 #[test]
-fn heartbeats_and_votes_bypass_entries() {
+fn heartbeats_votes_and_user_requests_bypass_entries() {
     run_paused(async {
         let fixture = ClientFixture::new();
-        let (_listener, mut bulk_connection, mut urgent_connection) = connect(&fixture).await;
+        let (mut listener, mut bulk_connection, mut urgent_connection) = connect(&fixture).await;
         let call = |request| fixture.client.call(&fixture.endpoint, request, TIMEOUT);
         // The server does not read this request yet, so it fills the bulk connection.
         let large_call = call(append_with_payloads(1, vec![Bytes::from(vec![7; 8 << 20])]));
@@ -58,16 +58,17 @@ fn heartbeats_and_votes_bypass_entries() {
             // that the request arrived.
             assert!(matches!(response.await, Err(RpcError::Unexpected { .. })), "{name}");
         }
+        let mut user_connection = MockServer::accept(&mut *listener).await;
+        let id = user_connection.next_request_id().await;
+        user_connection.pong(id).await;
+        assert!(user_call.await.is_ok());
         assert_eq!(started.elapsed(), Duration::ZERO);
         for response in [large_call, probe] {
             let id = bulk_connection.next_request_id().await;
             bulk_connection.respond(CallKind::Entries, id).await;
             assert_eq!(response.await, Ok(append_response(1)));
         }
-        let id = bulk_connection.next_request_id().await;
-        bulk_connection.pong(id).await;
-        assert!(user_call.await.is_ok());
-        assert_eq!(fixture.connect_attempt_times_ms(), [0, 0]);
+        assert_eq!(fixture.connect_attempt_times_ms(), [0, 0, 0]);
     });
 }
 

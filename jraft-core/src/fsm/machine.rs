@@ -22,9 +22,10 @@ use crate::node_status::LeaderChange;
 /// The leadership callbacks run at different points on each member, so they must not change the
 /// replicated state.
 ///
-/// By default, all methods run in order on one dedicated thread, and may block. They must not wait
-/// for a proposal to their own group, which would deadlock. If a call has run for 5 s, the node
-/// logs it. If it has run for 10 s and the node is the leader, the node transfers its leadership.
+/// By default, the methods run one at a time in a pool of worker threads, and may block. Two calls
+/// need not use the same thread. They must not wait for a proposal to their own group, which would
+/// deadlock. If a call has run for 5 s, the node logs it. If it has run for 10 s and the node is
+/// the leader, the node transfers its leadership.
 ///
 /// # Examples
 /// A counter with snapshots:

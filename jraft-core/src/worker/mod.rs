@@ -1,4 +1,5 @@
-//! Workers: threads for the blocking work that must stay off the event loop.
+//! Workers: tasks for the blocking work that must stay off the event loop. The workers of a log
+//! have their own threads, and those of a group run in a pool.
 //!
 //! - `log` writes the log and metadata, and `log::reader` reads old entries and snapshot files.
 //! - `fsm` calls the state machine.
