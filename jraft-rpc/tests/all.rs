@@ -5,6 +5,7 @@
 mod calls;
 mod client;
 mod codec;
+mod connections;
 mod dns;
 mod heartbeat_fields;
 mod limits;
@@ -18,5 +19,4 @@ mod stats;
 mod support;
 #[cfg(feature = "tls")]
 mod tls;
-mod two_connections;
 mod vectors;
