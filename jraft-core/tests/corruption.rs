@@ -363,7 +363,7 @@ fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
         cluster.add(A, 1).await;
         cluster.stop(&[B, A]).await;
         for i in [A, B] {
-            edit(cluster.segments(i).remove(0), |bytes| bytes[BLOCK_BYTES + 2000] ^= 1);
+            flip_bit_near_end(cluster.segments(i).remove(0));
         }
         cluster.start(&[A, B]).await;
         cluster.node(A).wait_for_leader(TEST_TIMEOUT).await.unwrap();

@@ -166,7 +166,7 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Stores the log, Raft metadata and snapshots in this directory, which is created if necessary.
+    /// Stores the log, Raft metadata and snapshots in this directory, creating it if necessary.
     ///
     /// Groups with the same [runtime](Self::runtime) and address can share a directory. They then
     /// share one write-ahead log and its fsyncs, and all stop if it fails. The option

@@ -64,7 +64,7 @@ impl SharedLogEngine {
     }
 
     /// Persists the removal of a closed group, and then deletes its snapshots from the data
-    /// directory. If the process crashes in between, the engine deletes them when it is next opened.
+    /// directory. After a crash in between, the engine deletes them when it is next opened.
     #[cfg_attr(not(feature = "wal"), expect(unused_variables, reason = "there are no files"))]
     pub(super) async fn remove(&self, group: GroupId, env: &Env) -> Result<(), StorageError> {
         let workers = self.0.workers.get().expect("a group must have started the workers");
@@ -125,11 +125,8 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
 ) -> Result<T, StorageError> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    env.spawn_on_thread(
-        name,
-        /* thread_name */ name,
-        async move { drop(sender.send(work())) },
-    );
+    let task = Box::pin(async move { drop(sender.send(work())) });
+    env.spawn.spawn(name, &jraft_spi::env::SpawnTarget::Pool, task);
     let stopped_error = |_| Err(StorageError::Other(format!("the task \"{name}\" has stopped")));
     receiver.await.unwrap_or_else(stopped_error)
 }

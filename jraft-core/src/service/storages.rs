@@ -107,7 +107,9 @@ impl Storages {
 #[cfg(feature = "wal")]
 impl Runtime {
     /// Returns the groups that are stored in the data directory `dir`, running or not, in ascending
-    /// order. A directory that does not exist has none, and is not created.
+    /// order. A directory that does not exist has none, and is not created. A group is stored from
+    /// its first start, even if that start fails later, until it is
+    /// [destroyed](crate::RaftGroupService::destroy).
     ///
     /// A process calls this after a restart to learn which groups to start:
     ///

@@ -26,6 +26,8 @@ fn groups_are_listed_and_restart_after_power_loss() {
 
         let host = Host::alone(host.disk.fork().crash(Crash::LoseUnsynced));
         assert_eq!(host.stored_groups().await, ["a", "b", "c"]);
+        let has_default_size = host.disk.files().iter().any(|(_, len)| *len > 64 << 10);
+        assert!(!has_default_size, "listing must not create a segment of the default size");
         for (group, total) in [("b", 102), ("a", 111), ("c", 103)] {
             let service = host.start(group).await;
             assert_eq!(add(&service, 100).await, total);

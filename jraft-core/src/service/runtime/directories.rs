@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_spi::env::Env;
 use jraft_spi::storage::{LogEngine, StorageError};
-use jraft_spi::{GroupId, NodeId, RaftOptions};
+use jraft_spi::{Endpoint, GroupId, NodeId, RaftOptions};
 use jraft_storage::{DataDirEngine, Disk, RealDisk, WalOptions};
 use tokio::sync::OwnedMutexGuard;
 
@@ -58,7 +58,7 @@ struct DirEngine {
     engine: WeakEngine,
     /// The worker outlives the last user of `engine`, and unlocks the directory when it stops.
     worker: Arc<LogThread>,
-    first_node: NodeId,
+    member: Endpoint,
     segment_bytes: u64,
 }
 
@@ -89,7 +89,7 @@ impl Directories {
         *latest = Some(DirEngine {
             engine: engine.downgrade(),
             worker: engine.workers(env, id.group.as_str(), loop_owner).log,
-            first_node: id.clone(),
+            member: id.peer.endpoint().clone(),
             segment_bytes: options.wal_segment_bytes,
         });
         Ok(engine)
@@ -155,7 +155,7 @@ impl DirEngine {
         options: &RaftOptions,
         log: &slog::Logger,
     ) -> Result<(), StartError> {
-        let owner = self.first_node.peer.endpoint();
+        let owner = &self.member;
         if owner != id.peer.endpoint() {
             let reason = format!(
                 "its data directory {} is in use by the member at {owner}. Groups that share a \
@@ -166,9 +166,8 @@ impl DirEngine {
         }
         if options.wal_segment_bytes != self.segment_bytes {
             slog::warn!(
-                log, "ignoring wal_segment_bytes, because another group has opened the directory";
-                "node" => %id, "ignored" => options.wal_segment_bytes,
-                "used" => self.segment_bytes, "opened_by" => %self.first_node.group
+                log, "ignoring wal_segment_bytes in favor of the directory's segment size";
+                "node" => %id, "dir" => %path.given.display(), "bytes" => self.segment_bytes
             );
         }
         Ok(())
