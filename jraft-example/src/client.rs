@@ -1,20 +1,22 @@
 //! Arguments, output and exit status of `counter-client`.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use futures_util::future::join_all;
 use jraft_core::client::{Client, GroupClient};
-use jraft_core::members::{Configuration, Endpoint, GroupId};
+use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
 use jraft_core::rpc::RpcError;
 use jraft_core::{PeerId, ProposeError, Runtime};
 use serde::Serialize;
 
 use crate::certificates::Certificates;
-use crate::counter::{Add, Counter, Stats};
+use crate::counter::{Add, Counter, Stats, group_names};
 use crate::load::{Workload, WorkloadOptions, WorkloadStats};
 use crate::real_time::{self, Instant};
 use crate::settings::{parse_member, parse_members};
@@ -46,6 +48,14 @@ pub struct ClientArgs {
     /// Total time to retry a request, in milliseconds
     #[arg(long, global = true, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=3_600_000))]
     pub timeout_ms: u64,
+    /// Use all groups of servers that run with this --groups. `get` and `add` print one line per
+    /// group, and the exit status is the highest of any group. `watch` shows only the first group
+    #[arg(long, global = true, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    pub groups: u16,
+    /// After `add` or `load`, append a line per group to this file: its index, the sum of its
+    /// acknowledged writes, and the sum of those with an unknown outcome
+    #[arg(long, global = true, value_name = "FILE")]
+    pub outcomes: Option<PathBuf>,
     /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
@@ -83,7 +93,7 @@ pub struct LoadArgs {
     /// Number of clients, each with one request in flight
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub concurrency: u16,
-    /// Duration, in seconds
+    /// Duration, in seconds. Ctrl-C or SIGTERM ends the load earlier
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub seconds: u64,
     /// Percentage of operations that are linearizable reads
@@ -125,33 +135,68 @@ pub async fn run(
         ),
         print_after: real_time::now() + timeout / 2,
     };
-    let counter = Client::new(runtime, &peers.to_string())
-        .and_then(|client| client.timeout(timeout).discovery(has_discovery).group(group.as_str()));
-    let counter: GroupClient<Counter> = match counter {
-        Ok(counter) => counter,
-        Err(error) => return writeln!(err, "invalid peers: {error}").map(|()| USAGE),
+    let connect = || -> Result<(Vec<GroupId>, Vec<GroupClient<Counter>>), ParseError> {
+        let client = Client::new(runtime, &peers.to_string())?;
+        let client = client.timeout(timeout).discovery(has_discovery);
+        let groups = group_names(group, args.groups)?;
+        let counters = groups.iter().map(|group| client.group(group.as_str()));
+        let counters = counters.collect::<Result<_, _>>()?;
+        Ok((groups, counters))
+    };
+    let (groups, counters) = match connect() {
+        Ok(connected) => connected,
+        Err(error) => return writeln!(err, "invalid group or peers: {error}").map(|()| USAGE),
     };
     let members: Vec<_> =
         peers.peers().iter().chain(peers.learners()).map(PeerId::endpoint).collect();
-    let fetch_stats = async |to: &Endpoint| {
-        Stats::fetch(&runtime.user_client(), group, to, timeout.min(STATS_TIMEOUT)).await
+    let user_client = runtime.user_client();
+    let fetch_stats = async |group: &GroupId, to: &Endpoint| {
+        Stats::fetch(&user_client, group, to, timeout.min(STATS_TIMEOUT)).await
     };
-    let result = match args.action {
+    let results: Vec<_> = match args.action {
         Action::Get { local: true } => {
-            fetch_stats(members[0]).await.map(|stats| stats.value).map_err(Failure::rejected)
+            let stats = join_all(groups.iter().map(|group| fetch_stats(group, members[0]))).await;
+            stats.into_iter().map(|stats| Ok(stats.map_err(Failure::rejected)?.value)).collect()
         }
-        Action::Get { local: false } => counter.query(()).await.map_err(Failure::rejected),
-        Action::Add { delta } => add(&counter, delta).await,
+        Action::Get { local: false } => {
+            let values = join_all(counters.iter().map(|counter| counter.query(()))).await;
+            values.into_iter().map(|value| value.map_err(Failure::rejected)).collect()
+        }
+        Action::Add { delta } => {
+            let results = join_all(counters.iter().map(|counter| add(counter, delta))).await;
+            append_outcomes(args.outcomes, results.iter().map(|result| sums_of(result, delta)))?;
+            results
+        }
         Action::Load(load) => {
-            let report = run_load(&counter, &load).await;
+            let stats = Arc::new(WorkloadStats::new(counters.len()));
+            let report = run_load(&counters, &load, &stats).await?;
+            append_outcomes(args.outcomes, (0..counters.len()).map(|group| stats.sums(group)))?;
             writeln!(out, "{}", serde_json::to_string(&report)?)?;
             return Ok(report.exit_status());
         }
         Action::Watch { every_ms } => {
+            let fetch_stats = async |to: &Endpoint| fetch_stats(group, to).await;
             return watch(&members, fetch_stats, Duration::from_millis(every_ms), out).await;
         }
     };
-    print_result(result, &hint, out, err)
+    print_results(&groups, &results, &hint, out, err)
+}
+
+/// Returns what one addition contributes to the acknowledged and to the unknown sum.
+const fn sums_of(result: &Result<i64, Failure>, delta: i64) -> [i64; 2] {
+    match result {
+        Ok(_) => [delta, 0],
+        Err(Failure(UNKNOWN, _)) => [0, delta],
+        Err(_) => [0, 0],
+    }
+}
+
+/// Appends all lines with one write, so that concurrent clients can share the file.
+fn append_outcomes(path: Option<PathBuf>, sums: impl Iterator<Item = [i64; 2]>) -> io::Result<()> {
+    let Some(path) = path else { return Ok(()) };
+    let lines = sums.enumerate().map(|(group, [acked, unknown])| format!("{group} {acked} {unknown}\n"));
+    let mut file = fs_err::OpenOptions::new().create(true).append(true).open(path)?;
+    file.write_all(lines.collect::<Vec<_>>().concat().as_bytes())
 }
 
 /// The longest wait for the statistics of one member.
@@ -189,21 +234,30 @@ struct Hint {
     print_after: Instant,
 }
 
-fn print_result(
-    result: Result<i64, Failure>,
+/// Prints the values of all groups, or else one failure with the highest exit status.
+fn print_results(
+    groups: &[GroupId],
+    results: &[Result<i64, Failure>],
     hint: &Hint,
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> io::Result<u8> {
-    let Failure(status, message) = match result {
-        Ok(value) => return writeln!(out, "{value}").map(|()| ACKED),
-        Err(failure) => failure,
+    let failures = groups.iter().zip(results);
+    let failures = failures.filter_map(|(group, result)| Some((group, result.as_ref().err()?)));
+    let Some((group, Failure(status, message))) =
+        failures.clone().max_by_key(|(_, Failure(status, _))| *status)
+    else {
+        results.iter().flatten().try_for_each(|value| writeln!(out, "{value}"))?;
+        return Ok(ACKED);
     };
+    if groups.len() > 1 {
+        write!(err, "{} of {} groups failed; {group}: ", failures.count(), groups.len())?;
+    }
     writeln!(err, "{message}")?;
     if real_time::now() >= hint.print_after {
         writeln!(err, "{}", hint.text)?;
     }
-    Ok(status)
+    Ok(*status)
 }
 
 /// The JSON output of `load`.
@@ -221,7 +275,7 @@ pub struct LoadReport {
     pub p50_us: u64,
     /// p99 write latency, in microseconds.
     pub p99_us: u64,
-    /// Longest interval without an acknowledged write, in milliseconds.
+    /// Longest interval between two acknowledged writes of a group, in milliseconds.
     pub longest_gap_ms: u64,
     /// Successful reads per second.
     pub reads_per_s: u64,
@@ -239,17 +293,21 @@ impl LoadReport {
     }
 }
 
-async fn run_load(counter: &GroupClient<Counter>, args: &LoadArgs) -> LoadReport {
-    let stats = Arc::new(WorkloadStats::default());
+async fn run_load(
+    counters: &[GroupClient<Counter>],
+    args: &LoadArgs,
+    stats: &Arc<WorkloadStats>,
+) -> io::Result<LoadReport> {
+    let signal = real_time::shutdown_signal()?;
     let started = real_time::now();
     let options = WorkloadOptions { read_percent: args.reads, ..WorkloadOptions::default() };
-    let workload = Workload::start(counter, args.concurrency, options, &stats);
-    real_time::sleep(Duration::from_secs(args.seconds)).await;
+    let workload = Workload::start(counters, args.concurrency, options, stats);
+    real_time::timeout(Duration::from_secs(args.seconds), signal).await;
     let acked_before_stop = stats.acked.load(Ordering::Relaxed);
     let reads_before_stop = stats.read_latency.count();
     let seconds = started.elapsed().as_secs_f64();
     workload.stop().await;
-    LoadReport {
+    Ok(LoadReport {
         acked: stats.acked.load(Ordering::Relaxed),
         unknown: stats.unknown.load(Ordering::Relaxed),
         failed: stats.failed.load(Ordering::Relaxed),
@@ -259,7 +317,7 @@ async fn run_load(counter: &GroupClient<Counter>, args: &LoadArgs) -> LoadReport
         longest_gap_ms: stats.take_longest_gap().as_millis() as u64,
         reads_per_s: (reads_before_stop as f64 / seconds).round() as u64,
         read_p50_us: stats.read_latency.quantile_us(0.5),
-    }
+    })
 }
 
 /// Prints the state of all members periodically, until `out` is closed or a signal arrives. The

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_core::client::Api;
-use jraft_core::members::{Endpoint, GroupId};
+use jraft_core::members::{Endpoint, GroupId, ParseError};
 use jraft_core::rpc::{RpcError, UserClient, UserMessage};
 use jraft_core::{App, AppHandle, Status};
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,15 @@ impl Api for Counter {
     type Out = Option<i64>;
     type Query = ();
     type Answer = i64;
+}
+
+/// Returns the names of `count` groups with a counter each: `first`, `first-1`, `first-2` and so on.
+///
+/// # Errors
+/// Returns an error if a name is too long.
+pub fn group_names(first: &GroupId, count: u16) -> Result<Vec<GroupId>, ParseError> {
+    let others = (1..count).map(|number| format!("{first}-{number}").parse());
+    [Ok(first.clone())].into_iter().chain(others).collect()
 }
 
 /// The local state of one member. Not linearizable.

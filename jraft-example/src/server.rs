@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use futures_util::future::{join_all, select_all, try_join_all};
 use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
 use jraft_core::rpc::Access;
 use jraft_core::{
@@ -17,7 +18,7 @@ use slog::Level;
 use tokio::sync::{SetOnce, oneshot};
 
 use crate::certificates::{AccessArgs, Certificates};
-use crate::counter::{Counter, Stats};
+use crate::counter::{Counter, Stats, group_names};
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{logging, real_time};
 
@@ -36,6 +37,10 @@ pub struct ServerArgs {
     /// added to an existing group
     #[arg(value_parser = parse_initial_conf, allow_hyphen_values = true)]
     pub peers: Configuration,
+    /// Run this many groups, which share the port and the data directory: GROUP, GROUP-1, GROUP-2
+    /// and so on
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "recover_from", value_parser = clap::value_parser!(u16).range(1..))]
+    pub groups: u16,
     /// Listen on this address instead of SELF, e.g. 0.0.0.0:8081 behind NAT or in a container
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::validate_port))]
     pub listen: Option<Endpoint>,
@@ -83,13 +88,13 @@ fn parse_initial_conf(text: &str) -> Result<Configuration, ParseError> {
 /// Prefix of the line that a server prints once it accepts requests.
 pub const READY: &str = "ready";
 
-/// Runs the server until it is signaled to stop or the node fails.
+/// Runs the server until it is signaled to stop or a node fails.
 ///
 /// Prints the effective options, and later a line that starts with [`READY`]. `base` holds the
 /// default options, which `args` can override.
 ///
 /// # Errors
-/// Returns an error if the options are invalid, or the node fails to start or stops on an error.
+/// Returns an error if the options are invalid, or a node fails to start or stops on an error.
 pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dyn Error>> {
     let options = args.settings.apply_to(base)?;
     let out = &mut io::stdout();
@@ -108,19 +113,25 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
         Some(endpoint) => Some(runtime.serve_status(&endpoint.to_string()).await?),
         None => None,
     };
-    let service = start(builder(&args, options, &runtime), &args.group).await?;
+    // Groups that start concurrently share their fsyncs.
+    let starts = group_names(&args.group, args.groups)?.into_iter().map(|group| {
+        let args = ServerArgs { group, ..args.clone() };
+        start(builder(&args, options.clone(), &runtime), args.group)
+    });
+    let services = try_join_all(starts).await?;
     if let Some(status_port) = &status_port {
         writeln!(out, "status {}", status_port.url())?;
     }
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
-    let exit = wait_for_exit(&service, signal, args.exit_on_eof).await?;
+    let exit = wait_for_exit(&services, signal, args.exit_on_eof).await?;
     let (reason, result) = match exit {
         Exit::Requested(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
         Exit::NodeStopped(status) => (status.to_string(), Err(status.into())),
     };
     // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
-    real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
+    let shutdowns = join_all(services.into_iter().map(RaftGroupService::shutdown));
+    real_time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await;
     // Print only after the shutdown, because the write blocks if stdout is a full pipe. Ignore
     // errors, because the process that reads the pipe may have exited.
     let _ = writeln!(out, "exiting: {reason}");
@@ -130,13 +141,13 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
 /// Starts a member that serves client requests on its Raft port.
 async fn start(
     builder: RaftGroupBuilder,
-    group: &GroupId,
+    group: GroupId,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
     // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
     // between waits until the handle is set.
     let handle = Arc::new(SetOnce::new());
     let handle_slot = Arc::clone(&handle);
-    let builder = builder.on_request(Stats::request_name(group), Access::Anyone, move |_, _| {
+    let builder = builder.on_request(Stats::request_name(&group), Access::Anyone, move |_, _| {
         let handle = Arc::clone(&handle);
         async move { Stats::respond(handle.wait().await).await }
     });
@@ -170,7 +181,7 @@ enum Exit {
 }
 
 async fn wait_for_exit(
-    service: &RaftGroupService<AppHandle<Counter>>,
+    services: &[RaftGroupService<AppHandle<Counter>>],
     signal: impl Future<Output = &'static str>,
     exit_on_eof: bool,
 ) -> io::Result<Exit> {
@@ -182,10 +193,11 @@ async fn wait_for_exit(
     } else {
         Some(sender)
     };
+    let stopped = select_all(services.iter().map(|service| Box::pin(service.stopped())));
     tokio::select! {
         reason = signal => Ok(Exit::Requested(reason)),
         _ = stdin_closed => Ok(Exit::Requested("stdin closed")),
-        status = service.stopped() => Ok(Exit::NodeStopped(status)),
+        (status, ..) = stopped => Ok(Exit::NodeStopped(status)),
     }
 }
 

@@ -201,7 +201,7 @@ async fn servers_recover_from_local_and_installed_snapshots() {
     let runtime = Runtime::new().unwrap();
     let options = ["snapshot_interval_secs=1", "log_retention_bytes=0"];
     let (mut cluster, leader) = start_cluster(&runtime, &options).await;
-    let client = cluster.client(Duration::from_secs(20));
+    let client = cluster.clients(Duration::from_secs(20)).remove(0);
     let new_id = async || client.new_request_id().await.unwrap();
     let [first, second, third] = [new_id().await, new_id().await, new_id().await];
     let add_once = async |id, delta| client.propose_once(id, Add { delta }).await.unwrap();

@@ -5,8 +5,9 @@
 # namespaces, processes and mounts even if the run was killed.
 #
 # run.sh sets $scenario, $programs (the directory of the binaries) and $logs (where to save logs).
+# $groups is the number of groups in each counter-server. "The leader" is that of the first group.
 
-failures=0 work_dir="" peers="" client_ns="" options=()
+failures=0 groups=1 work_dir="" peers="" client_ns="" options=()
 declare -A host ns pid
 
 log() { printf '%s  %s\n' "$(date +%T)" "$*"; }
@@ -29,8 +30,9 @@ seconds_since() { calc "$EPOCHREALTIME - $1" 1; } # START_TIME: prints the elaps
 begin_case() { # NAME: cleans up the previous case and creates a directory for this one
   end_case
   case_name=$1 work_dir=$(mktemp -d "${TMPDIR:-/tmp}/jraft-faults.XXXXXX")
+  [ "$groups" = 1 ] || case_name+=" with $groups groups"
   echo $$ >"$work_dir/owner"
-  log "$scenario: $1"
+  log "$scenario: $case_name"
 }
 end_case() {
   [ -n "$work_dir" ] || return 0
@@ -107,6 +109,7 @@ thaw() { fsfreeze -u "$work_dir/data$1"; }
 
 start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for a leader
   local i
+  [ "$groups" = 1 ] || abort "this scenario supports only one group"
   for i in 1 2 3; do
     nsenter --net="/run/netns/${ns[$i]}" "$programs/jraft-bench" --self "${host[$i]}" --peers "$peers" --data "$work_dir/data$i/node" --sync true \
       --progress-ms 100 "$@" >"$work_dir/$i.out" 2>"$work_dir/$i.err" &
@@ -115,18 +118,21 @@ start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for 
   retry_for 20 leader >/dev/null || abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
 }
 start_server() { # MEMBER: starts or restarts one counter-server
-  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" "${options[@]}" \
+  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" --groups "$groups" "${options[@]}" \
     >>"$work_dir/$1.out" 2>>"$work_dir/$1.err" &
   pid[$1]=$!
 }
 
+kill_member() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; } # MEMBER
+
 leader() { # prints the member number of the leader of the latest term, according to the members' logs
-  local line term
-  line=$(grep -Eo 'to leader \(term [0-9]+' "$work_dir"/?.err | sort -n -k 4 | tail -1)
-  term=${line##* }
-  [ -n "$line" ] && ! grep -q "leader (term $term) to" "$work_dir"/?.err && basename "${line%%.err*}"
+  local changes line term
+  changes=$(grep ' role changed ' "$work_dir"/?.err | grep -v 'counter-[0-9]')
+  line=$(sed -En 's/^.*(.)\.err:.* to leader \(term ([0-9]+).*/\1 \2/p' <<<"$changes" | sort -n -k 2 | tail -1)
+  term=${line#* }
+  [ -n "$line" ] && ! grep -q "leader (term $term) to" <<<"$changes" && echo "${line% *}"
 }
-count_step_downs() { cat "$work_dir"/?.err | grep -c 'role changed from leader '; }
+count_step_downs() { cat "$work_dir"/${1:-?}.err | grep -c 'role changed from leader '; } # [MEMBER]
 applied() { # [MEMBER]: prints its applied entry count, or the maximum over all members
   tail -qn 200 "$work_dir"/${1:-?}.err | grep -o ' applied: [0-9]*' | awk '$2 > max {max = $2} END {print max + 0}'
 }
@@ -175,48 +181,72 @@ check_cause() { # GROUP CAUSE...: checks that the last leader change had one of 
   check "jraft-admin why reports: ${*:2}" "$is_expected == 1"
 }
 
-# --- Counter clients. The variables `acked` and `unknown` count the writes that were acknowledged
-# and those whose outcome is unknown.
+# --- Counter clients. They address all groups, and print one line per group. They append the sums of
+# their acknowledged writes, and of those with an unknown outcome, to the file `outcomes`.
 
 start_counter() { # OPTION...: starts three servers; the options also apply to restarts
   local i
-  options=("$@") acked=0 unknown=0
+  options=("$@")
+  client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_dir/outcomes" counter)
   for i in 1 2 3; do start_server "$i"; done
-  retry_for 20 leader >/dev/null || abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
+  retry_for 20 leader >/dev/null && client "$peers" --timeout-ms 20000 get >/dev/null ||
+    abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
 }
-client() { in_namespace "$client_ns" "$programs/counter-client" counter "$@" 2>>"$work_dir/client.err"; } # PEERS COMMAND ...
-add() { # PEERS TIMEOUT_MS: adds 1, and succeeds if the write is acknowledged
-  client "$1" --timeout-ms "$2" add 1 >/dev/null
-  case $? in 0) acked=$((acked + 1)) ;; 3) unknown=$((unknown + 1)); false ;; *) false ;; esac
-}
-run_load() { # CLIENTS SECONDS: generates load; call `record_load_results` afterwards to update `acked` and `unknown`
+client() { in_namespace "$client_ns" "${client_command[@]}" "$@" 2>>"$work_dir/client.err"; } # PEERS COMMAND ...
+add() { client "$1" --timeout-ms "$2" add 1 >/dev/null; } # PEERS TIMEOUT_MS: succeeds if each group acknowledges a write
+peers_except() { tr , '\n' <<<"$peers" | grep -vF "${host[$1]}" | paste -sd,; } # MEMBER
+run_load() { # CLIENTS SECONDS: generates load
   client "$peers" --timeout-ms 5000 load --concurrency "$1" --seconds "$2" >"$work_dir/load.out"
 }
-record_load_results() {
-  acked=$((acked + $(load_field acked))) unknown=$((unknown + $(load_field unknown)))
-  log "  load: $(load_field acked) acknowledged, $(load_field unknown) unknown, $(load_field failed) rejected"
+# The timeout outlasts the faults, so that no outcome is unknown and the sums must be exact.
+start_load() { # CLIENTS: generates load until `stop_load`
+  nsenter --net="/run/netns/$client_ns" "${client_command[@]}" "$peers" --timeout-ms 60000 load --concurrency "$1" --seconds 3600 \
+    >"$work_dir/load.out" 2>>"$work_dir/client.err" &
+  load_pid=$!
+}
+stop_load() { kill -TERM "$load_pid"; wait "$load_pid"; log_load_results; }
+log_load_results() {
+  log "  load: $(load_field acked) acknowledged, $(load_field unknown) unknown, $(load_field failed) rejected;" \
+    "longest pause of a group: $(load_field longest_gap_ms) ms"
 }
 load_field() { grep -o "\"$1\":[0-9]*" "$work_dir/load.out" | cut -d: -f2; } # NAME: prints a count from the last `run_load`
-local_value() { # MEMBER: prints its local counter value
-  client "${host[$1]}" --timeout-ms 1000 watch --every-ms 10 | head -1 | grep -o 'counter [0-9]*' | cut -d' ' -f2
+outcome_sums() { # prints the acknowledged and the unknown sum of each group
+  awk -v groups="$groups" '{acked[$1] += $2; unknown[$1] += $3} END {for (i = 0; i < groups; i++) print acked[i] + 0, unknown[i] + 0}' "$work_dir/outcomes"
 }
-has_caught_up_to() { [ "$(local_value "$1")" -ge "$2" ] 2>/dev/null; } # MEMBER VALUE
+acked_sums() { outcome_sums | cut -d' ' -f1; }
+has_caught_up_to() { # MEMBER VALUES: succeeds if its local counter of each group has reached that value
+  local values
+  values=$(client "${host[$1]}" --timeout-ms 1000 get --local) && paste <(echo "$values") <(echo "$2") | awk 'NF != 2 || $1 < $2 {exit 1}'
+}
+compare_counters() { # sets `lost` and `duplicated` to the number of groups whose counter is too low or too high
+  local values total acked unknown
+  values=$(client "$peers" get) || return
+  read -r total acked unknown lost duplicated < <(paste <(echo "$values") <(outcome_sums) | awk '
+    { total += $1; acked += $2; unknown += $3; lost += ($1 < $2); duplicated += ($1 > $2 + $3) }
+    END { print total, acked, unknown, lost, duplicated }')
+  log "  counter $total; $acked acknowledged, $unknown unknown"
+}
 check_counter() {
-  local value
-  value=$(client "$peers" get) || { check "the counter can be read" 0; return; }
-  log "  counter $value; $acked acknowledged, $unknown unknown"
-  check "no acknowledged write is lost" "$value >= $acked"
-  check "no write is applied twice" "$value <= $acked + $unknown"
+  local lost duplicated
+  compare_counters || { check "the counter can be read" 0; return; }
+  check "no acknowledged write is lost" "$lost == 0"
+  check "no write is applied twice" "$duplicated == 0"
 }
+check_within() { # SECONDS DESCRIPTION COMMAND...: checks that the command succeeds within that time
+  local start=$EPOCHREALTIME
+  if retry_for "$1" "${@:3}"; then check "$2 within $1 s: $(seconds_since "$start") s" 1; else check "$2 within $1 s" 0; fi
+}
+admin_all() { in_namespace "$client_ns" "$programs/jraft-admin" --all-groups "$@"; } # PEERS COMMAND ...
+is_healthy() { admin_all "$1" status >"$work_dir/status.out" 2>&1; } # PEERS: succeeds if every member of every group is healthy
 
 # The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to
 # `check_cause`.
 run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remove_fault LEADER` 5 s later
   local victim others start elapsed=never catch_up_time=never target load_pid
   start_counter
-  run_load 32 20 & load_pid=$!
+  run_load "$((groups > 32 ? groups : 32))" 20 & load_pid=$!
   sleep 4
-  victim=$(leader) others=$(tr , '\n' <<<"$peers" | grep -vF "${host[$victim]}" | paste -sd,)
+  victim=$(leader) others=$(peers_except "$victim")
   start=$EPOCHREALTIME
   inject_fault "$victim"
   retry_for 10 add "$others" 500 && elapsed=$(seconds_since "$start")
@@ -226,7 +256,7 @@ run_failover() { # CAUSE...: under load, runs `inject_fault LEADER`, then `remov
   remove_fault "$victim"
   retry_for 15 has_caught_up_to "$victim" "${target:-1}" && catch_up_time=$(seconds_since "$start")
   wait "$load_pid"
-  record_load_results
+  log_load_results
   log "  old leader: member $victim; failover time: $elapsed s; catch-up time: $catch_up_time s"
   check "another member acknowledges a write within 5 s" "\"$elapsed\" != \"never\" && $elapsed + 0 <= 5"
   check "the old leader catches up within 15 s" "\"$catch_up_time\" != \"never\""

@@ -2,10 +2,12 @@
 # Injects faults into real processes: slow links, hung and full disks, kills and pauses.
 #
 #   tests/faults/run.sh [OPTIONS] SCENARIO [ARGUMENT ...]
-#   tests/faults/run.sh [OPTIONS] --all        run every scenario with its defaults, and summarize
+#   tests/faults/run.sh [OPTIONS] --all        run every scenario with its defaults, then those for
+#                                              kills and disks with 100 groups, and summarize
 #   tests/faults/run.sh --clean                clean up after a run that was killed
 #
 #   --programs DIR   test the binaries in DIR (default: build and test target/release)
+#   --groups N       run N groups in each process of the counter example, and check each of them
 #   --logs DIR       keep the output of the processes, in one directory per test case
 #   --help           print this text; after a scenario name, print its arguments and checks
 #
@@ -27,23 +29,26 @@ usage() {
 }
 
 run_all() { # runs each scenario in a separate process
-  local name status worst_status=0 table=""
-  for name in $(scenarios); do
-    "$script_dir/run.sh" --programs "$programs" ${logs:+--logs "$logs"} "$name"
+  local arguments runs status worst_status=0 table=""
+  mapfile -t runs < <(scenarios)
+  runs+=("--groups 100 "{kill,power-loss,full-disk,hung-disk})
+  for arguments in "${runs[@]}"; do
+    "$script_dir/run.sh" --programs "$programs" ${logs:+--logs "$logs"} $arguments
     status=$?
     [ "$status" -gt "$worst_status" ] && worst_status=$status
-    table+=$(printf '%-16s %s' "$name" "$(status_text "$status")")$'\n'
+    table+=$(printf '%-24s %s' "$arguments" "$(status_text "$status")")$'\n'
   done
   printf '\n%s' "$table"
   exit "$worst_status"
 }
 status_text() { case $1 in 0) echo PASS ;; 1) echo FAIL ;; *) echo "not tested" ;; esac; }
 
-programs="" logs="" scenario=""
+programs="" logs="" scenario="" requested_groups=""
 while [ $# -gt 0 ] && [ -z "$scenario" ]; do
   case $1 in
     --programs) programs=$(realpath -e "${2:?expected a directory}") || exit 2; shift ;;
     --logs) mkdir -p "${2:?expected a directory}" && logs=$(realpath "$2"); shift ;;
+    --groups) requested_groups=${2:?expected a number} groups=$2; shift ;;
     --clean) require_root; clean_all; exit ;;
     --all) scenario=--all ;;
     -h | --help) usage; exit ;;
@@ -56,6 +61,8 @@ done
 script=$script_dir/scenarios/$scenario.sh
 [ "$scenario" = --all ] || [ -f "$script" ] || abort "unknown scenario: $scenario; available: $(scenarios | xargs)"
 case ${1:-} in -h | --help) print_help "$script"; exit ;; esac
+
+[ "$scenario" != --all ] || [ -z "$requested_groups" ] || abort "--groups needs a single scenario"
 
 require_root
 require ip iproute2; require tc iproute2; require nsenter util-linux

@@ -113,11 +113,11 @@ async fn run_demo(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let elapsed = started.elapsed();
     workload.stop().await;
     harness.report("workload finished; verifying the counter against the acknowledged writes");
-    let verdict = harness.verify(initial_value).await?;
+    let verdict = harness.verify(&[initial_value]).await?;
     harness.report("killing all three servers (SIGKILL), then restarting and verifying again");
     harness.cluster.kill_all().await?;
     harness.start().await?;
-    let verdict_after_restart = harness.verify(initial_value).await?;
+    let verdict_after_restart = harness.verify(&[initial_value]).await?;
     harness.close_display();
     report_stats(harness, elapsed, [write_pause, failover, catch_up_time]).await;
     Ok(report_verdict(harness, initial_value, [verdict, verdict_after_restart]))
@@ -167,7 +167,7 @@ async fn check_linearizable_read(
     client: &GroupClient<Counter>,
     initial_value: i64,
 ) -> io::Result<()> {
-    let acked = harness.workload_stats.acked_sum.load(Ordering::Relaxed);
+    let [acked, _unknown] = harness.workload_stats.sums(/* group */ 0);
     let read = client.query(()).await.map_err(io::Error::other)? - initial_value;
     if read < acked {
         return Err(io::Error::other(format!("stale read: expected at least {acked}, got {read}")));

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use fs_err as fs;
+use futures_util::future::try_join_all;
 use jraft_core::PeerId;
 use tokio::task::JoinHandle;
 
@@ -60,10 +61,20 @@ impl Cluster {
     /// Returns an error if the data cannot be deleted or the server cannot be restarted.
     pub async fn wipe_and_restart(&mut self, index: usize) -> io::Result<()> {
         self.kill(index).await?;
+        self.wipe(index)?;
         let peer = self.servers[index].peer().clone();
-        members::wipe(&self.dir, &peer, &self.servers[index].log_file())?;
+        members::clear_initial_conf(&self.dir, &peer)?;
         self.servers[index] = self.new_server(peer)?;
         self.servers[index].start().await
+    }
+
+    /// Deletes the data of the stopped server `index`, as in a disk failure.
+    ///
+    /// # Errors
+    /// Returns an error if the data cannot be deleted.
+    pub fn wipe(&self, index: usize) -> io::Result<()> {
+        let server = &self.servers[index];
+        members::wipe(&self.dir, server.peer(), &server.log_file())
     }
 
     /// Deletes the data directory of a permanently removed node.
@@ -77,34 +88,39 @@ impl Cluster {
         members::save(&self.dir, &peers)
     }
 
-    /// Spawns a task that changes the membership to the servers at `indexes`, retrying across
-    /// leader changes.
+    /// Spawns a task that changes the membership of all groups to the servers at `indexes`, retrying
+    /// across leader changes.
     pub fn change_members(
         &self,
         indexes: impl IntoIterator<Item = usize>,
     ) -> JoinHandle<io::Result<()>> {
         let cli = self.cli.clone();
-        let group = self.group.clone();
+        let groups = self.groups.clone();
         let conf = self.conf();
         let new_peers: Vec<PeerId> =
             indexes.into_iter().map(|index| self.servers[index].peer().clone()).collect();
         let deadline = real_time::now() + CHANGE_TIMEOUT;
         real_time::spawn(async move {
-            // Retry after any error, because only a successful response proves that the change
-            // committed. Repeating the change is harmless.
-            while let Err(error) = cli.change_peers(&group, &conf, &new_peers).await {
-                if real_time::now() > deadline {
-                    return Err(io::Error::other(format!("membership change failed: {error}")));
+            let (cli, conf, new_peers) = (&cli, &conf, &new_peers);
+            let change = |group| async move {
+                // Retry after any error, because only a successful response proves that the change
+                // committed. Repeating the change is harmless.
+                while let Err(error) = cli.change_peers(&group, conf, new_peers).await {
+                    if real_time::now() > deadline {
+                        let message = format!("membership change of {group} failed: {error}");
+                        return Err(io::Error::other(message));
+                    }
+                    real_time::sleep(RETRY_INTERVAL).await;
                 }
-                real_time::sleep(RETRY_INTERVAL).await;
-            }
-            Ok(())
+                Ok(())
+            };
+            try_join_all(groups.into_iter().map(change)).await.map(drop)
         })
     }
 
     /// Returns the members that have recently responded to the leader.
     pub(super) async fn alive_members(&self) -> io::Result<Vec<PeerId>> {
-        let alive = self.cli.get_alive_peers(&self.group, &self.conf()).await;
+        let alive = self.cli.get_alive_peers(&self.groups[0], &self.conf()).await;
         alive.map_err(io::Error::other)
     }
 }

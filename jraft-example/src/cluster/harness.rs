@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use jraft_core::PeerId;
 use jraft_core::client::GroupClient;
 use tokio::task::JoinHandle;
@@ -28,8 +29,21 @@ pub struct Harness {
 
 impl Harness {
     pub(super) fn new(cluster: Cluster, screen: Box<dyn Screen>) -> Self {
-        let workload_stats = Arc::new(WorkloadStats::default());
+        let workload_stats = Arc::new(WorkloadStats::new(cluster.groups.len()));
         Self { cluster, screen, workload_stats, rate: Rate::default() }
+    }
+
+    /// Makes each server run `count` groups instead of one. Workloads, membership changes and the
+    /// verification then cover all groups. "The leader" and catch-up times refer to the first.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster's directory cannot be read.
+    ///
+    /// # Panics
+    /// Panics if a server is running.
+    pub fn set_group_count(&mut self, count: u16) -> io::Result<()> {
+        self.workload_stats = Arc::new(WorkloadStats::new(count.into()));
+        self.cluster.set_group_count(count)
     }
 
     /// Prints a message that stays on screen when the live display is redrawn.
@@ -44,30 +58,46 @@ impl Harness {
 
     /// Starts a workload with `workers` concurrent requests.
     pub fn start_workload(&self, workers: u16, options: WorkloadOptions) -> Workload {
-        Workload::start(&self.client(), workers, options, &self.workload_stats)
+        Workload::start(&self.cluster.clients(REQUEST_TIMEOUT), workers, options, &self.workload_stats)
     }
 
-    /// Returns a client whose timeout is longer than a failover, so that outcomes are rarely
-    /// unknown.
+    /// Returns a client of the first group. Its timeout is longer than a failover, so that outcomes
+    /// are rarely unknown.
     pub fn client(&self) -> GroupClient<Counter> {
-        self.cluster.client(REQUEST_TIMEOUT)
+        self.cluster.clients(REQUEST_TIMEOUT).swap_remove(0)
     }
 
-    /// Compares the counter with the acknowledged writes. Call it after the workload has stopped.
-    /// `initial_value` is the value before the workload, and no other client may have written.
+    /// Reads the counter of each group.
+    ///
+    /// # Errors
+    /// Returns an error if a read fails.
+    pub async fn read_counters(&self) -> io::Result<Vec<i64>> {
+        let clients = self.cluster.clients(REQUEST_TIMEOUT);
+        let values = try_join_all(clients.iter().map(|client| client.query(()))).await;
+        values.map_err(io::Error::other)
+    }
+
+    /// Compares each group's counter with its acknowledged writes, and returns the
+    /// [combined](Verdict::combine) verdict. Call it after the workload has stopped.
+    /// `initial_values` are the values before the workload, and no other client may have written.
     ///
     /// # Errors
     /// Returns an error if the read fails, or the nodes do not converge on the value that was read.
-    pub async fn verify(&mut self, initial_value: i64) -> io::Result<Verdict> {
-        let read_value = self.client().query(()).await.map_err(io::Error::other)?;
-        let verdict = self.workload_stats.verdict(read_value - initial_value);
-        let converged_value = self.wait_for_convergence().await?;
-        match read_value == converged_value {
-            true => Ok(verdict),
-            false => Err(io::Error::other(format!(
-                "a client read {read_value}, but the nodes have {converged_value}"
-            ))),
+    pub async fn verify(&mut self, initial_values: &[i64]) -> io::Result<Verdict> {
+        let mut verdicts = Vec::new();
+        for (group, read_value) in self.read_counters().await?.into_iter().enumerate() {
+            let converged_value = self.wait_for_convergence(group).await?;
+            if read_value != converged_value {
+                let name = &self.cluster.groups[group];
+                return Err(io::Error::other(format!(
+                    "a client of {name} read {read_value}, but the nodes have {converged_value}"
+                )));
+            }
+            let [acked, unknown] = self.workload_stats.sums(group);
+            verdicts.push(Verdict { acked, unknown, growth: read_value - initial_values[group] });
         }
+        self.poll_and_redraw().await;
+        Ok(Verdict::combine(&verdicts))
     }
 
     /// Starts all stopped servers and returns the index of the leader.
@@ -127,8 +157,8 @@ impl Harness {
         Ok(())
     }
 
-    /// Kills server `index`. Returns the failover time: from the kill to the first acknowledgement
-    /// of a write that was sent after the kill.
+    /// Kills server `index`. Returns the failover time: from the kill until every group has
+    /// acknowledged a write that was sent after the kill.
     ///
     /// # Errors
     /// Returns an error if the kill fails or no write is acknowledged within 30 seconds.
@@ -260,24 +290,32 @@ impl Harness {
         change.await?
     }
 
-    /// Waits until all nodes have the same state, and returns the counter's value. The workload
-    /// must have stopped.
-    async fn wait_for_convergence(&mut self) -> io::Result<i64> {
+    /// Waits until all nodes of the group at index `group` have the same state, and returns the
+    /// counter's value. The workload must have stopped.
+    async fn wait_for_convergence(&mut self, group: usize) -> io::Result<i64> {
         let deadline = real_time::now() + CATCH_UP_TIMEOUT;
+        let description = format!("the nodes of {} to converge", self.cluster.groups[group]);
         loop {
-            let states = self.poll_and_redraw().await;
-            let mut progress = states.iter().map(|stats| {
-                stats.as_ref().map(|stats| (stats.applied, stats.committed, stats.value))
-            });
-            let first = progress.next().flatten();
-            if let Some((applied, committed, value)) = first
-                && applied == committed
-                && progress.all(|other| other == first)
-            {
+            if let Some(value) = self.cluster.converged_value(group).await {
                 return Ok(value);
             }
-            self.sleep_or_time_out(deadline, "the nodes to converge").await?;
+            self.poll_and_redraw().await;
+            self.sleep_or_time_out(deadline, &description).await?;
         }
+    }
+
+    /// Waits until every group is ready on every server. A member that has lost its data is ready
+    /// once it has been repaired and readmitted.
+    ///
+    /// # Errors
+    /// Returns an error if that takes more than 60 seconds.
+    pub async fn wait_until_ready(&mut self) -> io::Result<()> {
+        let deadline = real_time::now() + CATCH_UP_TIMEOUT;
+        while !self.cluster.is_ready().await {
+            self.poll_and_redraw().await;
+            self.sleep_or_time_out(deadline, "all groups to be ready").await?;
+        }
+        Ok(())
     }
 
     /// Waits until all servers are members and respond to the leader. Returns their addresses.

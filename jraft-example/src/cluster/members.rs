@@ -66,17 +66,22 @@ pub(super) fn create_joining_node(dir: &Path) -> io::Result<PeerId> {
     Ok(peer)
 }
 
-/// Deletes all of a node's files except `log_file`, which holds the output of its process. On
-/// restart, the node waits to be added to the group.
+/// Deletes all of a node's files except `log_file`, which holds the output of its process, and its
+/// initial configuration.
 pub(super) fn wipe(dir: &Path, peer: &PeerId, log_file: &Path) -> io::Result<()> {
     for entry in fs::read_dir(node_dir(dir, peer))? {
         let path = entry?.path();
         match path.is_dir() {
             true => fs::remove_dir_all(path)?,
-            false if path == log_file => {}
+            false if path == log_file || path.ends_with(INITIAL_CONF) => {}
             false => fs::remove_file(path)?,
         }
     }
+    Ok(())
+}
+
+/// Makes a node without data wait to be added to the group when it starts.
+pub(super) fn clear_initial_conf(dir: &Path, peer: &PeerId) -> io::Result<()> {
     write_initial_conf(dir, peer, EMPTY_CONF)
 }
 
@@ -156,6 +161,8 @@ mod tests {
         fs::write(data_dir.join("raft_meta"), "x").unwrap();
         fs::create_dir(data_dir.join("log")).unwrap();
         wipe(path, &peers[2], &log_file).unwrap();
+        assert_eq!(initial_conf(path, &peers[2]).unwrap(), conf);
+        clear_initial_conf(path, &peers[2]).unwrap();
         assert_eq!(initial_conf(path, &peers[2]).unwrap(), "-");
         assert_eq!(
             fs::read_dir(&data_dir).unwrap().count(),

@@ -23,7 +23,7 @@ use jraft_core::status::{Role, StatusPort};
 use jraft_core::{PeerId, Runtime, StartError};
 use tempfile::TempDir;
 
-use crate::counter::{Counter, Stats};
+use crate::counter::{Counter, Stats, group_names};
 use crate::settings::Settings;
 use screen::NodeView;
 
@@ -37,7 +37,8 @@ pub use crate::load::Verdict;
 
 /// A set of server processes, initially three.
 pub struct Cluster {
-    group: GroupId,
+    /// The groups that each server runs. The display, and "the leader", refer to the first.
+    groups: Vec<GroupId>,
     servers: Vec<Server>,
     /// For each server: its last reported statistics, and the number of fsyncs that it performed in
     /// earlier processes, before its last restart.
@@ -81,7 +82,7 @@ impl Cluster {
         let group: GroupId = "counter".parse().map_err(io::Error::other)?;
         let peers = members::load_or_create(&dir, INITIAL_CLUSTER_SIZE)?;
         let mut cluster = Self {
-            group,
+            groups: vec![group],
             servers: Vec::new(),
             last_stats: vec![(None, 0); peers.len()],
             runtime: runtime.clone(),
@@ -98,10 +99,20 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Makes each server run `count` groups. No server may be running.
+    fn set_group_count(&mut self, count: u16) -> io::Result<()> {
+        assert!(!self.servers.iter().any(Server::is_running), "the servers must be stopped");
+        self.groups = group_names(&self.groups[0], count).map_err(io::Error::other)?;
+        let servers = self.servers.iter().map(|server| self.new_server(server.peer().clone()));
+        self.servers = servers.collect::<io::Result<_>>()?;
+        Ok(())
+    }
+
     /// Creates the server for a node whose directory already exists.
     fn new_server(&self, peer: PeerId) -> io::Result<Server> {
         let initial_conf = members::initial_conf(&self.dir, &peer)?;
-        let mut arguments = vec![self.group.to_string(), peer.to_string(), initial_conf];
+        let mut arguments = vec![self.groups[0].to_string(), peer.to_string(), initial_conf];
+        arguments.push(format!("--groups={}", self.groups.len()));
         arguments.extend(self.options.iter().cloned());
         let dir = members::node_dir(&self.dir, &peer);
         Ok(Server::new(peer, dir, self.executable.clone(), arguments))
@@ -117,7 +128,7 @@ impl Cluster {
         let members = Configuration::new(members, Vec::new());
         let status_port = self.runtime.serve_status("127.0.0.1:0").await?;
         // `watch` adds the group to the dashboard.
-        Ok(status_port.watch(self.group.clone(), members))
+        Ok(status_port.watch(self.groups[0].clone(), members))
     }
 
     /// Returns the data directory.
@@ -204,7 +215,8 @@ impl Cluster {
 
     /// Transfers leadership to the most up-to-date follower.
     async fn transfer_leader(&self) -> io::Result<()> {
-        let result = self.cli.transfer_leader(&self.group, &self.conf(), /* target */ None).await;
+        let (group, conf) = (&self.groups[0], self.conf());
+        let result = self.cli.transfer_leader(group, &conf, /* target */ None).await;
         result.map_err(io::Error::other)
     }
 
@@ -222,14 +234,44 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns a client that retries each request for up to `timeout`.
+    /// Returns a client of each group. It retries each request for up to `timeout`.
     ///
     /// # Panics
     /// Never in practice: the group name and the addresses have been parsed before.
-    pub fn client(&self, timeout: Duration) -> GroupClient<Counter> {
+    pub fn clients(&self, timeout: Duration) -> Vec<GroupClient<Counter>> {
         Client::new(&self.runtime, &self.conf().to_string())
-            .and_then(|client| client.timeout(timeout).group(self.group.as_str()))
-            .expect("the group name and the addresses are valid")
+            .and_then(|client| {
+                let client = client.timeout(timeout);
+                self.groups.iter().map(|group| client.group(group.as_str())).collect()
+            })
+            .expect("the group names and the addresses are valid")
+    }
+
+    /// Returns the counter of the group at index `group`, if all servers have applied the same
+    /// entries and have the same value.
+    async fn converged_value(&self, group: usize) -> Option<i64> {
+        let (client, mut states) = (self.runtime.user_client(), Vec::new());
+        for to in self.endpoints() {
+            let stats = Stats::fetch(&client, &self.groups[group], &to, STATS_TIMEOUT).await.ok()?;
+            states.push((stats.applied, stats.committed, stats.value));
+        }
+        states.dedup();
+        match states[..] {
+            [(applied, committed, value)] if applied == committed => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Returns whether every group is ready on every server.
+    async fn is_ready(&self) -> bool {
+        for to in self.endpoints() {
+            let summaries = self.cli.list_groups(&to).await.unwrap_or_default();
+            let ready = summaries.iter().filter(|summary| summary.failed_check.is_none());
+            if ready.count() < self.groups.len() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Polls the statistics of each server. Stopped servers yield `None`; unresponsive ones yield
@@ -240,7 +282,7 @@ impl Cluster {
             *last_stats = match server.is_running() {
                 true => {
                     let to = server.peer().endpoint();
-                    let stats = Stats::fetch(&client, &self.group, to, STATS_TIMEOUT).await;
+                    let stats = Stats::fetch(&client, &self.groups[0], to, STATS_TIMEOUT).await;
                     stats.ok().or_else(|| last_stats.take())
                 }
                 false => None,
@@ -273,7 +315,7 @@ impl Cluster {
 
 impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Cluster({} of {})", self.conf(), self.group)
+        write!(f, "Cluster({} of {})", self.conf(), self.groups[0])
     }
 }
 

@@ -23,11 +23,8 @@ pub use verdict::Verdict;
 pub struct WorkloadStats {
     /// Acknowledged writes.
     pub acked: AtomicU64,
-    /// Sum of the acknowledged deltas.
-    pub acked_sum: AtomicI64,
     /// Writes with an unknown outcome.
     pub unknown: AtomicU64,
-    unknown_sum: AtomicI64,
     /// Rejected writes and failed reads.
     pub failed: AtomicU64,
     /// Latency of acknowledged writes, including retries.
@@ -36,41 +33,48 @@ pub struct WorkloadStats {
     pub read_latency: Histogram,
     non_monotonic_responses: AtomicU64,
     created_at: Instant,
-    /// Time of the last acknowledgement, in microseconds since `created_at`.
-    last_acked_us: AtomicU64,
-    /// Latest start time of an acknowledged write, in microseconds since `created_at`.
-    last_acked_write_start_us: AtomicU64,
     longest_gap_us: AtomicU64,
+    groups: Vec<GroupStats>,
 }
 
-impl Default for WorkloadStats {
-    fn default() -> Self {
+/// The writes to one group. Times are in microseconds since `created_at`.
+#[derive(Debug, Default)]
+struct GroupStats {
+    acked_sum: AtomicI64,
+    unknown_sum: AtomicI64,
+    /// Time of the last acknowledgement.
+    last_acked_us: AtomicU64,
+    /// Latest start time of an acknowledged write.
+    last_acked_write_start_us: AtomicU64,
+}
+
+impl WorkloadStats {
+    /// Creates the statistics of a workload on `groups` groups.
+    pub fn new(groups: usize) -> Self {
         Self {
             acked: AtomicU64::new(0),
-            acked_sum: AtomicI64::new(0),
             unknown: AtomicU64::new(0),
-            unknown_sum: AtomicI64::new(0),
             failed: AtomicU64::new(0),
             latency: Histogram::default(),
             read_latency: Histogram::default(),
             non_monotonic_responses: AtomicU64::new(0),
             created_at: real_time::now(),
-            last_acked_us: AtomicU64::new(0),
-            last_acked_write_start_us: AtomicU64::new(0),
             longest_gap_us: AtomicU64::new(0),
+            groups: (0..groups).map(|_| GroupStats::default()).collect(),
         }
     }
-}
 
-impl WorkloadStats {
-    /// Returns the longest interval between consecutive acknowledgements, and resets it to zero.
+    /// Returns the longest interval between consecutive acknowledgements of any one group, and
+    /// resets it to zero.
     pub fn take_longest_gap(&self) -> Duration {
         Duration::from_micros(self.longest_gap_us.swap(0, Ordering::Relaxed))
     }
 
-    /// Returns whether a write that started after `instant` has been acknowledged.
+    /// Returns whether every group has acknowledged a write that started after `instant`.
     pub fn has_acked_write_started_after(&self, instant: Instant) -> bool {
-        self.last_acked_write_start_us.load(Ordering::Relaxed) > self.micros_since_start(instant)
+        let micros = self.micros_since_start(instant);
+        (self.groups.iter())
+            .all(|group| group.last_acked_write_start_us.load(Ordering::Relaxed) > micros)
     }
 
     /// Returns how many responses contained a counter value that was too low. A read must return at
@@ -80,24 +84,25 @@ impl WorkloadStats {
         self.non_monotonic_responses.load(Ordering::Relaxed)
     }
 
-    /// Compares the writes with `growth`, the amount by which the counter has grown.
-    pub fn verdict(&self, growth: i64) -> Verdict {
-        let [acked, unknown] =
-            [&self.acked_sum, &self.unknown_sum].map(|sum| sum.load(Ordering::Relaxed));
-        Verdict { acked, unknown, growth }
+    /// Returns the sums of the deltas that were sent to the group at index `group`: the
+    /// acknowledged ones, and those with an unknown outcome.
+    pub fn sums(&self, group: usize) -> [i64; 2] {
+        let GroupStats { acked_sum, unknown_sum, .. } = &self.groups[group];
+        [acked_sum, unknown_sum].map(|sum| sum.load(Ordering::Relaxed))
     }
 
-    fn record_ack(&self, delta: i64, started: Instant) {
+    fn record_ack(&self, group: usize, delta: i64, started: Instant) {
+        let group = &self.groups[group];
         self.latency.record(started.elapsed());
-        self.last_acked_write_start_us
+        group.last_acked_write_start_us
             .fetch_max(self.micros_since_start(started), Ordering::Relaxed);
         let now = self.micros_since_start(real_time::now());
-        let last = self.last_acked_us.fetch_max(now, Ordering::Relaxed);
+        let last = group.last_acked_us.fetch_max(now, Ordering::Relaxed);
         // The time before the first acknowledgement does not count as a gap, because the statistics
         // may have been created long before the workload started.
         let gap = if last == 0 { 0 } else { now.saturating_sub(last) };
         self.longest_gap_us.fetch_max(gap, Ordering::Relaxed);
-        self.acked_sum.fetch_add(delta, Ordering::Relaxed);
+        group.acked_sum.fetch_add(delta, Ordering::Relaxed);
         self.acked.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -135,16 +140,23 @@ impl WorkloadOptions {
 }
 
 impl Workload {
-    /// Starts `workers` workers. They share `client`, which sends their requests in batches.
+    /// Starts `workers` workers. They share `clients`, one per group, which send their requests in
+    /// batches.
+    ///
+    /// The groups are divided among the workers, so that an unavailable group blocks only its own.
     pub fn start(
-        client: &GroupClient<Counter>,
+        clients: &[GroupClient<Counter>],
         workers: u16,
         options: WorkloadOptions,
         stats: &Arc<WorkloadStats>,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let worker = || run_worker(client.clone(), options, Arc::clone(stats), Arc::clone(&stop));
-        let workers = (0..workers).map(|_| real_time::spawn(worker())).collect();
+        let worker = |number: usize| {
+            let groups = (number % clients.len()..clients.len()).step_by(workers.into());
+            let groups = groups.map(|group| (group, clients[group].clone())).collect();
+            real_time::spawn(run_worker(groups, options, Arc::clone(stats), Arc::clone(&stop)))
+        };
+        let workers = (0..workers.into()).map(worker).collect();
         Self { stop, workers }
     }
 
@@ -160,30 +172,32 @@ impl Workload {
     }
 }
 
+/// Sends one request to each of `groups` in turn. A group is its index and its client.
 async fn run_worker(
-    client: GroupClient<Counter>,
+    groups: Vec<(usize, GroupClient<Counter>)>,
     options: WorkloadOptions,
     stats: Arc<WorkloadStats>,
     stop: Arc<AtomicBool>,
 ) {
-    let mut last_value = i64::MIN;
-    for iteration in 0i64.. {
+    let mut last_values = vec![i64::MIN; groups.len()];
+    for (iteration, position) in (0i64..).zip((0..groups.len()).cycle()) {
         if stop.load(Ordering::Relaxed) {
             break;
         }
+        let ((group, client), last_value) = (&groups[position], &mut last_values[position]);
         if options.is_read(iteration) {
-            last_value = read(&client, last_value, &stats).await;
+            *last_value = read(client, *last_value, &stats).await;
             continue;
         }
         let delta = if options.vary_deltas { 1 + iteration % 7 } else { 1 };
         let started = real_time::now();
         match client.propose(Add { delta }).await {
             Ok(Some(value)) => {
-                stats.record_ack(delta, started);
+                stats.record_ack(*group, delta, started);
                 if value < last_value.saturating_add(delta) {
                     stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
                 }
-                last_value = value;
+                *last_value = value;
             }
             Ok(None) | Err(ProposeError::Rejected(_)) => {
                 stats.failed.fetch_add(1, Ordering::Relaxed);
@@ -191,7 +205,7 @@ async fn run_worker(
             }
             Err(_) => {
                 stats.unknown.fetch_add(1, Ordering::Relaxed);
-                stats.unknown_sum.fetch_add(delta, Ordering::Relaxed);
+                stats.groups[*group].unknown_sum.fetch_add(delta, Ordering::Relaxed);
             }
         }
         if !options.pause.is_zero() {

@@ -12,7 +12,7 @@ fn run_kill_loop(arguments: &[&str]) -> (Option<i32>, String, serde_json::Value)
         ["election_timeout_ms=300", "max_election_delay_ms=200", "wal_segment_bytes=1048576"];
     let set = options.iter().flat_map(|option| ["--set", option]);
     let (status, stdout, err) =
-        crate::run(PROGRAM, &[arguments, &["--seed", "5"], &set.collect::<Vec<_>>()].concat());
+        crate::run(PROGRAM, &[&set.collect::<Vec<_>>()[..], &["--seed", "5"], arguments].concat());
     let last = stdout.lines().last().unwrap_or_default();
     let report = serde_json::from_str(last).unwrap_or_else(|_| panic!("{stdout}{err}"));
     (status, stdout, report)
@@ -80,4 +80,20 @@ fn slow_failover_exits_with_1() {
         (&true.into(), &false.into()),
         "{report}"
     );
+}
+
+/// The servers take frequent snapshots and retain no log, so a node that has lost its disk needs a
+/// snapshot for each group that has taken one.
+#[test]
+#[ignore = "takes 20 seconds"]
+fn many_groups_survive_kills_and_lost_disks() {
+    // With the short timeout of the other tests, a busy machine would cause constant elections.
+    let groups = ["--groups", "20", "--rounds", "3", "--random", "--set", "election_timeout_ms=1000"];
+    for mode in ["kill", "wipe"] {
+        let (status, stdout, report) =
+            run_kill_loop(&[&["--mode", mode], &groups[..], &RELAXED_LIMITS].concat());
+        assert_eq!(status, Some(0), "{stdout}");
+        assert_eq!((&report["consistent"], &report["unknown"]), (&true.into(), &0.into()));
+        assert_eq!(report["failovers"], 3);
+    }
 }

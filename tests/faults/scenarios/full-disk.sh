@@ -19,14 +19,18 @@ fill_all_disks() {
   for i in 1 2 3; do fallocate -l 84M "$work_dir/data$i/ballast" || abort "cannot create the ballast file"; done
   for _ in $(seq 20); do
     run_load 64 4 # 64 clients for 4 s
-    record_load_results
+    log_load_results
     [ "$(load_field acked)" = 0 ] && break
   done
   log "  free: $(df -h --output=avail "$work_dir"/data? | grep -v Avail | xargs)"
   [ "$(load_field acked)" = 0 ] || abort "the disks did not fill up"
   # Leadership may or may not have moved: the leader transfers it only if its own disk fills up
   # first. `check_cause` verifies the cause that `jraft-admin why` reports for the group `counter`.
-  check_cause counter "$([ "$(count_step_downs)" = 0 ] && echo none || echo disk_full)"
+  if [ "$(count_step_downs)" = 0 ]; then
+    check_cause counter none
+  else
+    check_cause counter disk_full $([ "$groups" = 1 ] || echo none) # perhaps only other groups moved
+  fi
   rm "$work_dir"/data?/ballast
   start=$EPOCHREALTIME elapsed=never
   retry_for 10 write_once && elapsed=$(seconds_since "$start")
@@ -38,7 +42,7 @@ fill_leader_disk() {
   victim=$(leader) free_kib=$(df --output=avail -BK "$work_dir/data$(leader)" | grep -o '[0-9]*')
   fallocate -l "$((free_kib - 1024))K" "$work_dir/data$victim/ballast" || abort "cannot create the ballast file" # leaves 1 MiB, less than one segment
   run_load 64 15 # 64 clients for 15 s, long enough to fill the current segment
-  record_load_results
+  log_load_results
   start=$EPOCHREALTIME elapsed=never
   retry_for 10 write_once && elapsed=$(seconds_since "$start")
   log "  old leader: member $victim; new leader: member $(leader); time to an acknowledged write: $elapsed s"
@@ -46,8 +50,7 @@ fill_leader_disk() {
   check_cause counter disk_full
   rm "$work_dir/data$victim/ballast"
   start=$EPOCHREALTIME
-  # `acked` is the total number of acknowledged writes, which `record_load_results` updates.
-  retry_for 15 has_caught_up_to "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
+  retry_for 15 has_caught_up_to "$victim" "$(acked_sums)" && catch_up_time=$(seconds_since "$start")
   log "  space freed; catch-up time: $catch_up_time s"
   check "the old leader catches up within 15 s after space is freed" "\"$catch_up_time\" != \"never\""
 }

@@ -8,6 +8,10 @@
 # - all (frozen for 2 s): no leader steps down.
 # - `jraft-admin why` reports `disk_hung` in the first case, and no leader change in the others.
 # - All members end with the same entries.
+#
+# With --groups, each process is a leader and a follower at once, and runs the counter. Passes if:
+# - leader (frozen for 5 s): as for `kill`, in every group, and no leader on another disk steps down.
+# - all (frozen for 2 s): no leader steps down, and no write is lost or applied twice.
 
 hung_disk() { # leader | follower | all
   local i victims victim old_leader freeze_time start_time elapsed=never step_downs stall baseline
@@ -44,5 +48,39 @@ hung_disk() { # leader | follower | all
 }
 new_leader_has_committed() { local new_leader; new_leader=$(leader) && [ "$new_leader" != "$1" ] && has_applied_as_leader "$new_leader"; }
 
-[ $# -gt 0 ] || set -- leader follower all
-for case in "$@"; do hung_disk "$case"; done
+hung_disk_of_many_groups() { # leader | all
+  local i frozen
+  begin_case "$1"
+  set_up_shared_host
+  for i in 1 2 3; do mount_disk "$i" 2G; done
+  case $1 in
+    leader)
+      run_failover disk_hung
+      check "no leader on another disk steps down" "$(count_step_downs) == $(count_step_downs "$frozen")"
+      ;;
+    all)
+      start_counter
+      start_load "$groups"
+      sleep 3
+      for i in 1 2 3; do freeze "$i"; done
+      sleep 2
+      for i in 1 2 3; do thaw "$i"; done
+      check_within 5 "every group acknowledges a write" add "$peers" 1000
+      stop_load
+      check "no leader steps down" "$(count_step_downs) == 0"
+      check_counter
+      ;;
+    *) abort "with --groups, the cases are leader and all" ;;
+  esac
+}
+# `run_failover` calls these two functions with the leader's member number.
+inject_fault() { frozen=$1; freeze "$1"; }
+remove_fault() { thaw "$1"; }
+
+if [ "$groups" = 1 ]; then
+  [ $# -gt 0 ] || set -- leader follower all
+  for case in "$@"; do hung_disk "$case"; done
+else
+  [ $# -gt 0 ] || set -- leader all
+  for case in "$@"; do hung_disk_of_many_groups "$case"; done
+fi

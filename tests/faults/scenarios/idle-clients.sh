@@ -13,7 +13,7 @@ set_up_shared_host
 ulimit -n $((connections + 1000)) || abort "cannot raise the file descriptor limit"
 start_counter # starts the three members of a replicated counter
 # `retry_for SECONDS COMMAND` repeats the command until it succeeds or the time is up.
-# `add PEERS TIMEOUT_MS` increments the counter, and counts an acknowledged write in `acked`.
+# `add PEERS TIMEOUT_MS` increments the counter, and succeeds if the write is acknowledged.
 retry_for 10 add "$peers" 1000 || abort "no write was acknowledged before the fault"
 for i in 1 2 3; do
   in_namespace "$client_ns" bash -c "for i in \$(seq $connections); do exec {socket}<>/dev/tcp/${host[$i]/:/\/} || exit; done
@@ -28,7 +28,7 @@ kill -KILL "${pid[$victim]}"; wait "${pid[$victim]}" 2>/dev/null
 retry_for 5 add "$peers" 500 && failover_time=$(seconds_since "$start")
 start=$EPOCHREALTIME
 start_server "$victim"
-retry_for 15 has_caught_up_to "$victim" "$acked" && catch_up_time=$(seconds_since "$start")
+retry_for 15 has_caught_up_to "$victim" "$(acked_sums)" && catch_up_time=$(seconds_since "$start")
 log "  response time of a new client: $response_time s; failover time: $failover_time s; catch-up time: $catch_up_time s"
 check "a new client is served within 5 s" "\"$response_time\" != \"never\""
 check "a new client is served within 5 s after the leader was killed" "\"$failover_time\" != \"never\""

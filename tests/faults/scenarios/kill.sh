@@ -5,7 +5,7 @@
 # `jraft-admin why` reports `killed` as the cause of the leader change.
 
 # `run_failover` calls these two functions with the leader's member number.
-inject_fault() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; }
+inject_fault() { kill_member "$1"; }
 remove_fault() { start_server "$1"; }
 begin_case "killed leader"
 set_up_shared_host

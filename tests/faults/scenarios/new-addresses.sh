@@ -60,7 +60,7 @@ run_load 32 40 & load_pid=$! # 32 clients for 40 s
 sleep 2
 
 for i in 1 2 3; do
-  others=$(tr , '\n' <<<"$peers" | grep -vF "${host[$i]}" | paste -sd,)
+  others=$(peers_except "$i")
   old_pids=("${pid[@]}")
   old_leader=$(leader)
   log "  killing the host of member $i; member $old_leader is the leader"
@@ -80,5 +80,5 @@ for i in 1 2 3; do restart_at "$i" "10.77.0.1$((i % 3 + 1))"; done
 check_write "$peers"
 for i in 1 2 3; do check_catch_up "$i"; done
 wait "$load_pid"
-record_load_results
+log_load_results
 check_counter # no acknowledged write is lost, and none is applied twice

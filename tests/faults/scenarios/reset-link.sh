@@ -22,7 +22,7 @@ while kill -0 $load_pid 2>/dev/null; do
   reset_connections && resets=$((resets + 1))
   sleep 0.05
 done
-record_load_results
+log_load_results
 step_downs=$(($(count_step_downs) - initial_step_downs))
 log "  $resets resets; $step_downs leaders stepped down"
 check "connections were reset more than 5 times per second" "$resets > 5 * $seconds"

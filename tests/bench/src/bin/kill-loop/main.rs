@@ -27,8 +27,8 @@ use distribution::Distribution;
 struct Arguments {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Fault to inject: SIGKILL, graceful shutdown, leadership transfer, or random membership
-    /// changes mixed with SIGKILL
+    /// Fault to inject: SIGKILL, SIGKILL with the loss of the disk, graceful shutdown, leadership
+    /// transfer, or random membership changes mixed with SIGKILL
     #[arg(long, value_enum, default_value = "kill")]
     mode: Mode,
     /// Number of rounds
@@ -46,7 +46,11 @@ struct Arguments {
     /// Seed for the choice of nodes and pauses
     #[arg(long)]
     seed: Option<u64>,
-    /// Number of concurrent clients
+    /// Number of groups in each process. A failover ends when all groups acknowledge writes again.
+    /// "The leader" is that of the first group
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    groups: u16,
+    /// Number of concurrent clients; at least one per group is used
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=512))]
     concurrency: u16,
     /// Fail if any failover takes longer than this
@@ -65,6 +69,7 @@ struct Arguments {
 #[serde(rename_all = "lowercase")]
 enum Mode {
     Kill,
+    Wipe,
     Stop,
     Transfer,
     Members,
@@ -80,6 +85,8 @@ const EXAMPLES: &str = "\
 Examples:
   kill-loop --rounds 50 --leader           measure failover times
   kill-loop --rounds 50 --random --seed 7  kill random nodes, reproducibly
+  kill-loop --groups 100 --random          kill processes that run 100 groups each
+  kill-loop --mode wipe --random            nodes lose their disks, and are repaired
   kill-loop --mode stop                     rolling restart; clients see no errors
   kill-loop --mode transfer                 measure leadership transfers
   kill-loop --mode members --minutes 10     membership changes with concurrent crashes
@@ -129,15 +136,19 @@ async fn main() -> ExitCode {
 async fn run(args: Arguments, harness: &mut Harness) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(real_time::random);
     harness.report(&format!("seed {seed}"));
+    harness.set_group_count(args.groups)?;
     harness.start().await?;
-    let initial_value = harness.client().query(()).await.map_err(io::Error::other)?;
+    if args.mode == Mode::Wipe {
+        harness.wait_until_ready().await?;
+    }
+    let initial_values = harness.read_counters().await?;
     let workload = harness.start_workload(
-        args.concurrency,
+        args.concurrency.max(args.groups),
         WorkloadOptions { vary_deltas: true, pause: WRITE_INTERVAL, read_percent: 0 },
     );
     let (rounds, times, changes) = run_rounds(&args, seed, harness).await?;
     workload.stop().await;
-    let verdict = harness.verify(initial_value).await?;
+    let verdict = harness.verify(&initial_values).await?;
     harness.close_display();
 
     let workload_stats = &harness.workload_stats;
@@ -211,9 +222,9 @@ async fn run_rounds(
 
 /// Takes one node down and restarts it, or transfers leadership.
 ///
-/// Returns the failover time, or `None` if the node was a follower. After a kill, the failover time
-/// is the time until the next acknowledged write. After a graceful shutdown or a transfer, it is
-/// the longest interval between acknowledged writes.
+/// Returns the failover time, or `None` if the node was a follower of the only group. After a kill,
+/// the failover time is the time until the next acknowledged write. After a graceful shutdown or a
+/// transfer, it is the longest interval between acknowledged writes.
 ///
 /// The `*_draw` arguments are random numbers. They select the node, the delay before the fault, and
 /// the extra time for which the node stays down.
@@ -238,10 +249,14 @@ async fn run_round(
     let index =
         if args.random { (victim_draw % INITIAL_CLUSTER_SIZE as u64) as usize } else { leader };
     let name = harness.address(index);
-    let (action, failover) = if args.mode == Mode::Stop {
-        ("stop", harness.stop(index).await?)
-    } else {
-        ("kill", harness.kill(index).await?)
+    let (action, failover) = match args.mode {
+        Mode::Stop => ("stop", harness.stop(index).await?),
+        Mode::Wipe => {
+            let failover = harness.kill(index).await?;
+            harness.cluster.wipe(index)?;
+            ("wipe", failover)
+        }
+        _ => ("kill", harness.kill(index).await?),
     };
     if args.random {
         harness.run_for(Duration::from_millis(downtime_draw % 500)).await?;
@@ -249,12 +264,17 @@ async fn run_round(
     let new_leader = harness.wait_for_leader().await?;
     let new_leader = harness.address(new_leader);
     let restart_stats = harness.restart(index).await?;
+    if args.mode == Mode::Wipe {
+        // Until the node is readmitted, its groups cannot tolerate another failure.
+        harness.wait_until_ready().await?;
+    }
     let (description, failover) = match index == leader {
         true => (
             format!("the leader; {new_leader} took over after {}", format_duration(failover)),
             Some(failover),
         ),
-        false => ("a follower".to_owned(), None),
+        // The node may have been the leader of other groups.
+        false => ("a follower".to_owned(), (args.groups > 1).then_some(failover)),
     };
     harness.report(&format!("round {round}: {action} {name}, {description}; {restart_stats}"));
     Ok(failover)

@@ -1,0 +1,67 @@
+# Cuts the power of all members at once, so that everything that is not fsynced is lost.
+#
+#   power-loss [sync | no-sync]      default: both, in turn
+#
+# The members are killed, and their file systems are shut down without writing the page cache or the
+# journal. Clients write continuously. Passes if:
+# - sync (5 power cuts): after each restart, a write is acknowledged within 10 s and all members are
+#   healthy within 15 s. No member reports a loss of data, no acknowledged write is lost, and no
+#   write is applied twice.
+# - no-sync (1 power cut, `sync=false`): acknowledged writes are lost. This verifies the fault.
+#
+# Writes that have reached the loop device survive, so this does not test a disk's volatile cache.
+
+require python3 python3
+
+cut_power() {
+  local i
+  kill -KILL "${pid[@]}"
+  # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
+  python3 -c '
+import fcntl, os, struct, sys
+for path in sys.argv[1:]:
+    fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587D, struct.pack("I", 2))
+' "$work_dir"/data? || abort "cannot shut down a file system"
+  wait "${pid[@]}"
+  for i in 1 2 3; do
+    umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
+  done
+} 2> >(grep -v Killed >&2)
+restart_all() { local i; for i in 1 2 3; do start_server "$i"; done; }
+
+with_sync() {
+  local round
+  # Small segments and frequent snapshots put more kinds of writes in flight.
+  start_counter --set wal_segment_bytes=1048576 --set snapshot_interval_secs=3 --set log_retention_bytes=0
+  start_load "$((groups > 64 ? groups : 64))"
+  for round in 1 2 3 4 5; do
+    sleep "$((1 + RANDOM % 3)).$((RANDOM % 10))"
+    log "  power cut $round"
+    cut_power
+    restart_all
+    check_within 10 "a write is acknowledged" add "$peers" 1000
+    check_within 15 "all members are healthy" is_healthy "$peers"
+  done
+  stop_load
+  check "no member reports a loss of data" "$(cat "$work_dir"/?.err | grep -ciE 'lost (its )?data|data loss|corrupt') == 0"
+  check_counter
+}
+without_sync() {
+  local lost=0 duplicated
+  start_counter --set sync=false
+  start_load "$((groups > 64 ? groups : 64))"
+  sleep 2.5
+  cut_power
+  restart_all
+  stop_load
+  compare_counters
+  check "the power cut loses writes that were not fsynced, in $lost of $groups groups" "$lost > 0"
+}
+
+[ $# -gt 0 ] || set -- sync no-sync
+for case in "$@"; do
+  begin_case "$case"
+  set_up_shared_host
+  for i in 1 2 3; do mount_disk "$i" 2G; done
+  case $case in sync) with_sync ;; no-sync) without_sync ;; *) abort "unknown case: $case" ;; esac
+done
