@@ -14,9 +14,10 @@
 //! 12. [`operating`]: metrics, health checks, TLS and logging
 //! 13. [`options`]: setting options
 //! 14. [`threads`]: the threading model, blocking and cancellation
-//! 15. [`extending`]: custom requests, storage and transports
-//! 16. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
-//! 17. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
+//! 15. [`groups`]: many groups in one process
+//! 16. [`extending`]: custom requests, storage and transports
+//! 17. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
+//! 18. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -27,5 +28,5 @@ macro_rules! pages {
 
 pages! {
     first_node commands state time reading clients effects snapshots members upgrades
-    testing operating options threads extending from_sofajraft guarantees
+    testing operating options threads groups extending from_sofajraft guarantees
 }

@@ -1,5 +1,5 @@
-//! Four groups per process, sharing one port. Each group elects its own leader, which spreads the
-//! load. Run these in three terminals, from the repository root:
+//! A group for each bank, created and destroyed at run time. The groups of a process share one port
+//! and one data directory. Run these in three terminals, from the repository root:
 //!
 //! ```sh
 //! cargo run --example many_groups -- 127.0.0.1:8081 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/groups1
@@ -7,17 +7,28 @@
 //! cargo run --example many_groups -- 127.0.0.1:8083 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083 data/groups3
 //! ```
 //!
-//! Type `alice 5` in any terminal to add 5 to alice's account. `alice 0` prints the balance.
+//! In any terminal, type `create north`, and then `north/alice 5` to add 5 to alice's account at
+//! that bank. `list` prints the banks, and `destroy north` deletes one.
+//!
+//! `create` and `destroy` are sent to every process. They are idempotent, so repeat them if a
+//! process was down. Do not reuse a name before `destroy` has succeeded.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
-use std::{collections::BTreeMap, env::args, error::Error, io::stdin, path::Path};
+use std::{collections::BTreeMap, env::args, error::Error, io::stdin, sync::Arc, time::Duration};
 
-use jraft_core::{App, RaftGroupService, Runtime};
+use futures_util::future::try_join_all;
+use jraft_core::members::{Configuration, GroupId};
+use jraft_core::rpc::{Access, UserMessage};
+use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Runtime, Status};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 
-/// The number of groups. It determines which group owns an account, so it must be the same in all
-/// processes and must never change.
-const GROUPS: usize = 4;
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+type Bank = RaftGroupService<AppHandle<Accounts>>;
+
+/// The name of the request that creates or destroys a group. Its body is the typed line.
+const MANAGE: &str = "example.ManageGroup";
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Accounts(BTreeMap<String, i64>);
@@ -33,39 +44,92 @@ impl App for Accounts {
     }
 }
 
-/// Returns the index of the group that owns the account.
-fn group_index(name: &str) -> usize {
-    name.bytes().map(usize::from).sum::<usize>() % GROUPS
+/// The groups of this process.
+struct Host {
+    me: String,
+    peers: Configuration,
+    data: String,
+    banks: Mutex<BTreeMap<GroupId, Bank>>,
+}
+
+impl Host {
+    /// Starts a group from the data directory, or creates it there.
+    async fn start(&self, runtime: &Runtime, group: GroupId) -> Result<(GroupId, Bank)> {
+        let builder = RaftGroupService::builder(group.clone(), self.me.as_str());
+        let builder = builder.runtime(runtime).initial_conf(self.peers.clone());
+        Ok((group, builder.data_dir(&self.data).start_app(Accounts::default()).await?))
+    }
+
+    /// Executes `create GROUP` or `destroy GROUP` in this process.
+    async fn manage(&self, runtime: &Runtime, line: &[u8]) -> Result<()> {
+        let (command, group) = str::from_utf8(line)?.split_once(' ').ok_or("expected a group")?;
+        let group: GroupId = group.parse()?;
+        let mut banks = self.banks.lock().await;
+        if command == "create" && !banks.contains_key(&group) {
+            banks.extend([self.start(runtime, group).await?]);
+        } else if command == "destroy"
+            && let Some(bank) = banks.remove(&group)
+        {
+            bank.destroy().await?;
+        }
+        Ok(())
+    }
+
+    /// Executes a typed line, and returns the text to print.
+    async fn execute(&self, runtime: &Runtime, line: &str) -> Result<String> {
+        const USAGE: &str = "usage: create BANK | destroy BANK | list | BANK/NAME NUMBER";
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["list"] => {
+                let names = Vec::from_iter(self.banks.lock().await.keys().map(GroupId::to_string));
+                Ok(format!("banks: {}", names.join(" ")))
+            }
+            ["create" | "destroy", _] => {
+                for peer in self.peers.peers() {
+                    let request = UserMessage::new(MANAGE, line.to_owned());
+                    runtime.user_client().invoke(peer.endpoint(), request, TIMEOUT).await?;
+                }
+                Ok("done".to_owned())
+            }
+            // The prefix of the key selects the group. Any member of the group accepts the command.
+            [key, delta] => {
+                let (group, name) = key.split_once('/').ok_or(USAGE)?;
+                let (group, delta): (GroupId, _) = (group.parse()?, delta.parse()?);
+                let bank = self.banks.lock().await.get(&group).map(|bank| bank.handle().clone());
+                let balance = bank.ok_or("no such bank")?.propose((name.to_owned(), delta)).await?;
+                Ok(format!("{key} has {balance}"))
+            }
+            _ => Err(USAGE.into()),
+        }
+    }
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> Result<()> {
     let [_, me, peers, data] =
         args().collect::<Vec<_>>().try_into().map_err(|_| "arguments: ME PEERS DATA_DIR")?;
-    // Groups on one runtime share event loops, connections and ports. Each group needs its own data
-    // directory.
+    let host = Arc::new(Host { me, peers: peers.parse()?, data, banks: Mutex::default() });
     let runtime = Runtime::new()?;
-    let mut groups = Vec::new();
-    for number in 0..GROUPS {
-        let group = format!("accounts{number}");
-        let data = Path::new(&data).join(&group);
-        let builder = RaftGroupService::builder(group, me.as_str()).initial_conf(peers.as_str());
-        let builder = builder.runtime(&runtime).data_dir(data);
-        groups.push(builder.start_app(Accounts::default()).await?);
-    }
-    for line in stdin().lines() {
-        let line = line?;
-        let Some((name, Ok(delta))) =
-            line.split_once(' ').map(|(name, delta)| (name, delta.parse()))
-        else {
-            println!("usage: NAME NUMBER");
-            continue;
-        };
-        let group = &groups[group_index(name)];
-        match group.handle().propose((name.to_owned(), delta)).await {
-            Ok(balance) => println!("{name} has {balance} in {}", group.node().group()),
-            Err(error) => println!("{error}"),
+
+    // Start the stored groups concurrently, so that they share their fsyncs.
+    let stored = runtime.stored_groups(&host.data).await?;
+    let banks = try_join_all(stored.into_iter().map(|group| host.start(&runtime, group))).await?;
+    host.banks.lock().await.extend(banks);
+
+    // The handler and the port belong to the runtime, so they also work without any group.
+    let shared_host = Arc::clone(&host);
+    runtime.on_request(MANAGE, Access::Member, move |runtime, request| {
+        let host = Arc::clone(&shared_host);
+        async move {
+            let result = host.manage(&runtime, &request.body).await;
+            result.map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;
+            Ok(UserMessage::new(MANAGE, ""))
         }
+    })?;
+    runtime.listen(host.me.as_str()).await?;
+
+    for line in stdin().lines() {
+        let result = host.execute(&runtime, line?.trim()).await;
+        println!("{}", result.unwrap_or_else(|error| error.to_string()));
     }
     runtime.shutdown().await;
     Ok(())

@@ -194,7 +194,8 @@ const fn sums_of(result: &Result<i64, Failure>, delta: i64) -> [i64; 2] {
 /// Appends all lines with one write, so that concurrent clients can share the file.
 fn append_outcomes(path: Option<PathBuf>, sums: impl Iterator<Item = [i64; 2]>) -> io::Result<()> {
     let Some(path) = path else { return Ok(()) };
-    let lines = sums.enumerate().map(|(group, [acked, unknown])| format!("{group} {acked} {unknown}\n"));
+    let lines =
+        sums.enumerate().map(|(group, [acked, unknown])| format!("{group} {acked} {unknown}\n"));
     let mut file = fs_err::OpenOptions::new().create(true).append(true).open(path)?;
     file.write_all(lines.collect::<Vec<_>>().concat().as_bytes())
 }

@@ -45,7 +45,7 @@ impl Api for Counter {
     type Answer = i64;
 }
 
-/// Returns the names of `count` groups with a counter each: `first`, `first-1`, `first-2` and so on.
+/// Returns the names of `count` groups: `first`, `first-1`, `first-2` and so on.
 ///
 /// # Errors
 /// Returns an error if a name is too long.

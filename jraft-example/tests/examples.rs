@@ -437,7 +437,6 @@ async fn outbox_resumes_on_next_leader() {
         let line = next_line.await.and_then(|line| line.unwrap());
         assert_ne!(line.as_deref(), Some(email), "follower {index} must not send email");
     }
-    // Dropping a member kills its process.
     drop(members.remove(leader));
     order_and_find_sender(&mut members, "milk", "email 2: thank you for ordering milk").await;
 }
@@ -461,16 +460,52 @@ async fn order_and_find_sender(members: &mut [ConsoleMember], item: &str, email:
 
 #[tokio::test]
 #[ignore = "takes several seconds"]
-async fn groups_share_port_and_have_separate_directories() {
+async fn many_groups_are_created_restarted_and_destroyed() {
     let dir = tempfile::tempdir().unwrap();
-    let me = free_address();
-    let mut member = ConsoleMember::start("many_groups", &me, &me, dir.path());
-    for (line, balance) in [("alice 5", 5), ("bob 7", 7), ("alice -2", 3), ("bob 0", 7)] {
-        let response = member.request(line).await.unwrap();
-        let name = line.split(' ').next().unwrap();
-        assert!(response.starts_with(&format!("{name} has {balance} in accounts")), "{response}");
+    let addresses = [free_address(), free_address()];
+    let start = async || {
+        let peers = addresses.join(",");
+        let start = |me: &String| {
+            ConsoleMember::start("many_groups", me, &peers, &dir.path().join(me.replace(':', "_")))
+        };
+        let mut members = addresses.each_ref().map(start);
+        // A member responds once it listens.
+        for member in &mut members {
+            member.request("list").await.unwrap();
+        }
+        members
+    };
+    let check = async |member: &mut ConsoleMember, line: &str, expected: &str| {
+        // Adding 0 is safe to repeat until the group has a leader.
+        if let Some((key, _)) = line.split_once(' ').filter(|_| expected.contains(" has ")) {
+            let probe = format!("{key} 0");
+            for _ in 0..10 {
+                if member.request(&probe).await.unwrap().contains(" has ") {
+                    break;
+                }
+            }
+        }
+        assert_eq!(member.request(line).await.unwrap(), expected, "{line}");
+    };
+
+    let [mut first, mut second] = start().await;
+    check(&mut first, "list", "banks: ").await;
+    for bank in ["north", "south", "west", "west"] {
+        check(&mut first, &format!("create {bank}"), "done").await;
     }
-    assert_eq!(member.request("alice").await.as_deref(), Some("usage: NAME NUMBER"));
-    member.shut_down().await;
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 4, "expected 4 group directories");
+    check(&mut first, "north/alice 5", "north/alice has 5").await;
+    check(&mut second, "south/alice 7", "south/alice has 7").await;
+    check(&mut second, "destroy south", "done").await;
+    check(&mut first, "south/alice 1", "no such bank").await;
+    for mut member in [first, second] {
+        member.child.kill().await.unwrap();
+    }
+
+    let [mut first, mut second] = start().await;
+    check(&mut second, "list", "banks: north west").await;
+    check(&mut second, "north/alice -2", "north/alice has 3").await;
+    check(&mut first, "create south", "done").await;
+    check(&mut first, "south/alice 1", "south/alice has 1").await;
+    first.shut_down().await;
+    second.shut_down().await;
 }

@@ -3,9 +3,9 @@
 #
 #   tests/interop/run.sh [VERSION ...]     SOFAJRaft versions; default: 1.4.1 1.3.14
 #
-# The four parts below run for each version. Each of the last three runs twice on a group of three
-# processes, once with a Java majority and once with a Rust majority. Each of these runs ends by
-# checking that all three processes have the same digest of the applied entries.
+# The five parts below run for each version. `group`, `snapshots` and `transfers` run twice on a
+# group of three processes, once with a Java majority and once with a Rust majority. All parts but
+# the first end by checking that all three processes have the same digest of the applied entries.
 #   commands    Java's CliService adds, removes and changes voters and learners of a Rust group.
 #   group       The leader is killed with SIGKILL and restarted, until both implementations have
 #               been leader and every process has been killed at least once.
@@ -13,8 +13,11 @@
 #               entries that it needs, and must then install that leader's snapshot.
 #   transfers   Leadership is transferred repeatedly between the implementations. Under each leader,
 #               all processes must serve reads, which use ReadIndex or a leader lease.
+#   shared      Two Rust processes and a Java process share 9 groups, and lead a third of them each.
+#               The groups of a Rust process share their connections. The Java process closes these
+#               one at a time under load, and all groups must continue on all processes.
 #
-# Takes four to five minutes per version. If a group fails, its directory is kept, with the output
+# Takes five to six minutes per version. If a group fails, its directory is kept, with the output
 # of each process and the Java stack traces. Exit status: 0 passed, 1 failed, 2 not tested.
 #
 # Requires Rust, a JDK (11 or newer) and Maven, which downloads SOFAJRaft.
@@ -48,6 +51,8 @@ peers=$(printf ',127.0.0.1:%s' "${ports[@]}"); peers=${peers:1}
 # directory. Bit N of `killed_mask` is set once the process with index N has been killed.
 declare -A pid
 data="" key_dir=""
+# The group that the helpers refer to, and the number of groups in each process.
+group=interop group_count=1
 
 fail() {
   java_is_hung && log "a Java process is hung by a SOFAJRaft bug (see --help)"
@@ -69,10 +74,10 @@ trap 'rm -rf "$key_dir"' EXIT
 start() { # INDEX: starts or restarts one process
   local i=$1 port=${ports[$1]} args
   args=(--group interop --self "127.0.0.1:$port" --peers "$peers" --data "$data/$port" --sync true --warmup 1
-    --seconds "$seconds" --inflight "${IN_FLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 "${extra_args[@]}")
+    --seconds "$seconds" --inflight "${IN_FLIGHT:-64}" --payload "${PAYLOAD:-16}" --progress-ms 500 --groups "$group_count" "${extra_args[@]}")
   if [ "${kinds[$i]}" = java ]; then
     # Runs a SOFAJRaft node with a Java heap of 1 GiB.
-    run_sofa "$version" 1g "${args[@]}" >>"$data/$port.out" 2>>"$data/$port.err" &
+    run_sofa "$version" 1g "${args[@]}" --close-trigger "$data/$port.close" >>"$data/$port.out" 2>>"$data/$port.err" &
   else
     # Disable log retention, because a run writes too little to trigger compaction otherwise.
     "$programs/jraft-bench" "${args[@]}" --set log_retention_bytes=0 --set read_only_options=lease_based \
@@ -93,7 +98,7 @@ log_failover_time() { # EPOCH_MS: prints how long after that time a Rust process
   line=$(date -d "${line:0:19}" +%s%3N) && [ "$line" -gt "$1" ] && log "  failover time: $((line - $1)) ms"
 }
 
-reported_leader() { "$programs/who-leads" interop "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of PEERS reports
+reported_leader() { "$programs/who-leads" "$group" "$1" "${certificates[@]}" 2>/dev/null; } # PEERS: prints the leader that a majority of PEERS reports
 leader() { # prints the index of the leader
   local address i
   for _ in $(seq 1 300); do
@@ -110,7 +115,7 @@ transfer_to() { # INDEX: transfers leadership to that process
   local error attempts=1
   # A transfer times out after 1 s. With TLS, a Java process on a busy machine may need longer.
   [ "${TLS:-0}" = 1 ] && attempts=3
-  while ! error=$("$programs/move-leader" interop "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
+  while ! error=$("$programs/move-leader" "$group" "$peers" "127.0.0.1:${ports[$1]}" "${certificates[@]}" 2>&1); do
     [ $((attempts -= 1)) -gt 0 ] || fail "leadership transfer failed: $error"
     log "  leadership transfer failed, retrying: $error"
     sleep 1
@@ -203,6 +208,47 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
   stop_all TERM
   compare_digests
 }
+# When a connection closes, SOFAJRaft drops the pending responses to that sender in all groups, also
+# those to requests on its other connections.
+test_shared() { # several groups share the connections to one Java process
+  kinds=(rust rust java) data=$(new_dir shared) pid=() seconds=30 extra_args=(--rate 300)
+  local group group_count=9 names=(interop interop-{1..8}) i round before connections start
+  log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
+  for i in 0 1 2; do start "$i"; done
+  for group in "${names[@]}"; do
+    # Leadership can be transferred only to a member that is running.
+    wait_for "process 3 does not apply the entries of $group" has_applied 2 1
+  done
+  for i in "${!names[@]}"; do group=${names[$i]}; transfer_to $((i % 3)); done
+  sleep 2 # a new leader starts its load after 1 s
+  for round in $(seq 1 8); do
+    start=$SECONDS before=$(applied_by_group 0 | paste -sd' ')
+    touch "$data/${ports[2]}.close"
+    wait_for "the Java process closes no connection" test ! -e "$data/${ports[2]}.close"
+    sleep 1
+    for group in "${names[@]}"; do
+      for i in 0 1 2; do
+        wait_for "$group is stalled on process $((i + 1))" has_applied "$i" "$(for i in 0 1 2; do applied "$i"; done | sort -n | tail -1)"
+      done
+    done
+    connections=$(grep -o 'closing 1 of [0-9]*' "$data/${ports[2]}.err" | tail -1)
+    log "  $connections connections; all members have caught up after $((SECONDS - start)) s"
+    [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
+    [ "$round" != 1 ] || paste <(tr ' ' '\n' <<<"$before") <(applied_by_group 0) | awk '$2 <= $1 {exit 1}' || fail "a group has no load"
+  done
+  log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
+  for group in "${names[@]}"; do check_reads mixed; done
+  wait_for_convergence
+  stop_all TERM
+  compare_digests
+}
+wait_for() { # FAILURE COMMAND...: retries the command for 40 s, which outlasts SOFAJRaft's hang
+  local start=$SECONDS
+  until "${@:2}"; do
+    [ $((SECONDS - start)) -lt 40 ] || fail "$1"
+    sleep 0.2
+  done
+}
 test_commands() { # changes the membership of a Rust group with Java's CliService
   data=$(new_dir commands) pid=()
   local i all_ports=("${ports[@]}" 19084 19085) self
@@ -232,8 +278,11 @@ check_reads() { # LEADER_KIND: checks that every process completes reads
   done
   fail "reads stall under a $1 leader; read counts before:" $before "after:" $after
 }
-reads() { grep -o ' reads: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
-applied() { grep -o ' applied: [0-9]*' "$data/${ports[$1]}.err" | tail -1 | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
+progress() { grep "progress, .*group: $group\$" "$data/${ports[$1]}.err" | tail -1; } # INDEX: prints that process's last progress line
+reads() { progress "$1" | grep -o ' reads: [0-9]*' | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
+applied() { progress "$1" | grep -o ' applied: [0-9]*' | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
+has_applied() { [ "$(applied "$1")" -ge "$2" ] 2>/dev/null; } # INDEX COUNT
+applied_by_group() { local group; for group in interop $(seq -f interop-%g $((group_count - 1))); do applied "$1"; done; } # INDEX
 last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
@@ -245,22 +294,22 @@ wait_for_convergence() { # waits until all three have the same applied count, an
     java_is_hung && log "  a Java process is hung by a SOFAJRaft bug (see --help); waiting for it"
     sleep 3
     before=$counts
-    counts=$(for i in 0 1 2; do applied "$i"; done)
+    counts=$(for i in 0 1 2; do applied_by_group "$i" | paste -sd,; done)
   done
 }
 
 compare_digests() { # compares the final digests of the three processes
   local states
-  states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -1 | grep -o '"applied.*'; done)
+  states=$(for port in "${ports[@]}"; do grep digest "$data/$port.out" | tail -n "$group_count" | grep -o '"applied.*' | paste -sd' '; done)
   sed 's/^/            /' <<<"$states" >&2
-  [ "$(wc -l <<<"$states")" = 3 ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
+  [ "$(wc -w <<<"$states")" = $((3 * group_count)) ] && [ "$(sort -u <<<"$states" | wc -l)" = 1 ] || fail "the digests differ"
   grep -hE 'panic|log divergence:|conflicts with its committed entries' "$data"/*.err && fail "a process reported a panic or a log divergence"
   log "  digests are equal; ops/s under load: $(grep -ho '"peer":"[a-z-]*","ops_per_s":[0-9]*' "$data"/*.out | tr -d '"' | sed 's/peer://; s/,ops_per_s:/ /' | paste -sd';')"
   rm -rf "$data"
 }
 
 case ${ONLY:-group} in
-  group | snapshots | transfers | commands) ;;
+  group | snapshots | transfers | commands | shared) ;;
   *) echo "ONLY=$ONLY: unknown part; see --help" >&2; exit 2 ;;
 esac
 versions=("$@"); [ $# -gt 0 ] || versions=(1.4.1 1.3.14)
@@ -277,5 +326,6 @@ for version in "${versions[@]}"; do
     "test_$part" rust rust java
     groups=$((groups + 2))
   done
+  if [ "${ONLY:-shared}" = shared ]; then test_shared; groups=$((groups + 9)); fi
 done
 log "PASS: ${#versions[@]} versions of SOFAJRaft, $groups groups, $kills processes killed"

@@ -88,8 +88,8 @@ impl Cluster {
         members::save(&self.dir, &peers)
     }
 
-    /// Spawns a task that changes the membership of all groups to the servers at `indexes`, retrying
-    /// across leader changes.
+    /// Spawns a task that changes the membership of all groups to the servers at `indexes`,
+    /// retrying across leader changes.
     pub fn change_members(
         &self,
         indexes: impl IntoIterator<Item = usize>,

@@ -58,7 +58,12 @@ impl Harness {
 
     /// Starts a workload with `workers` concurrent requests.
     pub fn start_workload(&self, workers: u16, options: WorkloadOptions) -> Workload {
-        Workload::start(&self.cluster.clients(REQUEST_TIMEOUT), workers, options, &self.workload_stats)
+        Workload::start(
+            &self.cluster.clients(REQUEST_TIMEOUT),
+            workers,
+            options,
+            &self.workload_stats,
+        )
     }
 
     /// Returns a client of the first group. Its timeout is longer than a failover, so that outcomes

@@ -252,7 +252,8 @@ impl Cluster {
     async fn converged_value(&self, group: usize) -> Option<i64> {
         let (client, mut states) = (self.runtime.user_client(), Vec::new());
         for to in self.endpoints() {
-            let stats = Stats::fetch(&client, &self.groups[group], &to, STATS_TIMEOUT).await.ok()?;
+            let stats =
+                Stats::fetch(&client, &self.groups[group], &to, STATS_TIMEOUT).await.ok()?;
             states.push((stats.applied, stats.committed, stats.value));
         }
         states.dedup();

@@ -94,7 +94,8 @@ impl WorkloadStats {
     fn record_ack(&self, group: usize, delta: i64, started: Instant) {
         let group = &self.groups[group];
         self.latency.record(started.elapsed());
-        group.last_acked_write_start_us
+        group
+            .last_acked_write_start_us
             .fetch_max(self.micros_since_start(started), Ordering::Relaxed);
         let now = self.micros_since_start(real_time::now());
         let last = group.last_acked_us.fetch_max(now, Ordering::Relaxed);

@@ -88,7 +88,8 @@ fn slow_failover_exits_with_1() {
 #[ignore = "takes 20 seconds"]
 fn many_groups_survive_kills_and_lost_disks() {
     // With the short timeout of the other tests, a busy machine would cause constant elections.
-    let groups = ["--groups", "20", "--rounds", "3", "--random", "--set", "election_timeout_ms=1000"];
+    let groups =
+        ["--groups", "20", "--rounds", "3", "--random", "--set", "election_timeout_ms=1000"];
     for mode in ["kill", "wipe"] {
         let (status, stdout, report) =
             run_kill_loop(&[&["--mode", mode], &groups[..], &RELAXED_LIMITS].concat());

@@ -92,6 +92,9 @@ pub(crate) struct BenchArgs {
     /// Group name
     #[arg(long, default_value = "bench")]
     pub(crate) group: GroupId,
+    /// Number of groups: GROUP, GROUP-1 and so on. Each has its own load and lines of output
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) groups: u16,
     /// Where the state machine runs
     #[arg(long, value_enum, default_value_t = Apply::Thread)]
     pub(crate) apply: Apply,

@@ -20,9 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::{join_all, select_all, try_join_all};
+use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{Node, RaftGroupService};
+use jraft_core::{Node, RaftGroupService, Runtime};
+use jraft_example::counter::group_names;
 use jraft_example::logging::{exit_status, to_stderr};
 use jraft_example::real_time;
 use serde::Serialize;
@@ -47,23 +50,41 @@ fn run_mode(mode: &Mode) -> Result<ExitCode, Box<dyn Error>> {
     }
 }
 
-/// Runs until a signal arrives, the node fails, or the benchmark's lifetime is over.
+/// Runs until a signal arrives, a node fails, or the benchmark's lifetime is over.
 async fn run(args: &BenchArgs) -> Result<ExitCode, Box<dyn Error>> {
     let log = to_stderr(Level::Info);
     let signal = real_time::shutdown_signal()?;
-    let shared_state = Arc::new(SharedState::default());
-    let service = start(args, &shared_state, &log).await?;
+    let runtime = args.certificates.runtime_builder().logger(log.clone()).build()?;
+    let names = group_names(&args.group, args.groups)?;
+    let groups = try_join_all(names.into_iter().map(|name| start(args, name, &runtime))).await?;
+    let runs =
+        groups.iter().map(|(service, state)| Box::pin(run_group(args, service, state, &log)));
     let result = tokio::select! {
         biased;
         _ = signal => Ok(()),
-        status = service.stopped() => Err(io::Error::other(status.to_string())),
-        result = run_load_as_leader(args, &service, &shared_state) => result,
-        () = log_progress(args.progress_ms, service.node(), &shared_state, &log) => Ok(()),
-        () = shared_state.track_snapshot_saves(service.node()) => Ok(()),
+        (result, ..) = select_all(runs) => result,
     };
-    print(&shared_state.exit_report(&args.me))?;
-    real_time::timeout(SHUTDOWN_TIMEOUT, service.shutdown()).await;
+    for (_, shared_state) in &groups {
+        print(&shared_state.exit_report(&args.me))?;
+    }
+    let shutdowns = join_all(groups.into_iter().map(|(service, _)| service.shutdown()));
+    real_time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await;
     Ok(result.map(|()| ExitCode::SUCCESS)?)
+}
+
+async fn run_group(
+    args: &BenchArgs,
+    service: &RaftGroupService,
+    shared_state: &Arc<SharedState>,
+    log: &Logger,
+) -> io::Result<()> {
+    tokio::select! {
+        biased;
+        status = service.stopped() => Err(io::Error::other(status.to_string())),
+        result = run_load_as_leader(args, service, shared_state) => result,
+        () = log_progress(args.progress_ms, service.node(), shared_state, log) => Ok(()),
+        () = shared_state.track_snapshot_saves(service.node()) => Ok(()),
+    }
 }
 
 /// Prints a line of JSON.
@@ -75,13 +96,12 @@ fn print(line: &impl Serialize) -> io::Result<()> {
 
 async fn start(
     args: &BenchArgs,
-    shared_state: &Arc<SharedState>,
-    log: &Logger,
-) -> Result<RaftGroupService, Box<dyn Error>> {
+    group: GroupId,
+    runtime: &Runtime,
+) -> Result<(RaftGroupService, Arc<SharedState>), Box<dyn Error>> {
     let options = args.options()?;
-    let runtime = args.certificates.runtime_builder().logger(log.clone()).build()?;
-    let builder = RaftGroupService::builder(args.group.clone(), args.me.clone())
-        .runtime(&runtime)
+    let builder = RaftGroupService::builder(group, args.me.clone())
+        .runtime(runtime)
         .initial_conf(args.peers.clone())
         .options(options);
     let builder = if args.sync == SyncMode::Memory {
@@ -92,7 +112,9 @@ async fn start(
     } else {
         builder.data_dir(&args.data)
     };
-    Ok(builder.start(BenchMachine::new(shared_state, args.state_mib)).await?)
+    let shared_state = Arc::new(SharedState::default());
+    let service = builder.start(BenchMachine::new(&shared_state, args.state_mib)).await?;
+    Ok((service, shared_state))
 }
 
 /// Waits for leadership, runs the load once, then stays up so that followers can catch up. The
@@ -138,6 +160,7 @@ async fn log_progress(interval_ms: u64, node: &Node, shared_state: &SharedState,
         });
         let reads = reads.load(Ordering::Relaxed);
         slog::info!(log, "progress";
+            "group" => node.group().as_str(),
             "reads" => reads,
             "is_leader" => shared_state.is_leader(),
             "applied" => shared_state.applied_count());

@@ -9,6 +9,8 @@ final class Arguments {
     private static final String USAGE = "usage: BenchNode --self HOST:PORT --peers HOST:PORT,... --data DIR --sync true|false\n"
         + "  [--warmup SECONDS] [--seconds SECONDS] [--inflight N] [--payload BYTES] [--group NAME]\n"
         + "  [--snapshot-secs SECONDS] [--snapshot-margin ENTRIES] [--state-mib MIB] [--rate PER_SECOND]\n"
+        + "  [--groups N]\n"
+        + "  [--close-trigger FILE]     close one incoming connection whenever this file appears\n"
         + "  [--progress-ms MS]         interval at which to log the applied count\n"
         + "  [--set OPTION=VALUE ...]   an option of NodeOptions or RaftOptions, such as electionTimeoutMs=300\n"
         + "`jraft-bench --help` describes the arguments.";
@@ -17,6 +19,8 @@ final class Arguments {
     String peers;
     String data;
     String group = "bench";
+    String closeTrigger;
+    int groups = 1;
     int warmup = 5;
     int seconds = 10;
     int inflight = 64;
@@ -60,6 +64,8 @@ final class Arguments {
             case "--peers": peers = value; break;
             case "--data": data = value; break;
             case "--group": group = value; break;
+            case "--groups": groups = Integer.parseInt(value); break;
+            case "--close-trigger": closeTrigger = value; break;
             case "--warmup": warmup = Integer.parseInt(value); break;
             case "--seconds": seconds = Integer.parseInt(value); break;
             case "--inflight": inflight = Integer.parseInt(value); break;

@@ -7,7 +7,14 @@ import com.alipay.sofa.jraft.closure.ReadIndexClosure;
 import com.alipay.sofa.jraft.conf.Configuration;
 import com.alipay.sofa.jraft.entity.PeerId;
 import com.alipay.sofa.jraft.option.NodeOptions;
+import com.alipay.sofa.jraft.rpc.RpcServer;
+import com.alipay.sofa.jraft.rpc.impl.BoltRpcServer;
 import java.io.File;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.Executors;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
@@ -27,23 +34,48 @@ public final class BenchNode {
     }
 
     public static void main(String[] argv) throws Exception {
-        Arguments args = Arguments.parse(argv);
-        BenchMachine machine = new BenchMachine(args.stateMib);
-        Node node = start(args, machine);
+        Arguments first = Arguments.parse(argv);
+        List<BenchMachine> machines = new CopyOnWriteArrayList<>();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
-            System.out.println(machine.exitReport(args.self));
+            machines.forEach(machine -> System.out.println(machine.exitReport(first.self)));
             System.out.flush();
         }));
-        if (args.progressMs > 0) {
-            Thread progressThread = new Thread(() -> logProgress(args.progressMs, node, machine), "progress");
-            progressThread.setDaemon(true);
-            progressThread.start();
+        RpcServer server = null;
+        List<FutureTask<Void>> loads = new ArrayList<>();
+        for (int number = 0; number < first.groups; number++) {
+            // Each node needs its own options.
+            Arguments args = Arguments.parse(argv);
+            if (number > 0) {
+                args.group += "-" + number;
+                args.data += "/" + args.group;
+            }
+            BenchMachine machine = new BenchMachine(args.stateMib);
+            RaftGroupService service = createService(args, machine, server);
+            Node node = service.start();
+            server = service.getRpcServer();
+            machines.add(machine);
+            if (args.progressMs > 0) {
+                new Thread(() -> logProgress(args.progressMs, node, machine), "progress").start();
+            }
+            FutureTask<Void> load = new FutureTask<>(() -> {
+                runLoadAsLeader(args, node, machine);
+                return null;
+            });
+            loads.add(load);
+            new Thread(load, "load").start();
         }
-        runLoadAsLeader(args, node, machine);
+        if (first.closeTrigger != null) {
+            Runnable closer = new ConnectionCloser((BoltRpcServer) server, new File(first.closeTrigger));
+            Executors.newSingleThreadScheduledExecutor().scheduleWithFixedDelay(closer, 0, 50, TimeUnit.MILLISECONDS);
+        }
+        for (FutureTask<Void> load : loads) {
+            load.get();
+        }
         System.exit(0);
     }
 
-    private static Node start(Arguments args, BenchMachine machine) {
+    /** Creates a service that shares {@code server}, or has its own if that is null. */
+    private static RaftGroupService createService(Arguments args, BenchMachine machine, RpcServer server) {
         new File(args.data).mkdirs();
         NodeOptions options = args.options;
         options.setFsm(machine);
@@ -56,7 +88,10 @@ public final class BenchNode {
             throw new IllegalArgumentException("invalid address " + args.self + " or peers " + args.peers);
         }
         options.setInitialConf(members);
-        return new RaftGroupService(args.group, self, options).start();
+        if (server == null) {
+            return new RaftGroupService(args.group, self, options);
+        }
+        return new RaftGroupService(args.group, self, options, server, /* sharedRpcServer */ true);
     }
 
     /** Waits for leadership, runs the load once, then stays up so that followers can catch up. */
@@ -93,7 +128,7 @@ public final class BenchNode {
                     }
                 });
                 System.err.println("progress, applied: " + machine.applied() + ", is_leader: " + machine.isLeader()
-                    + ", reads: " + reads.get());
+                    + ", reads: " + reads.get() + ", group: " + node.getGroupId());
             }
         } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();

@@ -17,7 +17,7 @@ import java.util.concurrent.locks.LockSupport;
 final class Load {
     /** The {@code peer} field of every output line, which distinguishes it from jraft's output. */
     static final String PEER = "sofa-jraft";
-    /** Maximum number of latency samples. Further proposals are only counted. */
+    /** Maximum number of latency samples in all groups. Further proposals are only counted. */
     private static final int MAX_SAMPLES = 20_000_000;
 
     private final Node node;
@@ -25,7 +25,7 @@ final class Load {
     private final Semaphore permits;
     private final AtomicLong committed = new AtomicLong();
     private final AtomicLong failed = new AtomicLong();
-    private final int[] latencies = new int[MAX_SAMPLES];
+    private final int[] latencies;
     private final AtomicInteger sampleCount = new AtomicInteger();
     private volatile boolean measuring;
     private volatile boolean stopped;
@@ -33,6 +33,7 @@ final class Load {
     Load(Node node, Arguments args) {
         this.node = node;
         this.args = args;
+        this.latencies = new int[MAX_SAMPLES / args.groups];
         this.permits = new Semaphore(args.inflight);
     }
 
@@ -46,7 +47,7 @@ final class Load {
         measuring = false;
         double elapsed = (System.nanoTime() - start) / 1e9;
         stopped = true;
-        int count = Math.min(MAX_SAMPLES, sampleCount.get());
+        int count = Math.min(latencies.length, sampleCount.get());
         int[] sorted = Arrays.copyOf(latencies, count);
         Arrays.sort(sorted);
         return String.format("{\"peer\":\"%s\",\"ops_per_s\":%.0f,\"p50_us\":%d,\"p99_us\":%d,\"p999_us\":%d,"
@@ -82,7 +83,7 @@ final class Load {
         } else if (measuring) {
             committed.incrementAndGet();
             int i = sampleCount.getAndIncrement();
-            if (i < MAX_SAMPLES) {
+            if (i < latencies.length) {
                 latencies[i] = (int) Math.min(Integer.MAX_VALUE, (System.nanoTime() - submitted) / 1000);
             }
         }
