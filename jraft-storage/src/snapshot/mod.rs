@@ -152,10 +152,11 @@ impl FileSnapshotStorage {
 
 impl SnapshotStorage for FileSnapshotStorage {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
-        if !self.prepare_root(/* create */ false)? {
+        if self.locate.is_none() {
+            self.root.create_dir()?;
+        } else if !self.prepare_root(/* create */ false)? {
             return Ok(OpenedSnapshot::new(None, /* is_install_pending */ false));
         }
-        self.root.create_dir()?;
         // A killed process may have published a snapshot without fsyncing the directory.
         self.root.sync()?;
         let newest = find_newest_intact(&self.root, &self.log)?;

@@ -242,7 +242,7 @@ impl Wal {
         self.shared.lock().check_not_failed()?;
         let corrupt_entries = self.maintenance.lock().scrub();
         let mut writer = self.writer.lock();
-        self.maintenance.lock().copy_forward(&mut writer, IDLE_COPY_BYTES)?;
+        self.maintenance.lock().copy_periodically(&mut writer)?;
         let state = self.shared.lock();
         let has_records = state.tail.pending_bytes() > 0
             || state.groups.live.has_emptied_segment
@@ -418,7 +418,5 @@ const MAX_INLINE_STEPS: usize = 4;
 const MAX_SEGMENT_BYTES: u64 = 1 << 31;
 /// The subdirectory of a data directory that holds the segments.
 const LOG: &str = "log";
-/// Bytes that one call of [`Wal::maintain`] copies forward.
-const IDLE_COPY_BYTES: u64 = 256 << 10;
 /// Maximum size of a group's Raft metadata. Far larger than any valid message.
 const MAX_META_BYTES: usize = 64 << 10;

@@ -61,13 +61,17 @@ impl Maintenance {
         self.copy_forward(writer, written_bytes - copied_bytes)
     }
 
+    /// Copies a fixed amount forward, and retries the segments that an earlier pass had to skip.
+    pub(super) fn copy_periodically(&mut self, writer: &mut Writer) -> Result<(), StorageError> {
+        if self.source_groups.is_empty() {
+            self.source = 0;
+        }
+        self.copy_forward(writer, PERIODIC_COPY_BYTES)
+    }
+
     /// Buffers about `bytes` of copies from the oldest segments if the log is fragmented, so that a
     /// group that does not compact cannot keep these segments from being recycled.
-    pub(super) fn copy_forward(
-        &mut self,
-        writer: &mut Writer,
-        bytes: u64,
-    ) -> Result<(), StorageError> {
+    fn copy_forward(&mut self, writer: &mut Writer, bytes: u64) -> Result<(), StorageError> {
         if !writer.is_fragmented() {
             (self.source, self.copy_budget) = (0, 0);
             self.source_groups.clear();
@@ -91,15 +95,12 @@ impl Maintenance {
     }
 
     /// Returns a group that may have entries in `source`, and advances `source` if there is none.
-    /// After the newest source it returns `None`, and the next call starts over.
+    /// Visits all groups, but only once per segment.
     fn next_source_group(&mut self, writer: &Writer) -> Option<u32> {
         if self.source_groups.is_empty() {
             let groups = &self.shared.lock().groups;
             let next = groups.live.by_segment.range(self.source + 1..).next().map(|(&s, _)| s);
-            self.source = next.filter(|&next| next <= writer.newest_copy_source()).unwrap_or(0);
-            if self.source == 0 {
-                return None;
-            }
+            self.source = next.filter(|&next| next <= writer.newest_copy_source())?;
             let owners = (groups.by_number.iter())
                 .filter(|(_, group)| group.index.stretches().any(|s| s.segment == self.source));
             self.source_groups.extend(owners.map(|(&number, _)| number));
@@ -249,5 +250,7 @@ fn find_corruption(
 /// The size of one read. It is small because the log is not written meanwhile, and the entries of a
 /// group can be scattered.
 const STEP: ReadLimit = ReadLimit { entries: 512, bytes: 64 << 10 };
+/// Bytes that one call of [`Maintenance::copy_periodically`] copies.
+const PERIODIC_COPY_BYTES: u64 = 256 << 10;
 /// The number of calls of [`Maintenance::scrub`] in which all entries are verified once.
 const SCRUB_CALLS: u64 = 24 * 60 * 60;

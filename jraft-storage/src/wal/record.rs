@@ -44,7 +44,7 @@ pub(super) enum Kind {
     Start = 16,
     /// The location of the group's entries in the previous segment, as `count` stretches.
     Index = 17,
-    /// Segment `a` no longer has live entries.
+    /// The segments `a..b` no longer have live entries.
     Release = 18,
     /// Any kind from 128 on. A later version uses these for records that this one may skip.
     Optional = 128,

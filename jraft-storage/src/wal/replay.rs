@@ -88,7 +88,7 @@ impl Replay {
                 let next_number = u32::try_from(header.a).map_err(|_| MALFORMED)?;
                 self.groups.next_number = self.groups.next_number.max(next_number);
             }
-            Kind::Release => drop(self.listed_segments.remove(&header.a)),
+            Kind::Release => self.listed_segments.retain(|s| !(header.a..header.b).contains(s)),
             // `read_index` reads the index, if the previous segment is still needed.
             Kind::Index | Kind::Optional => {}
             _ => self.groups.apply(header, body)?,

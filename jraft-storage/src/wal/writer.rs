@@ -395,18 +395,23 @@ fn buffer_changed_groups(state: &mut State) {
     }
 }
 
-/// Buffers a `Release` record for each of the `listed` segments that has no live entries left, and
-/// removes it from `listed`. Returns whether there may have been any.
+/// Buffers `Release` records for the `listed` segments that have no live entries left, and removes
+/// them from `listed`. Returns whether there may have been any. A segment whose record does not fit
+/// is released by the first batch of the next segment.
 fn buffer_releases(state: &mut State, listed: &mut BTreeSet<u64>) -> bool {
     let live = &mut state.groups.live;
     if !std::mem::take(&mut live.has_emptied_segment) {
         return false;
     }
-    listed.retain(|&segment| {
-        let header = Header::new(Kind::Release, 0, segment);
-        live.by_segment.contains_key(&segment)
-            || !state.tail.try_push(&header, &[], Priority::Release)
-    });
+    while let Some(&first) = listed.iter().find(|segment| !live.by_segment.contains_key(segment)) {
+        let next_live = live.by_segment.range(first..).next().map(|(&segment, _)| segment);
+        let end = next_live.unwrap_or_else(|| state.tail.segment.sequence());
+        let header = Header { b: end, ..Header::new(Kind::Release, 0, first) };
+        if !state.tail.try_push(&header, &[], Priority::Release) {
+            break;
+        }
+        listed.retain(|segment| !(first..end).contains(segment));
+    }
     true
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - An intact log must be recovered exactly.
 //! - A corrupt log must be rejected, or yield only entries that were written. If the log was closed
-//!   cleanly, recovery must also return all entries or report a data loss.
+//!   cleanly, recovery must also return all entries, or report a data loss or a new incarnation.
 //! - If the checksums are recomputed after the corruption, recovery parses arbitrary records. It
 //!   may return any entries, but must not panic.
 //!
@@ -16,7 +16,7 @@ use arbitrary::Arbitrary;
 use jraft_spi::storage::{LogEngine, OpenedLog, ReadLimit, StorageError, SyncCallback};
 use jraft_spi::{EntryPeers, LogEntry, LogId, LogIndex, Term};
 use jraft_storage::sim_disk::{Crash, SimDisk};
-use jraft_storage::{WalEngine, WalOptions};
+use jraft_storage::{DataDirEngine, WalOptions};
 use libfuzzer_sys::fuzz_target;
 
 const MAX_OPERATIONS: usize = 24;
@@ -53,6 +53,8 @@ enum Operation {
     Reset {
         gap: u8,
     },
+    /// Saves metadata and appends an entry in a second group, which never compacts.
+    WriteOtherGroup,
     Sync,
 }
 
@@ -70,6 +72,7 @@ enum Corruption<'a> {
 fuzz_target!(|input: Input<'_>| {
     let disk = SimDisk::new(1);
     let (mut engine, mut log) = open(&disk).unwrap();
+    let incarnation = log.recovered.incarnation;
     let (expected, written) = write(&mut engine, &mut log, &input.operations);
     if input.close_before_crash {
         engine.close().unwrap();
@@ -95,7 +98,14 @@ fuzz_target!(|input: Input<'_>| {
     // Recomputing checksums can change the log even without a corruption. A segment file that was
     // reused still contains stale records, and new checksums make them valid again.
     let is_intact = input.corruptions.is_empty() && !input.recompute_checksums;
-    let recovered = open(&disk).and_then(|(engine, log)| Ok((read_all(&log)?, engine, log)));
+    let recovered = open(&disk).and_then(|(mut engine, mut log)| {
+        if read_all(&log).is_err() {
+            // A corrupt entry in an old segment is repaired when its group is next opened.
+            drop(log);
+            log = engine.open(&"group".parse().unwrap())?;
+        }
+        Ok((read_all(&log)?, engine, log))
+    });
     let (mut entries, mut engine, mut log) = match recovered {
         Ok(recovered) => recovered,
         Err(error) => return assert!(!is_intact, "an intact log must be recovered: {error}"),
@@ -110,7 +120,8 @@ fuzz_target!(|input: Input<'_>| {
         input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
     if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
-        if input.close_before_crash && log.recovered.data_loss.is_none() {
+        let is_same_group = log.recovered.incarnation == incarnation;
+        if input.close_before_crash && is_same_group && log.recovered.data_loss.is_none() {
             assert_eq!(entries, expected);
         }
     }
@@ -129,28 +140,30 @@ fuzz_target!(|input: Input<'_>| {
     assert!(input.recompute_checksums || is_overwritten || log.recovered.data_loss.is_none());
 });
 
-fn open(disk: &SimDisk) -> Result<(WalEngine, OpenedLog), StorageError> {
+fn open(disk: &SimDisk) -> Result<(DataDirEngine, OpenedLog), StorageError> {
     let segment_bytes = SEGMENT_BYTES as u64;
-    let options = WalOptions { segment_bytes, target_bytes: segment_bytes, directory_id: 1 };
+    let options = WalOptions { segment_bytes, target_bytes: segment_bytes };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let mut engine = WalEngine::open(Arc::new(disk.clone()), "/log", options, logger)?;
+    let mut engine = DataDirEngine::new(Arc::new(disk.clone()), "/data".as_ref(), options, logger);
     let log = engine.open(&"group".parse().unwrap())?;
     Ok((engine, log))
 }
 
-fn sync(engine: &mut WalEngine) {
+fn sync(engine: &mut DataDirEngine) {
     // The callback receives the result of the fsync, and panics on an error.
     engine.sync(SyncCallback::new(Result::unwrap));
 }
 
 /// Executes and fsyncs `operations`. Returns the final log, and every entry that was appended.
 fn write(
-    engine: &mut WalEngine,
+    engine: &mut DataDirEngine,
     log: &mut OpenedLog,
     operations: &[Operation],
 ) -> (Vec<LogEntry>, Vec<LogEntry>) {
     let (mut entries, mut written) = (Vec::new(), Vec::new());
     let mut next = 1;
+    let (mut other, mut other_last) =
+        (engine.open(&"other".parse().unwrap()).unwrap(), LogIndex(0));
     for (term, operation) in (1..).zip(operations.iter().take(MAX_OPERATIONS)) {
         let id = LogId::new(LogIndex(next), Term(term));
         let mut appended = None;
@@ -179,6 +192,11 @@ fn write(
                 entries.clear();
                 next += u64::from(gap);
                 log.storage.reset(LogIndex(next)).unwrap();
+            }
+            Operation::WriteOtherGroup => {
+                other_last = other_last.next();
+                other.storage.save_meta(&term.to_le_bytes()).unwrap();
+                other.storage.append(&[LogEntry::no_op(LogId::new(other_last, id.term))]).unwrap();
             }
             Operation::Sync => sync(engine),
         }
@@ -243,7 +261,7 @@ fn recompute_checksums(file: &mut [u8]) -> Option<()> {
     put_u32(file, 60, seed)?;
     let mut chained_checksum = seed;
     let mut batch = DATA_START;
-    while file.get(batch..)?.starts_with(b"JRAFTGRP") {
+    while file.get(batch..)?.starts_with(b"JRAFTBAT") {
         let mut record = batch + BATCH_HEADER_BYTES;
         let end = record + get_u32(file, batch + 12)? as usize;
         put_u32(file, batch + 44, chained_checksum)?;

@@ -7,9 +7,13 @@ mod crash;
 mod data_loss;
 mod failure;
 mod file_cache;
+mod fixtures;
 mod full_disk;
+mod groups;
+mod images;
 mod model;
 mod segments;
+mod space;
 mod worker;
 
 use std::path::{Path, PathBuf};

@@ -154,6 +154,7 @@ fn shrinks_to_target_size_after_compaction() {
     let copy = disk.fork();
     drop(open(&copy).unwrap());
     assert_eq!(log_files(&copy).len(), 5, "spares must survive a restart: {:?}", copy.paths());
+    drop(log);
     // Reopening with a lower target size removes spares.
     let options = WalOptions { segment_bytes: SMALL_SEGMENT, target_bytes: 0 };
     let log = open_with(&disk, options).unwrap();
