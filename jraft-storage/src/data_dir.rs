@@ -12,7 +12,7 @@ use slog::Logger;
 use crate::disk::Disk;
 use crate::snapshot::FileSnapshotStorage;
 use crate::wal::{Wal, WalOptions};
-use open::OpenDir;
+use open::{Engine, OpenDir};
 
 /// A [`LogEngine`] that stores the entries and the Raft metadata of any number of groups in one
 /// write-ahead log, so that one fsync serves all of them.
@@ -48,30 +48,6 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: Arc<Path>,
     engine: Weak<Engine>,
-}
-
-struct Engine {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-    options: WalOptions,
-    logger: Logger,
-    worker_env: OnceLock<Env>,
-    /// Locked for long only while the directory is being opened.
-    dir: Mutex<Option<Arc<OpenDir>>>,
-}
-
-impl Engine {
-    fn dir_if_open(&self) -> Option<Arc<OpenDir>> {
-        self.dir.lock().clone()
-    }
-
-    fn open_dir(&self) -> Result<Arc<OpenDir>, StorageError> {
-        let dir = &mut *self.dir.lock();
-        match dir {
-            Some(dir) => Ok(Arc::clone(dir)),
-            None => Ok(Arc::clone(dir.insert(Arc::new(OpenDir::open(self)?)))),
-        }
-    }
 }
 
 impl DataDirEngine {
@@ -189,8 +165,8 @@ impl DataDir {
         Some(dir.snapshots.path(dir.wal.group_number(group)?, group))
     }
 
-    /// Deletes the snapshots of the groups that [`LogEngine::remove`] has removed. Blocks until they
-    /// are gone. Closing or opening the engine deletes any that are left.
+    /// Deletes the snapshots of the groups that [`LogEngine::remove`] has removed. Blocks until
+    /// they are gone. Closing or opening the engine deletes any that are left.
     ///
     /// # Errors
     ///

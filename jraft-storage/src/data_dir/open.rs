@@ -4,17 +4,43 @@
 //! so that a file from another directory is detected.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use parking_lot::Mutex;
+use slog::Logger;
 
-use super::Engine;
 use crate::disk::{
     Context, Disk, DiskLock, check_exists, create_dir_durable, read_small_file, removed_error,
 };
 use crate::snapshot::SnapshotDirs;
 use crate::wal::{Wal, WalOptions};
+
+/// The state of a `DataDirEngine`, which its `DataDir` handles share.
+pub(super) struct Engine {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) path: PathBuf,
+    pub(super) options: WalOptions,
+    pub(super) logger: Logger,
+    pub(super) worker_env: OnceLock<Env>,
+    /// Locked for long only while the directory is being opened.
+    pub(super) dir: Mutex<Option<Arc<OpenDir>>>,
+}
+
+impl Engine {
+    pub(super) fn dir_if_open(&self) -> Option<Arc<OpenDir>> {
+        self.dir.lock().clone()
+    }
+
+    pub(super) fn open_dir(&self) -> Result<Arc<OpenDir>, StorageError> {
+        let dir = &mut *self.dir.lock();
+        match dir {
+            Some(dir) => Ok(Arc::clone(dir)),
+            None => Ok(Arc::clone(dir.insert(Arc::new(OpenDir::open(self)?)))),
+        }
+    }
+}
 
 /// A locked data directory and its log.
 pub(super) struct OpenDir {
@@ -28,7 +54,7 @@ pub(super) struct OpenDir {
 
 impl OpenDir {
     /// Opens the engine's directory, creating it if necessary.
-    pub(super) fn open(engine: &Engine) -> Result<Self, StorageError> {
+    fn open(engine: &Engine) -> Result<Self, StorageError> {
         let Engine { disk, path, options, logger, .. } = engine;
         create_dir_durable(&**disk, path)?;
         let lock = disk.lock(&path.join(LOCK))?;

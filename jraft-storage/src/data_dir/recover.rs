@@ -28,9 +28,9 @@ impl DataDir {
     /// # Errors
     ///
     /// - [`StorageError::Locked`] if another engine has the directory open.
-    /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if the backup
-    ///   is corrupt, if `backup_dir` has other snapshots nested in it, or if the group has log
-    ///   entries, which may be newer than the backup.
+    /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if the
+    ///   backup is corrupt, if `backup_dir` has other snapshots nested in it, or if the group has
+    ///   log entries, which may be newer than the backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,

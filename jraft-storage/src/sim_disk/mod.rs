@@ -114,8 +114,8 @@ impl SimDisk {
         Self::from_parts(image, state.last_unique_id, recorded_ops, state.epoch)
     }
 
-    /// Returns a copy of the disk after a power loss. `survives` is called once per unsynced change,
-    /// always in the same order, and decides whether that change is kept.
+    /// Returns a copy of the disk after a power loss. `survives` is called once per unsynced
+    /// change, always in the same order, and decides whether that change is kept.
     #[cfg(test)]
     pub(crate) fn fork_after_power_loss(&self, survives: &mut dyn FnMut() -> bool) -> Self {
         let copy = self.fork();

@@ -82,7 +82,7 @@ impl SnapshotDirs {
 /// Returns the group number in the name of a group's directory.
 fn parse_number(name: &str) -> Option<u32> {
     let (number, group) = name.split_once('-')?;
-    group.parse::<GroupId>().ok().and(number.parse().ok())
+    number.parse().ok().filter(|_| group.parse::<GroupId>().is_ok())
 }
 
 /// How much of a group's name is part of its directory's name. Group names are ASCII.

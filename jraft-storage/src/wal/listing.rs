@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::pool::SPARE_SUFFIX;
-use super::segment::Segment;
+use super::segment::{CORRUPT_SUFFIX, Segment};
 use crate::disk::Context;
 
 /// The files of a log directory.
@@ -86,13 +86,6 @@ impl Listing {
     }
 }
 
-/// Returns the path under which a repair keeps the segment at `path`.
-pub(super) fn set_aside_path(path: &Path) -> PathBuf {
-    path.with_extension(format!("wal{CORRUPT_SUFFIX}"))
-}
-
-/// Ends the name of a segment that a repair has set aside.
-const CORRUPT_SUFFIX: &str = ".corrupt";
 /// The name of the copy of a corrupt segment while it is being written.
 pub(super) const PARTIAL_COPY_NAME: &str = "copy.tmp";
 /// Exists if the log directory is the root of a dedicated file system.

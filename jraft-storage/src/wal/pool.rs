@@ -20,8 +20,7 @@ use parking_lot::Mutex;
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::format::SegmentHeader;
-use super::listing::set_aside_path;
-use super::segment::Segment;
+use super::segment::{Segment, set_aside_path};
 use crate::disk::{Context, Disk, DiskFile};
 
 /// Supplies one log with segments.

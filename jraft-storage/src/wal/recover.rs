@@ -14,11 +14,11 @@ use super::WalOptions;
 use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
-use super::listing::{Listing, PARTIAL_COPY_NAME, set_aside_path};
+use super::listing::{Listing, PARTIAL_COPY_NAME};
 use super::pool::{ZEROS, new_spare_path, retire_segment};
 use super::replay::Replay;
 use super::scan::{SegmentReader, TailScan};
-use super::segment::Segment;
+use super::segment::{Segment, set_aside_path};
 use super::verify::{Verdict, verify};
 use crate::disk::{Context, Disk};
 

@@ -201,3 +201,11 @@ pub(super) fn record_error(
         )),
     }
 }
+
+/// Returns the path under which a repair keeps the segment at `path`.
+pub(super) fn set_aside_path(path: &Path) -> PathBuf {
+    path.with_extension(format!("wal{CORRUPT_SUFFIX}"))
+}
+
+/// Ends the name of a segment that a repair has set aside.
+pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";

@@ -419,8 +419,8 @@ fn buffer_releases(state: &mut State, listed: &mut BTreeSet<u64>) -> bool {
 #[inline]
 fn check_entries(index: &GroupIndex, entries: &[LogEntry]) -> Result<(), StorageError> {
     let first = entries.first().map(|entry| entry.id.index.0);
-    let mut expected = first.filter(|&first| index.accepts(first)).unwrap_or(index.range().end);
-    for entry in entries {
+    let first = first.filter(|&first| index.accepts(first)).unwrap_or_else(|| index.range().end);
+    for (expected, entry) in (first..=u64::MAX).zip(entries) {
         let actual = entry.id.index.0;
         if actual != expected || actual == u64::MAX {
             return Err(StorageError::Other(format!(
@@ -428,7 +428,6 @@ fn check_entries(index: &GroupIndex, entries: &[LogEntry]) -> Result<(), Storage
             )));
         }
         check_entry_size(entry)?;
-        expected += 1;
     }
     Ok(())
 }
