@@ -11,8 +11,8 @@ use std::hash::BuildHasher;
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
@@ -155,7 +155,8 @@ pub trait DiskLock: Send + Sync {
 /// The operating system's file system.
 #[derive(Debug, Default)]
 pub struct RealDisk {
-    random: RandomState,
+    /// Seeded on first use, so that a runtime with another disk reads no entropy.
+    random: OnceLock<RandomState>,
     id_counter: AtomicU64,
 }
 
@@ -245,7 +246,8 @@ impl Disk for RealDisk {
     }
 
     fn unique_id(&self) -> u64 {
-        self.random.hash_one(self.id_counter.fetch_add(1, Ordering::Relaxed))
+        let random = self.random.get_or_init(RandomState::new);
+        random.hash_one(self.id_counter.fetch_add(1, Ordering::Relaxed))
     }
 }
 
