@@ -64,7 +64,7 @@ const FAULTS: [&str; 45] = [
     "rejected member",
     "stale backup",
     "per-node options",
-    // One part of a data directory, such as `raft_meta`, is deleted.
+    // One part of a data directory, such as `END`, is deleted.
     "part deleted",
     "partition",
     "pause",
@@ -79,6 +79,30 @@ const FAULTS: [&str; 45] = [
     "torn power loss",
     "write error",
     "wall clock skew",
+];
+
+/// The faults and events that the seeds with several groups per node must cover.
+const GROUP_FAULTS: [&str; 20] = [
+    "bit flip",
+    "block zeroed",
+    "copy forward",
+    "disk full",
+    "disk stall",
+    "disk wiped",
+    "file deleted",
+    "file truncated",
+    "fsync error",
+    "fsync error with data loss",
+    "kill",
+    "link cut",
+    "member removed",
+    "member restarted",
+    "partition",
+    "power loss",
+    "snapshot install",
+    "state machine stall",
+    "torn power loss",
+    "write error",
 ];
 
 /// Runs the simulator from the repository root.
@@ -199,6 +223,19 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     assert_eq!(summary["points_missed"], serde_json::json!([]));
 }
 
+#[test]
+#[ignore = "builds the simulator and takes a minute"]
+fn groups_that_share_a_log_pass_with_full_coverage() {
+    let output = sim(&["run", "--groups", "--seeds", "1..49", "--json"]);
+    assert_eq!(exit_code(&output), 0, "{}", text(&output));
+    let summary = json(&output);
+    let faults = &summary["faults"];
+    assert!(summary["points"]["group removed"].is_u64(), "no group was removed");
+    for kind in GROUP_FAULTS {
+        assert!(faults[kind].as_u64().is_some_and(|count| count > 0), "no {kind:?} in {faults}");
+    }
+}
+
 /// Injects one known fault into the leader in each of 500 runs, and checks that the reported cause
 /// of the leader change matches the fault.
 #[test]
@@ -278,5 +315,7 @@ fn crash_points_match_source() {
     // The "abandoned" points belong to `Effect::DropUnexecutedEffects`, which occurs only after an
     // invariant violation, so no passing run reaches them.
     named.retain(|point| !point.ends_with(" abandoned"));
+    // Only plans with several groups reach this point.
+    assert!(named.remove("group removed"));
     assert_eq!(listed, named);
 }

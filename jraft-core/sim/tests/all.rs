@@ -2,4 +2,5 @@
 
 mod bugs;
 mod clients;
+mod groups;
 mod machines;

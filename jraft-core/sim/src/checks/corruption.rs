@@ -110,8 +110,8 @@ mod tests {
             let mut meta = RaftMeta::new(Term(1), None);
             (meta.lost_data, meta.incarnation) = (true, NEW_INCARNATION);
             let mut disk = world.facts.nodes[0].durability.lock();
-            disk.on_meta_save_started(&meta);
-            disk.on_meta_saved(/* op */ 1, &Ok(()));
+            disk.on_meta_written(&meta);
+            disk.on_log_synced(/* op */ 1, &Ok(()));
         }
         world
     }

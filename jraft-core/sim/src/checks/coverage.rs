@@ -216,18 +216,7 @@ impl CoverageTracker {
             }
             Observation::Publishes { .. } => self.coverage.snapshots_saved += 1,
             Observation::LoadsSnapshot { node, .. } => self.count_snapshot_load(*node, facts),
-            Observation::ResponseReceived { .. }
-            | Observation::Sends { .. }
-            | Observation::Applies { .. } => {}
-            Observation::Compacts { .. }
-            | Observation::Wiped { .. }
-            | Observation::Corrupted { .. }
-            | Observation::ForcedConfiguration => {}
-            Observation::ClockJumps { .. }
-            | Observation::HealthyQuorum { .. }
-            | Observation::StableLeader
-            | Observation::Healed => {}
-            Observation::ConnectionRefused { .. } | Observation::TimeDelivered { .. } => {}
+            _ => {}
         }
     }
 

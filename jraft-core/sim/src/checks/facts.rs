@@ -269,6 +269,7 @@ impl Facts {
             }
             Observation::Compacts { node, .. }
             | Observation::Resets { node, .. }
+            | Observation::SavesMeta { node }
             | Observation::Truncates { node, .. } => self.nodes[*node].log_changed_at = self.now,
             Observation::Appends { node, entries, .. } => {
                 self.nodes[*node].log_changed_at = self.now;

@@ -158,6 +158,11 @@ pub enum Observation<'a> {
         /// The index of the next entry.
         next: LogIndex,
     },
+    /// A node writes its term and vote to its log.
+    SavesMeta {
+        /// The node.
+        node: usize,
+    },
     /// A node's state machine applies a user entry.
     Applies {
         /// The node.

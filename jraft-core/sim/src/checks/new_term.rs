@@ -56,7 +56,7 @@ mod tests {
         world.start(0).unwrap();
         let meta = RaftMeta::new(Term(3), Some(peer(0)));
         let disk_op_number = 2;
-        world.facts.nodes[0].durability.lock().on_meta_loaded(Some(&meta), disk_op_number);
+        world.facts.nodes[0].durability.lock().on_meta_loaded(Some(&meta), false, disk_op_number);
         world
     }
 

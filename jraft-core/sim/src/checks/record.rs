@@ -10,7 +10,7 @@ use jraft_core::storage::{LogEntry, LogId, LogIndex, RaftMeta, StorageError, Ter
 use jraft_storage::sim_disk::SimDisk;
 
 use super::disk_log::{Change, DiskLog, LogSlice};
-use crate::sim::storage::log::{log_dir, meta_dir};
+use crate::sim::storage::log::log_dir;
 use crate::sim::storage::snapshots::snapshot_dir;
 
 /// Identifies an entry and its contents.
@@ -312,9 +312,9 @@ impl DurabilityTracker {
         if self.has_write_failed {
             return;
         }
-        self.log_pending
-            .iter_mut()
-            .for_each(|(_, completed_by)| *completed_by = completed_by.or(Some(op)));
+        let log = self.log_pending.iter_mut().map(|(_, completed_by)| completed_by);
+        let meta = self.meta_pending.iter_mut().map(|(_, completed_by)| completed_by);
+        log.chain(meta).for_each(|completed_by| *completed_by = completed_by.or(Some(op)));
         self.notify_listener();
     }
 
@@ -387,38 +387,34 @@ impl DurabilityTracker {
         log == *recovered
     }
 
-    /// Records that the term and vote are about to be saved.
-    pub fn on_meta_save_started(&mut self, meta: &RaftMeta) {
+    /// Records that the term and vote were written to the log.
+    pub fn on_meta_written(&mut self, meta: &RaftMeta) {
         self.meta_pending.push_back((meta.clone(), None));
     }
 
-    /// Records the result of saving the term and vote. `op` is the number of the last disk
-    /// operation.
-    pub fn on_meta_saved(&mut self, op: u64, result: &Result<(), StorageError>) {
-        match result {
-            Ok(()) => {
-                if let Some((_, completed_by)) = self.meta_pending.back_mut() {
-                    *completed_by = Some(op);
-                }
-            }
-            Err(error) if error.is_full() => drop(self.meta_pending.pop_back()),
-            Err(_) => self.has_write_failed = true,
-        }
-        self.notify_listener();
+    /// Returns the highest term that was written, durable or not.
+    pub fn written_term(&self) -> Term {
+        let pending = self.meta_pending.back().map(|(meta, _)| meta);
+        pending.or(self.meta.as_ref()).map(|meta| meta.term).unwrap_or_default()
     }
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
-    /// (I-15).
-    pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, op: u64) {
+    /// (I-15). If the storage has reported data loss, they may also be older, or missing.
+    pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, has_lost_data: bool, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
         let is_known = self.meta.as_ref() == recovered
-            || self.may_lose_data && recovered.is_none()
+            || has_lost_data && recovered.is_none_or(|meta| self.meta_history.contains(meta))
             || self.meta_pending.iter().any(|(pending, _)| Some(pending) == recovered);
+        let last = self.written_log().as_slice().fingerprints.last().map(|entry| entry.id);
         if !is_known {
             let violation =
                 format!("I-15: recovered {recovered:?}, but {:?} was durable", self.meta);
             self.violation.get_or_insert(violation);
+        } else if let Some(last) = last.filter(|last| last.term > self.recovered_term)
+            && !has_lost_data
+        {
+            self.violation.get_or_insert_with(|| format!("I-15: recovered {last} before its term"));
         }
         self.meta_pending.clear();
         if let Some(recovered) = recovered {
@@ -446,7 +442,7 @@ impl DurabilityTracker {
         }
         self.advance_durable_snapshots();
         while let Some((meta, Some(op))) = self.meta_pending.front() {
-            if !self.disk.is_durable(&meta_dir(), *op) {
+            if !self.disk.is_durable(&log_dir(), *op) {
                 break;
             }
             if self.meta.as_ref() != Some(meta) {

@@ -240,8 +240,8 @@ impl<C: Check> World<C> {
     /// Durably saves a node's term and vote.
     pub(super) fn persist_meta(&self, node: usize, term: u64, vote: Option<usize>) {
         let mut durability = self.facts.nodes[node].durability.lock();
-        durability.on_meta_save_started(&RaftMeta::new(Term(term), vote.map(peer)));
-        durability.on_meta_saved(DISK_OP, &Ok(()));
+        durability.on_meta_written(&RaftMeta::new(Term(term), vote.map(peer)));
+        durability.on_log_synced(DISK_OP, &Ok(()));
     }
 }
 

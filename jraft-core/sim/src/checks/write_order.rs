@@ -1,5 +1,5 @@
-//! Invariant I-15 of `tests/sim/INVARIANTS.md`: a node persists a term before it writes entries of
-//! that term. Otherwise a crash could leave a log that is newer than the stored term.
+//! Invariant I-15 of `tests/sim/INVARIANTS.md`: a node writes a term to its log before any entry of
+//! that term. Otherwise a crash could leave entries that are newer than the stored term.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
@@ -11,11 +11,11 @@ impl Check for WriteOrder {
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
         let Observation::Appends { node, entries, .. } = observation else { return Ok(()) };
         let Some(last) = entries.last() else { return Ok(()) };
-        let (id, durable_term) = (last.id, facts.durable_meta_term(*node));
-        if id.term <= durable_term {
+        let (id, written_term) = (last.id, facts.nodes[*node].durability.lock().written_term());
+        if id.term <= written_term {
             return Ok(());
         }
-        Err(format!("I-15: node {node} wrote {id}, but its durable term is {durable_term}"))
+        Err(format!("I-15: node {node} wrote {id}, but its stored term is {written_term}"))
     }
 }
 
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn term_must_be_durable_before_entries() {
+    fn term_must_be_written_before_entries() {
         let mut world = World::new(WriteOrder);
         let (node, durable_term, vote) = (0, 3, None);
         world.persist_meta(node, durable_term, vote);

@@ -64,6 +64,16 @@ impl Inspector<'_> {
         self.0.committed()
     }
 
+    /// Returns the highest index that is durable on this node.
+    pub const fn durable(&self) -> LogIndex {
+        self.0.log.durable()
+    }
+
+    /// Returns this member's incarnation, which changes when it loses data.
+    pub const fn incarnation(&self) -> u64 {
+        self.0.membership.incarnation
+    }
+
     /// Returns the ID of the last entry in the latest snapshot.
     pub const fn snapshot(&self) -> LogId {
         self.0.last_snapshot_id()

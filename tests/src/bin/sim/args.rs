@@ -44,6 +44,7 @@ Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
   sim run --seed 17 --trace 17.ndjson  one seed, with a trace
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object
   sim run --hours 10                   from seed 1, for ten simulated hours
+  sim run --groups                     several groups per node
   sim soak --minutes 60                fresh seeds, for an hour
   sim show 17 > mine.plan              a plan to edit
 
@@ -82,6 +83,9 @@ pub(crate) enum Command {
     Show {
         /// The seed
         seed: u64,
+        /// Print the plan that `run --groups` uses
+        #[arg(long)]
+        groups: bool,
     },
 }
 
@@ -123,6 +127,9 @@ pub(crate) struct CommonArgs {
     /// Change the membership of each group continuously
     #[arg(long)]
     pub(crate) change_members: bool,
+    /// Run five groups on each node, with one log and one port
+    #[arg(long, conflicts_with = "change_members")]
+    pub(crate) groups: bool,
     /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,

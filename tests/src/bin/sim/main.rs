@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
+use jraft_tests::sim::plan::groups::plan_with_groups;
 use jraft_tests::sim::plan::shrink::{Violation, invariant_name, shrink};
 use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 use jraft_tests::sim::trace::Trace;
@@ -61,8 +62,8 @@ fn main() -> ExitCode {
         Command::Replay(args) => replay(&args),
         Command::Shrink(args) => shrink_plan(&args),
         Command::Causes(args) => causes::run(&args, thread_count(args.threads)),
-        Command::Show { seed } => {
-            out!("{}", generate_plan(seed));
+        Command::Show { seed, groups } => {
+            out!("{}", if groups { plan_with_groups(seed) } else { generate_plan(seed) });
             Ok(false)
         }
     };
@@ -104,7 +105,11 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
 }
 
 fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
-    if common.change_members { plan_with_membership_changes } else { generate_plan }
+    match common {
+        CommonArgs { groups: true, .. } => plan_with_groups,
+        CommonArgs { change_members: true, .. } => plan_with_membership_changes,
+        _ => generate_plan,
+    }
 }
 
 fn threads(common: &CommonArgs) -> usize {

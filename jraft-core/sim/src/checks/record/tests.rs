@@ -135,19 +135,43 @@ fn tracks_durable_snapshot() {
 fn retains_votes_of_older_terms() {
     let (mut tracker, disk) = tracker_and_disk();
     let meta = |term, vote: Option<usize>| RaftMeta::new(Term(term), vote.map(peer));
-    tracker.on_meta_save_started(&meta(3, Some(1)));
+    tracker.on_meta_written(&meta(3, Some(1)));
     assert!(!tracker.was_vote_durable(Term(3), &peer(1)));
-    tracker.on_meta_saved(1, &Ok(()));
+    tracker.on_log_synced(1, &Ok(()));
     assert!(tracker.was_vote_durable(Term(3), &peer(1)));
     disk.make_durable_below(2);
-    tracker.on_meta_save_started(&meta(4, None));
-    tracker.on_meta_saved(2, &Ok(()));
+    tracker.on_meta_written(&meta(4, None));
+    tracker.on_log_synced(2, &Ok(()));
     assert_eq!(tracker.durable_meta_term(), Term(3));
     disk.make_durable_below(u64::MAX);
     assert_eq!(tracker.durable_meta(), meta(4, None));
     assert!(
         tracker.was_vote_durable(Term(3), &peer(1)) && !tracker.was_vote_durable(Term(3), &peer(2))
     );
+}
+
+#[test]
+fn older_vote_is_recovered_only_with_reported_loss() {
+    let meta = |term| RaftMeta::new(Term(term), None);
+    for (has_lost_data, recovered, is_valid) in
+        [(false, 3, true), (false, 2, false), (true, 2, true), (true, 1, false)]
+    {
+        let (mut tracker, _) = tracker_and_disk();
+        [2, 3].iter().for_each(|&term| tracker.on_meta_written(&meta(term)));
+        tracker.on_log_synced(1, &Ok(()));
+        tracker.on_meta_loaded(Some(&meta(recovered)), has_lost_data, 2);
+        assert_eq!(tracker.take_violation().is_none(), is_valid, "{has_lost_data}, {recovered}");
+    }
+}
+
+#[test]
+fn entry_must_not_survive_without_its_term() {
+    let (mut tracker, _) = tracker_and_disk();
+    tracker.on_meta_written(&RaftMeta::new(Term(1), None));
+    tracker.on_log_appended(&entries(0, &[1]));
+    tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x")]), 1);
+    tracker.on_meta_loaded(None, /* has_lost_data */ false, 1);
+    assert!(tracker.take_violation().unwrap().ends_with("before its term"));
 }
 
 #[test]

@@ -77,13 +77,16 @@ struct NodeRunState {
     is_paused: bool,
     /// The start of the current disk stall.
     stalled_since: Option<u64>,
-    /// Ready tasks that are blocked by a pause or a disk stall.
+    /// The tasks that [`Executor::block_running_task`] has blocked.
+    blocked: Vec<u64>,
+    /// Ready tasks that cannot run, for example because of a pause or a disk stall.
     parked: Vec<u64>,
 }
 
 #[derive(Default)]
 struct Tasks {
     last_id: u64,
+    last_polled: u64,
     by_id: BTreeMap<u64, Task>,
     ready: Vec<ReadyTask>,
 }
@@ -108,13 +111,14 @@ pub struct Executor {
 
 /// The names of the tasks that a disk stall blocks. In production, each of these tasks runs on a
 /// thread that performs blocking I/O.
-const DISK_TASKS: [&str; 6] =
-    ["log", "log disk", "log files", "log reader", "meta disk", "snapshots"];
+const DISK_TASKS: [&str; 5] = ["log", "log disk", "log files", "log reader", "snapshots"];
 
 impl NodeRunState {
-    /// Returns whether a pause or a disk stall prevents the task with the given name from running.
-    fn blocks(&self, task: &str) -> bool {
-        self.is_paused || self.stalled_since.is_some() && DISK_TASKS.contains(&task)
+    /// Returns whether the task with the given ID and name cannot run.
+    fn blocks(&self, task_id: u64, name: &str) -> bool {
+        self.is_paused
+            || self.stalled_since.is_some() && DISK_TASKS.contains(&name)
+            || self.blocked.contains(&task_id)
     }
 }
 
@@ -334,6 +338,18 @@ impl Executor {
         self.update_state(node, |state| state.stalled_since = None);
     }
 
+    /// Polls the running task of `node` no more until [`Self::unblock_tasks`], as if its thread
+    /// were blocked.
+    pub fn block_running_task(&self, node: usize) {
+        let task_id = self.tasks.lock().last_polled;
+        self.states.lock()[node].blocked.push(task_id);
+    }
+
+    /// Resumes the tasks that [`Self::block_running_task`] has blocked.
+    pub fn unblock_tasks(&self, node: usize) {
+        self.update_state(node, |state| state.blocked.clear());
+    }
+
     /// Changes the state of a node, and reschedules its blocked tasks.
     fn update_state(&self, node: usize, change: impl FnOnce(&mut NodeRunState)) {
         let mut states = self.states.lock();
@@ -437,7 +453,7 @@ impl Executor {
             let ready_task = tasks.ready.remove(index);
             let Some(task) = tasks.by_id.get(&ready_task.task) else { continue };
             let state = task.pid.map(|pid| &mut states[pid.node]);
-            match state.filter(|state| state.blocks(task.name)) {
+            match state.filter(|state| state.blocks(ready_task.task, task.name)) {
                 Some(state) => state.parked.push(ready_task.task),
                 None => return Some(ready_task.task),
             }
@@ -448,6 +464,7 @@ impl Executor {
     fn poll(self: &Arc<Self>, task_id: u64) -> Option<ProcessId> {
         let (mut future, pid, name, waker) = {
             let mut tasks = self.tasks.lock();
+            tasks.last_polled = task_id;
             let task = tasks.by_id.get_mut(&task_id)?;
             let future = task.future.take()?;
             (future, task.pid, task.name, Arc::clone(&task.waker))

@@ -18,7 +18,7 @@ use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
 /// The parts of a data directory. These are both their paths and their names in simulation plans.
-pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "raft_meta", "snapshot"];
+pub(crate) const DATA_DIR_PARTS: [&str; 3] = ["log", "END", "snapshot"];
 
 /// How long a log must be unchanged before a crash to be sure that the storage has recorded where
 /// the log ends. The storage does so within a second, but the node's clock may be slow.
@@ -49,12 +49,19 @@ impl World {
         files.iter().for_each(|(path, _)| self.nodes[node].disk.remove_file(path));
     }
 
-    /// Damages any file of the data directory. `selector` determines the file and the position.
+    /// Calls [`Self::damage_any_file`] if the group tolerates that.
     pub(crate) fn corrupt_file(&self, node: usize, damage: Damage, selector: u64) {
+        if self.may_corrupt(node) {
+            self.damage_any_file(node, damage, selector);
+        }
+    }
+
+    /// Damages any file of the data directory. `selector` determines the file and the position.
+    pub(crate) fn damage_any_file(&self, node: usize, damage: Damage, selector: u64) {
         let key = KeyedRng::new(selector, /* purpose */ 0xc022);
         // Half of the faults hit the log, where a fault is most likely to lose entries.
         let files = self.part_files(node, if key.with(0).chance(500) { "log" } else { "" });
-        if !self.may_corrupt(node) || files.is_empty() {
+        if files.is_empty() {
             return;
         }
         let (path, _) = &files[key.with(1).number() as usize % files.len()];
@@ -76,7 +83,7 @@ impl World {
             && !*self.nodes[node].is_corrupt.lock()
             // The other members must be intact. A node may lose data again during its own repair.
             && previous.is_none_or(|previous| previous == node || self.is_repaired(previous))
-            // A node that loses `raft_meta` before it has a log looks like a new node.
+            // Before the bootstrap, no other member could repair the node.
             && self.has_cluster_id(node)
             && self.has_recorded_end_of_log(node)
             && (!self.plan().changes_members() || may_be_wiped())

@@ -254,6 +254,14 @@ impl World {
     /// Ends all faults of a node. Also starts the node, unless an earlier start failed because its
     /// disk is corrupt.
     pub(crate) fn heal_node(self: &Arc<Self>, node: usize) {
+        self.end_node_faults(node);
+        if !self.failed_to_start(node) {
+            self.ensure_running(node);
+        }
+    }
+
+    /// Ends the faults of a node's disk, clock and process.
+    pub(crate) fn end_node_faults(&self, node: usize) {
         let sim_node = &self.nodes[node];
         sim_node.armed_faults.lock().disarm();
         // The minimum and maximum latency of a healthy disk, in microseconds.
@@ -264,9 +272,6 @@ impl World {
         self.executor.resume_disk(node);
         if self.executor.is_paused(node) {
             self.executor.resume(node);
-        }
-        if sim_node.start_error.lock().is_none() {
-            self.ensure_running(node);
         }
     }
 }

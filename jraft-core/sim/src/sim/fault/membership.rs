@@ -3,7 +3,6 @@
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,9 +10,7 @@ use jraft_core::members::{Configuration, ConfigurationChange, ConfigurationEntry
 use jraft_core::storage::LogIndex;
 
 use crate::checks::confs::has_same_members;
-use crate::sim::rng::KeyedRng;
 use crate::sim::run::{await_or_fail, restart_down_nodes};
-use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
 /// The time limit, in election timeouts, for making all nodes members. It allows for retries,
@@ -74,14 +71,7 @@ impl World {
             return;
         }
         let Some(old_incarnation) = self.committed_incarnation(node) else { return };
-        let (disk, format_path) = (&self.nodes[node].disk, Path::new(DATA_DIR).join("FORMAT"));
-        let format_bytes = disk.bytes(&format_path);
         self.lose_disk(node, old_incarnation);
-        // In half of the cases (500 per mille), keep the `FORMAT` file. This simulates an operator
-        // who deletes only the files named in a startup error.
-        if KeyedRng::new(self.executor.seed, 0xf0a7).with(self.executor.now()).chance(500) {
-            disk.put_file(&format_path, &format_bytes);
-        }
         self.fault_counts.lock().increment("disk wiped");
         self.ensure_running(node);
     }

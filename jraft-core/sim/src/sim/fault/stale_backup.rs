@@ -27,14 +27,16 @@ pub(crate) struct Backup {
 }
 
 impl World {
-    /// Backs up the data directory of `node`. Does nothing if fsync is disabled, or if the
-    /// persisted configuration does not contain the node's incarnation (the ID of its data
-    /// directory).
+    /// Backs up the data directory of `node`. Does nothing if fsync is disabled, if the node is
+    /// down, or if its persisted configuration does not contain its current incarnation. A node
+    /// that starts from such a backup cannot detect that it is stale.
     pub(crate) fn back_up(&self, node: usize) {
         let members = self.persisted_conf(node);
         // Without fsync, a node can lose acknowledged entries in any power failure, so the scenario
         // is skipped.
-        if !self.options().raft.sync || members.incarnation(&self.peers()[node]).is_none() {
+        let incarnation = self.observer.node(node).map(|node| node.inspect(|it| it.incarnation()));
+        let recorded = members.incarnation(&self.peers()[node]);
+        if !self.options().raft.sync || recorded.is_none() || recorded != incarnation {
             return;
         }
         // Copy only the synced data, which is what a power failure would leave.

@@ -2,10 +2,12 @@
 //! machine.
 //!
 //! [`swarm`] generates plans from seeds to test the library, and [`app`] generates them to test an
-//! application. [`shrink`] minimizes a failing plan.
+//! application. [`groups`] generates plans with several groups per node. [`shrink`] minimizes a
+//! failing plan.
 
 pub mod app;
 mod corruption;
+pub mod groups;
 pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
@@ -82,8 +84,8 @@ pub enum Action {
     /// Advances the group time and all wall clocks to the time that the application has requested
     /// with `App::wake_at`, or by an hour if it has requested none.
     AdvanceToWakeup,
-    /// Flips a bit in the named part of the data directory: `log`, `raft_meta` or `snapshot`. The
-    /// number selects the file and the bit. The node must be down.
+    /// Flips a bit in the named part of the data directory: `log`, `END` or `snapshot`. The number
+    /// selects the file and the bit. The node must be down.
     FlipBit(usize, String, u64),
     /// Deletes the named part of the data directory (see [`Self::FlipBit`]). The node must be down.
     DeletePart(usize, String),
@@ -120,6 +122,15 @@ pub enum Action {
     RollBack(usize),
     /// Crashes all nodes at once.
     Blackout(CrashMode),
+    /// Shuts down the node's member of a group, and starts it again after a pause. The last two
+    /// fields are the group and the pause in microseconds. Requires [`Plan::groups`].
+    RestartMember(usize, usize, u64),
+    /// Like [`Self::RestartMember`], but also removes the member's data. Skipped while the group
+    /// cannot tolerate the loss.
+    RecreateMember(usize, usize, u64),
+    /// Stalls the node's state machine of a group. The last two fields are the group and the
+    /// duration in microseconds. Requires [`Plan::groups`].
+    StallMachine(usize, usize, u64),
 }
 
 /// What [`Action::Corrupt`] does to a file.
@@ -195,6 +206,9 @@ pub struct Plan {
     pub seed: u64,
     /// The number of nodes, from 1 to 7.
     pub nodes: usize,
+    /// The number of groups that share each node's log and port, or 0 for a plan with one group.
+    /// All nodes are then voters of every group, and each member has one client.
+    pub groups: usize,
     /// The number of learners. They are the nodes with the highest numbers.
     pub learners: usize,
     /// The number of nodes outside the initial configuration. They are the nodes with the highest
@@ -265,6 +279,7 @@ impl Default for Plan {
             comments: Vec::new(),
             seed: 0,
             nodes: 3,
+            groups: 0,
             learners: 0,
             non_members: 0,
             priorities: Vec::new(),
@@ -352,6 +367,16 @@ impl Action {
         matches!(self, Self::FlipBit(..) | Self::DeletePart(..) | Self::Corrupt(..))
     }
 
+    /// Returns the group that the action refers to.
+    const fn group(&self) -> Option<usize> {
+        match self {
+            Self::RestartMember(_, group, _)
+            | Self::RecreateMember(_, group, _)
+            | Self::StallMachine(_, group, _) => Some(*group),
+            _ => None,
+        }
+    }
+
     /// Returns the nodes that the action refers to.
     pub fn nodes(&self) -> Vec<usize> {
         match self {
@@ -386,6 +411,9 @@ impl Action {
             | Self::ForeignGroup(node)
             | Self::DeletePart(node, _)
             | Self::Corrupt(node, ..)
+            | Self::RestartMember(node, ..)
+            | Self::RecreateMember(node, ..)
+            | Self::StallMachine(node, ..)
             | Self::FlipBit(node, ..) => vec![*node],
         }
     }

@@ -207,7 +207,8 @@ impl Shrinker<'_> {
     }
 
     fn remove_nodes(&mut self) {
-        for nodes in 1..self.best.nodes {
+        let min_nodes = if self.best.groups > 0 { 3 } else { 1 };
+        for nodes in min_nodes..self.best.nodes {
             if self.try_change("fewer nodes", |plan| keep_nodes(plan, nodes)) {
                 return;
             }

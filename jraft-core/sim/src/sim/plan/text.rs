@@ -85,6 +85,15 @@ impl fmt::Display for Action {
                 }
             }
             Self::Blackout(mode) => write!(f, "blackout {mode}"),
+            Self::RestartMember(node, group, micros) => {
+                write!(f, "restart-member {node} {group} {micros}")
+            }
+            Self::RecreateMember(node, group, micros) => {
+                write!(f, "recreate-member {node} {group} {micros}")
+            }
+            Self::StallMachine(node, group, micros) => {
+                write!(f, "stall-machine {node} {group} {micros}")
+            }
         }
     }
 }
@@ -233,6 +242,11 @@ impl FromStr for Action {
             "disconnect" => Self::Disconnect(words.value()?),
             "members" => words.members()?,
             "blackout" => Self::Blackout(words.word()?.parse()?),
+            "restart-member" => Self::RestartMember(words.value()?, words.value()?, words.value()?),
+            "recreate-member" => {
+                Self::RecreateMember(words.value()?, words.value()?, words.value()?)
+            }
+            "stall-machine" => Self::StallMachine(words.value()?, words.value()?, words.value()?),
             other => return Err(format!("unknown action {other:?}")),
         };
         match words.rest() {
@@ -248,11 +262,10 @@ impl fmt::Display for Plan {
             writeln!(f, "# {line}")?;
         }
         writeln!(f, "seed {}\nnodes {}", self.seed, self.nodes)?;
-        if self.learners > 0 {
-            writeln!(f, "learners {}", self.learners)?;
-        }
-        if self.non_members > 0 {
-            writeln!(f, "non-members {}", self.non_members)?;
+        let Self { groups, learners, non_members, .. } = *self;
+        let counts = [("groups", groups), ("learners", learners), ("non-members", non_members)];
+        for (name, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            writeln!(f, "{name} {count}")?;
         }
         if !self.priorities.is_empty() {
             writeln!(f, "priorities{}", format_numbers(&self.priorities))?;
@@ -383,6 +396,7 @@ impl Plan {
         match keyword {
             "seed" => self.seed = words.value()?,
             "nodes" => self.nodes = words.value()?,
+            "groups" => self.groups = words.value()?,
             "learners" => self.learners = words.value()?,
             "non-members" => self.non_members = words.value()?,
             "priorities" => self.priorities = words.values()?,
@@ -475,8 +489,14 @@ impl Plan {
                 "a plan with SOFAJRaft members cannot use wipe, backup or survivors".to_owned()
             );
         }
+        if self.groups > 0 && (self.groups < 2 || self.nodes < 3 || !self.real_transport) {
+            return Err("`groups` needs two groups, three nodes and `wire`".to_owned());
+        }
         let is_out_of_range = |node: usize| node >= self.nodes;
         for Event { action, .. } in &self.events {
+            if action.group().is_some_and(|group| group >= self.groups) {
+                return Err(format!("{action}: the plan has {} `groups`", self.groups));
+            }
             if action.nodes().into_iter().any(is_out_of_range) {
                 return Err(format!("{action}: node index out of range 0..={}", self.nodes - 1));
             }

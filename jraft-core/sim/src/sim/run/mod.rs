@@ -5,6 +5,7 @@
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
+mod groups;
 mod health;
 pub(crate) mod healthy_quorum;
 pub(crate) mod quorum_loss;
@@ -98,31 +99,40 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
 
 fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     let _guard = HookGuard::install(&world);
-    if plan.crashes_keep_unsynced_data() {
-        world.observer.checker.lock().facts.assume_no_power_loss();
-    }
-    fault_phase(&world, plan);
-    if plan.changes_members() && world.executor.violation().is_none() {
-        // Make all nodes members again. This also tests restoring a node from a stale backup.
-        membership::restore_membership(&world);
-    }
-    if world.executor.violation().is_none() {
-        corruption::await_repair(&world);
-    }
-    if plan.healthy_quorum && world.executor.violation().is_none() {
-        healthy_quorum::run(&world, plan.load);
-    }
-    if world.executor.violation().is_none() {
-        recovery_phase(&world);
-    }
+    let operations = if plan.groups > 0 {
+        groups::run(&world)
+    } else {
+        run_single_group(&world, plan);
+        world.history.counts()
+    };
     HookGuard::report_panic(&world);
-    let report = report(&world);
+    let report = report(&world, operations);
     world.observer.trace.write_footer(report.time, report.violation.clone());
     world.tear_down();
     Ok(report)
 }
 
-fn report(world: &World) -> Report {
+fn run_single_group(world: &Arc<World>, plan: &Plan) {
+    if plan.crashes_keep_unsynced_data() {
+        world.observer.checker.lock().facts.assume_no_power_loss();
+    }
+    fault_phase(world, plan);
+    if plan.changes_members() && world.executor.violation().is_none() {
+        // Make all nodes members again. This also tests restoring a node from a stale backup.
+        membership::restore_membership(world);
+    }
+    if world.executor.violation().is_none() {
+        corruption::await_repair(world);
+    }
+    if plan.healthy_quorum && world.executor.violation().is_none() {
+        healthy_quorum::run(world, plan.load);
+    }
+    if world.executor.violation().is_none() {
+        recovery_phase(world);
+    }
+}
+
+fn report(world: &World, operations: OperationCounts) -> Report {
     if let Some(violation) = world.executor.violation() {
         world.observer.timeline.record_event(
             world.executor.now(),
@@ -143,7 +153,6 @@ fn report(world: &World) -> Report {
         *faults.0.entry(kind).or_default() += count;
     }
     world.nodes.iter().for_each(|node| faults.add(&node.armed_faults.lock().injected));
-    let operations = world.history.counts();
     let mut coverage = world.observer.checker.lock().coverage_tracker.coverage.clone();
     let callback_outcomes = world.history.callback_outcomes();
     world.observer.request_tracker.iter().for_each(|requests| coverage.add(&requests.coverage()));

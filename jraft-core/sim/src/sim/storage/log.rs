@@ -1,4 +1,4 @@
-//! The real write-ahead log and `raft_meta` storage on a simulated disk, with latency.
+//! The real write-ahead log, which also stores the term and vote, on a simulated disk with latency.
 //!
 //! A [`DurabilityTracker`] tracks what was written and what is durable. It determines durability
 //! from the simulated disk, so it also detects a log that reports an fsync too early.
@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use jraft_core::members::GroupId;
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, RaftMeta, RaftMetaStorage,
-    ReadLimit, StorageError, SyncCallback, Term,
+    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, LogUsage, OpenedLog, RaftMeta, ReadLimit,
+    StorageError, StoredMeta, SyncCallback, Term,
 };
 use jraft_storage::sim_disk::SimDisk;
-use jraft_storage::{DataDirEngine, FileMetaStorage, WalOptions};
+use jraft_storage::{DataDir, DataDirEngine, WalOptions};
 use parking_lot::Mutex;
 
 use crate::checks::Observation;
@@ -39,15 +39,27 @@ pub struct DiskLatency {
     /// The minimum and maximum delay before a log fsync. After the fsync, its completion is
     /// reported with a second delay from the same range.
     pub log: (u64, u64),
-    /// The corresponding range for persisting the term and vote.
+    /// The corresponding range for an fsync that persists the term and vote. If it also persists
+    /// entries, the slower range applies.
     pub meta: (u64, u64),
+}
+
+/// The kinds of writes that an fsync covers.
+#[derive(Clone, Copy, Default)]
+struct Writes {
+    log: bool,
+    meta: bool,
+}
+
+impl Writes {
+    fn latency(self, DiskLatency { log, meta }: DiskLatency) -> (u64, u64) {
+        if self.meta && (!self.log || meta.1 > log.1) { meta } else { log }
+    }
 }
 
 // Keys of the random streams for the delays before and after an fsync. The values are arbitrary.
 const BEFORE_LOG_SYNC: u64 = 0x109;
 const AFTER_LOG_SYNC: u64 = 0x10a;
-const BEFORE_META_SAVE: u64 = 0x3e7a;
-const AFTER_META_SAVE: u64 = 0x3e7b;
 
 /// The dependencies of a process's storage.
 #[derive(Clone)]
@@ -80,16 +92,21 @@ impl StorageContext {
         let micros = key.with(self.pid.epoch).with(number).within(latency.0, latency.1);
         self.executor.sleep(Some(self.pid.node), Duration::from_micros(micros))
     }
+
+    /// Records that the log returns `error` to the node, which must not use the log again.
+    fn on_fatal_error(&self, error: &StorageError, has_failed: &AtomicBool) {
+        if self.executor.is_alive(self.pid) {
+            let mut durability = self.durability.lock();
+            durability.on_log_failed();
+            durability.on_result_returned_to_node(&Err(error.clone()));
+            has_failed.store(true, Ordering::Relaxed);
+        }
+    }
 }
 
 /// Returns the log directory.
 pub fn log_dir() -> PathBuf {
     Path::new(DATA_DIR).join("log")
-}
-
-/// Returns the directory of the term and vote.
-pub fn meta_dir() -> PathBuf {
-    Path::new(DATA_DIR).join("raft_meta")
 }
 
 /// The work queue of a simulated disk thread.
@@ -132,7 +149,9 @@ pub struct SimLogEngine {
     /// Whether the disk thread has been started. The first `open` starts it.
     has_thread: bool,
     /// The fsync requests that are queued for the disk thread.
-    syncs: Arc<JobQueue<SyncCallback>>,
+    syncs: Arc<JobQueue<(SyncCallback, Writes)>>,
+    /// The writes since the last fsync request.
+    unsynced: Arc<Mutex<Writes>>,
     /// Whether a failed write or fsync has been reported to the node.
     has_failed: Arc<AtomicBool>,
 }
@@ -148,7 +167,20 @@ impl SimLogEngine {
         // Segment files are preallocated on a worker thread of `env`.
         let wal = wal.preallocate_on(env);
         let wal = Arc::new(Mutex::new(wal));
-        Self { context, wal, has_thread: false, syncs: Arc::default(), has_failed: Arc::default() }
+        let (syncs, unsynced, has_failed) = Default::default();
+        Self { context, wal, has_thread: false, syncs, unsynced, has_failed }
+    }
+
+    /// Returns the data directory.
+    pub fn dir(&self) -> DataDir {
+        self.wal.lock().dir()
+    }
+
+    fn open_and_read(&self, group: &GroupId) -> Result<(OpenedLog, DiskLog), StorageError> {
+        let opened = self.wal.lock().open(group)?;
+        let (first, last) = (opened.recovered.first, opened.recovered.last);
+        let log = DiskLog::new(first, read_all(&*opened.reader, first, last)?);
+        Ok((opened, log))
     }
 
     fn start_thread(&self) {
@@ -163,14 +195,18 @@ impl SimLogEngine {
 async fn run_syncs(
     context: StorageContext,
     wal: Arc<Mutex<DataDirEngine>>,
-    jobs: Arc<JobQueue<SyncCallback>>,
+    jobs: Arc<JobQueue<(SyncCallback, Writes)>>,
     has_failed: Arc<AtomicBool>,
 ) {
     let mut sync_count = 0;
     loop {
         let callbacks = jobs.take_all().await;
         sync_count += 1;
-        let latency = context.latency.lock().log;
+        let writes = Writes {
+            log: callbacks.iter().any(|(_, writes)| writes.log),
+            meta: callbacks.iter().any(|(_, writes)| writes.meta),
+        };
+        let latency = writes.latency(*context.latency.lock());
         context.simulate_latency(BEFORE_LOG_SYNC, sync_count, latency).await;
         let (result, op_number) = run_to_completion(&context.disk, |done| wal.lock().sync(done));
         if !context.executor.is_alive(context.pid) {
@@ -179,7 +215,7 @@ async fn run_syncs(
         context.durability.lock().on_log_synced(op_number, &result);
         context.simulate_latency(AFTER_LOG_SYNC, sync_count, latency).await;
         context.durability.lock().on_result_returned_to_node(&result);
-        for done in callbacks {
+        for (done, _) in callbacks {
             done.finish(result.clone());
         }
         has_failed.fetch_or(result.is_err(), Ordering::Relaxed);
@@ -205,39 +241,59 @@ fn run_to_completion(
 
 impl LogEngine for SimLogEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        let inner = self.wal.lock().open(group)?;
+        // The log verifies old entries only when they are read, and repairs them when the group is
+        // opened again. The checks need all entries, so do both now.
+        let (mut opened, recovered_log) = match self.open_and_read(group) {
+            Err(StorageError::Corrupt { .. }) => self.open_and_read(group)?,
+            result => result?,
+        };
         if !std::mem::replace(&mut self.has_thread, true) {
             self.start_thread();
         }
-        let (first, last) = (inner.recovered.first, inner.recovered.last);
-        let recovered_log = DiskLog::new(first, read_all(&*inner.reader, first, last)?);
-        let context = &self.context;
-        let op = context.disk.last_op_number();
-        match &inner.recovered.data_loss {
-            Some(loss) => {
-                context.durability.lock().on_log_opened_with_loss(&recovered_log, loss, op)
-            }
-            None => context.durability.lock().on_log_opened(&recovered_log, op),
+        let meta = match &opened.meta {
+            StoredMeta::Here(Some(bytes)) => Some(RaftMeta::decode(bytes)?),
+            _ => None,
+        };
+        let (context, recovered) = (&self.context, &opened.recovered);
+        let (op, mut durability) = (context.disk.last_op_number(), context.durability.lock());
+        match &recovered.data_loss {
+            Some(loss) => durability.on_log_opened_with_loss(&recovered_log, loss, op),
+            None => durability.on_log_opened(&recovered_log, op),
         }
-        context.observer.trace.write_recovered_log(
-            context.executor.now(),
-            context.pid.node,
-            recovered_log.as_slice(),
-        );
+        durability.on_meta_loaded(meta.as_ref(), recovered.data_loss.is_some(), op);
+        drop(durability);
+        let (trace, now, node) =
+            (&context.observer.trace, context.executor.now(), context.pid.node);
+        trace.write_recovered_log(now, node, recovered_log.as_slice());
+        trace.write_recovered_vote(now, node, meta.as_ref());
         // If the log is empty, its last term is known only if it was never compacted.
-        let last_term = inner.recovered.terms.last().map(|&(_, term)| term);
-        let last_term = last_term.or_else(|| (first == LogIndex(1)).then_some(Term::ZERO));
-        let storage = SimLog {
-            inner: inner.storage,
+        let last_term = recovered.terms.last().map(|&(_, term)| term);
+        let last_term =
+            last_term.or_else(|| (recovered.first == LogIndex(1)).then_some(Term::ZERO));
+        opened.storage = Box::new(SimLog {
+            inner: opened.storage,
             context: self.context.clone(),
             last_term,
+            unsynced: Arc::clone(&self.unsynced),
             has_failed: Arc::clone(&self.has_failed),
-        };
-        Ok(OpenedLog::new(Box::new(storage), inner.reader, inner.recovered))
+        });
+        Ok(opened)
     }
 
     fn sync(&mut self, done: SyncCallback) {
-        self.syncs.push(done);
+        self.syncs.push((done, std::mem::take(&mut *self.unsynced.lock())));
+    }
+
+    fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
+        let result = self.wal.lock().maintain();
+        if let Err(error) = &result {
+            self.context.on_fatal_error(error, &self.has_failed);
+        }
+        result
+    }
+
+    fn usage(&self) -> LogUsage {
+        self.wal.lock().usage()
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
@@ -282,36 +338,37 @@ struct SimLog {
     context: StorageContext,
     /// The term of the last entry, if known.
     last_term: Option<Term>,
+    unsynced: Arc<Mutex<Writes>>,
     has_failed: Arc<AtomicBool>,
 }
 
 impl SimLog {
-    /// Returns `result`, and records it if it is an error. A failed write may be partially on disk,
-    /// but never counts as durable. After any error other than a full disk, the node must not use
-    /// the log again.
-    fn record_failure(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
-        let Err(error) = &result else { return result };
-        if !self.context.executor.is_alive(self.context.pid) {
-            return result;
+    /// Records the `result` of a change to the entries, and returns it. A failed write may be
+    /// partially on disk, but never counts as durable.
+    fn record_result(&self, result: Result<(), StorageError>) -> Result<(), StorageError> {
+        self.unsynced.lock().log = true;
+        match &result {
+            Ok(()) => {}
+            Err(StorageError::Full { appended, .. }) => {
+                if self.context.executor.is_alive(self.context.pid) {
+                    self.context.durability.lock().on_disk_full(*appended);
+                }
+            }
+            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
         }
-        let mut durability = self.context.durability.lock();
-        if let StorageError::Full { appended, .. } = error {
-            durability.on_disk_full(*appended);
-        } else {
-            durability.on_log_failed();
-            durability.on_result_returned_to_node(&result);
-            self.has_failed.store(true, Ordering::Relaxed);
-        }
-        drop(durability);
         result
+    }
+
+    fn check_not_failed(&self) {
+        if self.has_failed.load(Ordering::Relaxed) {
+            self.context.executor.fail("I-14: the log was used after a failure");
+        }
     }
 }
 
 impl LogStorage for SimLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
-        if self.has_failed.load(Ordering::Relaxed) {
-            self.context.executor.fail("I-14: the log was used after a failure");
-        }
+        self.check_not_failed();
         let (node, prev_term) = (self.context.pid.node, self.last_term);
         self.context.observer.observe(&Observation::Appends { node, prev_term, entries });
         self.context.durability.lock().on_log_appended(entries);
@@ -322,7 +379,7 @@ impl LogStorage for SimLog {
             entries
         };
         self.last_term = appended_entries.last().map(|entry| entry.id.term).or(prev_term);
-        self.record_failure(result)
+        self.record_result(result)
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
@@ -330,7 +387,7 @@ impl LogStorage for SimLog {
         self.context.observer.observe(&Observation::Compacts { node, first_kept });
         self.context.durability.lock().on_log_compacted(first_kept);
         let result = self.inner.truncate_prefix(first_kept);
-        self.record_failure(result)
+        self.record_result(result)
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
@@ -339,7 +396,7 @@ impl LogStorage for SimLog {
         self.last_term = None;
         self.context.durability.lock().on_log_truncated(last_kept);
         let result = self.inner.truncate_suffix(last_kept);
-        self.record_failure(result)
+        self.record_result(result)
     }
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
@@ -348,76 +405,26 @@ impl LogStorage for SimLog {
         self.last_term = None;
         self.context.durability.lock().on_log_reset(next);
         let result = self.inner.reset(next);
-        self.record_failure(result)
+        self.record_result(result)
+    }
+
+    fn save_meta(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.check_not_failed();
+        let meta = RaftMeta::decode(bytes)?;
+        self.context.observer.observe(&Observation::SavesMeta { node: self.context.pid.node });
+        self.unsynced.lock().meta = true;
+        let result = self.inner.save_meta(bytes);
+        match &result {
+            Err(error) if error.is_full() => return result,
+            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
+            Ok(()) => {}
+        }
+        // A write that has failed, or was interrupted by a crash, may be on the disk too.
+        self.context.durability.lock().on_meta_written(&meta);
+        result
     }
 
     fn clear_data_loss(&mut self) -> Result<(), StorageError> {
         self.inner.clear_data_loss()
-    }
-}
-
-/// The term and vote storage of a process.
-pub struct SimMeta {
-    context: StorageContext,
-    file: Arc<Mutex<FileMetaStorage>>,
-    saves: Arc<JobQueue<(RaftMeta, SyncCallback)>>,
-}
-
-impl SimMeta {
-    /// Creates the storage of `group`, and starts its disk thread.
-    pub fn new(context: StorageContext, _group: &GroupId) -> Self {
-        let file = FileMetaStorage::new(Arc::new(context.disk.clone()), meta_dir());
-        let (file, saves) = (Arc::new(Mutex::new(file)), Arc::<JobQueue<_>>::default());
-        let task = run_saves(context.clone(), Arc::clone(&file), Arc::clone(&saves));
-        context.executor.spawn(Some(context.pid), "meta disk", Box::pin(task));
-        Self { context, file, saves }
-    }
-}
-
-async fn run_saves(
-    context: StorageContext,
-    file: Arc<Mutex<FileMetaStorage>>,
-    jobs: Arc<JobQueue<(RaftMeta, SyncCallback)>>,
-) {
-    let mut save_count = 0;
-    loop {
-        for (meta, done) in jobs.take_all().await {
-            save_count += 1;
-            let latency = context.latency.lock().meta;
-            context.simulate_latency(BEFORE_META_SAVE, save_count, latency).await;
-            context.durability.lock().on_meta_save_started(&meta);
-            let (result, op_number) =
-                run_to_completion(&context.disk, |done| file.lock().save(&meta, done));
-            if !context.executor.is_alive(context.pid) {
-                return;
-            }
-            context.durability.lock().on_meta_saved(op_number, &result);
-            context.simulate_latency(AFTER_META_SAVE, save_count, latency).await;
-            context.durability.lock().on_result_returned_to_node(&result);
-            done.finish(result);
-        }
-    }
-}
-
-impl RaftMetaStorage for SimMeta {
-    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        let result = self.file.lock().load();
-        // The node treats corrupt metadata as missing.
-        let meta = match &result {
-            Err(StorageError::Corrupt { .. }) => None,
-            _ => result.clone()?,
-        };
-        let context = &self.context;
-        context.durability.lock().on_meta_loaded(meta.as_ref(), context.disk.last_op_number());
-        context.observer.trace.write_recovered_vote(
-            context.executor.now(),
-            context.pid.node,
-            meta.as_ref(),
-        );
-        result
-    }
-
-    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
-        self.saves.push((meta.clone(), done));
     }
 }

@@ -1,5 +1,5 @@
-//! Runs the production log, metadata and snapshot storage on a simulated disk, and records its
-//! operations for the invariant checks.
+//! Runs the production log and snapshot storage on a simulated disk, and records its operations for
+//! the invariant checks.
 
 pub mod log;
 pub mod snapshots;

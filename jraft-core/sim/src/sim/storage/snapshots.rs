@@ -10,7 +10,7 @@ use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
-use jraft_storage::FileSnapshotStorage;
+use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
 use super::log::{DATA_DIR, StorageContext};
@@ -31,18 +31,14 @@ pub struct SimSnapshots {
 
 impl SimSnapshots {
     /// Creates the storage of `group`, which retains the newest `max_snapshots` snapshots.
-    pub fn new(context: StorageContext, _group: &GroupId, max_snapshots: usize) -> Self {
-        let (disk, log) =
-            (Arc::new(context.disk.clone()), slog::Logger::root(slog::Discard, slog::o!()));
-        Self {
-            inner: FileSnapshotStorage::new(
-                disk,
-                Path::new(DATA_DIR).join("snapshot"),
-                max_snapshots,
-                log,
-            ),
-            context,
-        }
+    pub fn new(
+        context: StorageContext,
+        dir: &DataDir,
+        group: &GroupId,
+        max_snapshots: usize,
+    ) -> Self {
+        let log = slog::Logger::root(slog::Discard, slog::o!());
+        Self { inner: dir.snapshots(group, max_snapshots, log), context }
     }
 
     /// Reads the snapshot back and reports it to the invariant checks. `is_from_leader` is true if

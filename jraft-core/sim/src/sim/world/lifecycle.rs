@@ -20,7 +20,7 @@ use crate::sim::net::observed::ObservedTransport;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::CrashMode;
 use crate::sim::plan::options::node_options;
-use crate::sim::storage::log::{SimLogEngine, SimMeta, StorageContext};
+use crate::sim::storage::log::{SimLogEngine, StorageContext};
 use crate::sim::storage::snapshots::SimSnapshots;
 use crate::sim::workload::machine::SimStateMachine;
 
@@ -87,7 +87,7 @@ impl World {
             armed_faults: Arc::clone(&sim_node.armed_faults),
         };
         let Ok(group) = GROUP.parse::<GroupId>() else { return };
-        let meta = SimMeta::new(context.clone(), &group);
+        let engine = SimLogEngine::new(context.clone());
         // A non-member starts with an empty configuration, and waits until a leader adds it.
         let is_member = pid.node < self.plan.nodes - self.plan.non_members;
         let conf = if is_member {
@@ -102,7 +102,7 @@ impl World {
             let (_, max_fsync_micros) = context.latency.lock().log;
             self.executor.slow_down(pid.node, "snapshots", max_fsync_micros);
             let max_snapshots = self.options.raft.max_snapshots as usize;
-            snapshots = Some(SimSnapshots::new(context.clone(), &group, max_snapshots));
+            snapshots = Some(SimSnapshots::new(context, &engine.dir(), &group, max_snapshots));
         }
         let (published_state, armed_faults) =
             (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed_faults));
@@ -116,8 +116,7 @@ impl World {
             .options(options)
             .runtime(&runtime)
             .rpc(transport)
-            .log_engine(&SharedLogEngine::new(SimLogEngine::new(context)))
-            .meta_storage(meta);
+            .log_engine(&SharedLogEngine::new(engine));
         let builder = match snapshots {
             Some(snapshots) => builder.snapshot_storage(snapshots),
             None => builder,
@@ -215,7 +214,7 @@ impl World {
         });
     }
 
-    fn end_process(&self, node: usize, mode: CrashMode) {
+    pub(crate) fn end_process(&self, node: usize, mode: CrashMode) {
         self.executor.stop(node);
         let sim_node = &self.nodes[node];
         let crash = match mode {

@@ -79,7 +79,7 @@ pub struct World {
     /// The network that delivers whole messages. It also holds the state of the links.
     pub net: Arc<MessageNet>,
     /// The network that delivers byte streams. It uses the same links as `net`.
-    byte_net: Arc<ByteNet>,
+    pub(crate) byte_net: Arc<ByteNet>,
     /// The nodes.
     pub nodes: Vec<SimNode>,
     /// The client operations.

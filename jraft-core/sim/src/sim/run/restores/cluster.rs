@@ -7,7 +7,7 @@ use std::time::Duration;
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
 use jraft_core::status::NodeStatus;
-use jraft_core::storage::SharedLogEngine;
+use jraft_core::storage::{LogEngine, SyncCallback};
 use jraft_core::{AppHandle, Node, PeerId, RaftGroupService, Runtime};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
@@ -23,7 +23,9 @@ use crate::sim::world::{GROUP, World};
 pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
 /// The pause between two operations of a client.
 const THINK_TIME: Duration = Duration::from_millis(100);
-/// The data directory into which a backup is copied before it is restored.
+const SEGMENT_BYTES: u64 = 16 << 10;
+const MAX_SNAPSHOTS: usize = 1;
+/// The directory into which a backup is copied before it is restored.
 const BACKUP_DIR: &str = "/backup";
 
 /// A copy of a snapshot.
@@ -119,9 +121,6 @@ impl Cluster {
     ) -> Result<RaftGroupService<AppHandle<Ledger>>, Error> {
         let World { executor, observer, net, .. } = &*self.world;
         let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
-        let (group, dir) = (GROUP.parse::<GroupId>()?, Path::new(DATA_DIR));
-        let wal = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
-        let engine = DataDirEngine::new(Arc::new(disk.clone()), dir, wal, discard_logger());
         let builder = RaftGroupService::builder(GROUP, self.peer(pid.node))
             .initial_conf(self.members.clone())
             .configure(|options| {
@@ -129,11 +128,11 @@ impl Cluster {
                 options.raft.max_election_delay_ms = ELECTION_TIMEOUT_MS;
                 options.rpc.rpc_default_timeout = 1000;
                 options.raft.log_retention_bytes = 0;
+                options.raft.wal_segment_bytes = SEGMENT_BYTES;
             })
             .rpc(net.factory(pid, &env))
-            .runtime(&Runtime::builder().env(env).build()?)
-            .snapshot_storage(engine.dir().snapshots(&group, 1, discard_logger()))
-            .log_engine(&SharedLogEngine::new(engine));
+            .runtime(&Runtime::builder().env(env).disk(Arc::new(disk)).build()?)
+            .data_dir(DATA_DIR);
         Ok(builder.start_app(Ledger::default()).await?)
     }
 
@@ -148,7 +147,9 @@ impl Cluster {
     /// Initializes the empty `disk` from `backup`, as `recover_from` does.
     pub(super) fn restore(&self, disk: &SimDisk, backup: &Backup) -> Result<(), Error> {
         let group = GROUP.parse::<GroupId>()?;
-        let mut storage = snapshots(disk, BACKUP_DIR, &group);
+        let files = Arc::new(disk.clone());
+        let mut storage =
+            FileSnapshotStorage::new(files, BACKUP_DIR, MAX_SNAPSHOTS, discard_logger());
         storage.open()?;
         let mut draft = storage.create()?;
         for file in &backup.table().files {
@@ -158,11 +159,10 @@ impl Cluster {
         }
         draft.seal(backup.table())?;
         storage.publish(draft, /* is_from_leader */ false)?;
-        let copy = format!("{BACKUP_DIR}/snapshot/snapshot_{}", backup.table().last.id.index);
-        let wal = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
-        let engine =
-            DataDirEngine::new(Arc::new(disk.clone()), DATA_DIR.as_ref(), wal, discard_logger());
-        Ok(engine.dir().recover((&group, &self.members), copy.as_ref())?)
+        let copy = format!("{BACKUP_DIR}/snapshot_{}", backup.table().last.id.index);
+        let mut engine = engine(disk);
+        engine.dir().recover((&group, &self.members), copy.as_ref())?;
+        Ok(engine.close()?)
     }
 
     /// Proposes commands on `node` until its process ends.
@@ -221,21 +221,19 @@ impl Cluster {
 
 /// Returns a copy of the latest snapshot on `disk`, if there is one.
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
-    Ok(snapshots(&disk.fork(), DATA_DIR, &GROUP.parse()?).open()?.newest)
+    let (mut engine, group) = (engine(&disk.fork()), GROUP.parse()?);
+    let _log = engine.open(&group)?;
+    engine.sync(SyncCallback::new(drop));
+    Ok(engine.dir().snapshots(&group, MAX_SNAPSHOTS, discard_logger()).open()?.newest)
 }
 
 fn term_and_leader(status: NodeStatus) -> (u64, Option<PeerId>) {
     (status.term.0, status.leader)
 }
 
-fn snapshots(disk: &SimDisk, dir: &str, _group: &GroupId) -> FileSnapshotStorage {
-    let max_snapshots = 1;
-    FileSnapshotStorage::new(
-        Arc::new(disk.clone()),
-        Path::new(dir).join("snapshot"),
-        max_snapshots,
-        discard_logger(),
-    )
+fn engine(disk: &SimDisk) -> DataDirEngine {
+    let options = WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() };
+    DataDirEngine::new(Arc::new(disk.clone()), Path::new(DATA_DIR), options, discard_logger())
 }
 
 fn discard_logger() -> slog::Logger {
