@@ -98,7 +98,64 @@ groups:
       summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Members will then be unable to connect."
       description: "Replace the certificate file. No restart is needed."
 
+  # The same, for processes with more than 16 groups, which export only totals.
+
+  - alert: JraftGroupsWithoutLeader
+    expr: jraft_groups{state="no_leader"} > 0
+    for: 1m
+    labels: {severity: page}
+    annotations:
+      summary: "{{ $labels.node }} knows no leader in {{ $value }} groups."
+      description: "`jraft-admin --all-groups PEERS status` shows whether the groups or only this process are affected."
+
+  - alert: JraftGroupsNoFailureTolerance
+    expr: sum by (job) (jraft_groups{state="no_failure_tolerance"}) > 0
+    for: 5m  # longer than one step of a rolling restart
+    labels: {severity: page}
+    annotations:
+      summary: "{{ $value }} groups will lose their quorum if one more voter fails."
+      description: "`jraft-admin --all-groups PEERS status` identifies the unhealthy process."
+
+  - alert: JraftGroupsFailed
+    expr: jraft_groups{state=~"failed|halted|diverged"} > 0
+    labels: {severity: page}
+    annotations:
+      summary: "{{ $value }} groups on {{ $labels.node }} have {{ $labels.state }}."
+      description: "`jraft-admin groups PEERS --unhealthy` lists them."
+
+  - alert: JraftGroupsLostData
+    expr: jraft_groups{state="lost_data"} > 0 unless delta(jraft_groups{state="lost_data"}[5m]) < 0
+    for: 5m
+    labels: {severity: page}
+    annotations:
+      summary: "{{ $labels.node }} has lost the data of {{ $value }} groups, and their repair makes no progress."
+      description: "Start all other members. See the entry for JraftMemberLostData in docs/operations.md."
+
+  - alert: JraftAllProcessesDown
+    expr: max by (job) (last_over_time(jraft_groups{state="all"}[1h])) unless max by (job) (jraft_build_info)
+    for: 1m
+    labels: {severity: page}
+    annotations:
+      summary: "No process of job {{ $labels.job }} can be scraped."
+      description: "Start the processes, or check the network between them and Prometheus. This alert resolves by itself after one hour."
+
   # Early warnings.
+
+  - alert: JraftGroupsNotReady
+    expr: jraft_groups{state="not_ready"} > 0
+    for: 10m
+    labels: {severity: ticket}
+    annotations:
+      summary: "{{ $labels.node }} is not ready in {{ $value }} groups."
+      description: "Its `/readyz` shows the failing checks."
+
+  - alert: JraftGroupsLeaderChanges
+    expr: increase(jraft_leader_changes_total{group=""}[15m]) / ignoring (state) jraft_groups{state="all"} >= 4
+    for: 5m
+    labels: {severity: ticket}
+    annotations:
+      summary: "The groups of {{ $labels.node }} have changed their leader {{ $value | humanize }} times in 15 minutes, on average."
+      description: "`jraft-admin --all-groups PEERS why --since 15m` shows the causes."
 
   - alert: JraftCertificateExpires
     expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
@@ -117,7 +174,7 @@ groups:
       description: "The process has exited, is hung, or is unreachable."
 
   - alert: JraftFsyncSlow
-    expr: histogram_quantile(0.99, sum by (group, node, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
+    expr: histogram_quantile(0.99, sum by (group, node, dir, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -125,7 +182,7 @@ groups:
       description: "This delays proposals. Another process may be using the disk, or the disk is too slow for the load."
 
   - alert: JraftLeaderChanges
-    expr: max by (group) (increase(jraft_leader_changes_total[15m])) >= 4
+    expr: max by (group) (increase(jraft_leader_changes_total{group!=""}[15m])) >= 4
     for: 5m
     labels: {severity: ticket}
     annotations:
@@ -168,7 +225,7 @@ groups:
     for: 30m
     labels: {severity: ticket}
     annotations:
-      summary: "{{ $labels.peer }} of group {{ $labels.group }} has needed a snapshot for 30 minutes."
+      summary: "{{ $labels.peer }} of group {{ or $labels.group `*` }} has needed a snapshot for 30 minutes."
       description: "It cannot acknowledge entries until the install completes. Check its log, disk and network."
 
   - alert: JraftApplyLagging
@@ -192,7 +249,7 @@ groups:
     for: 10m
     labels: {severity: ticket}
     annotations:
-      summary: "The wall clock of {{ $labels.node }} differs from the time of group {{ $labels.group }} by {{ $value | humanizeDuration }}."
+      summary: "The wall clock of {{ $labels.node }} differs from the time of group {{ or $labels.group `*` }} by {{ $value | humanizeDuration }}."
       description: "Locks still last as long as requested. See 'Wrong clocks' in docs/operations.md before you restart several members at once."
 
   - alert: JraftProposalsRejected

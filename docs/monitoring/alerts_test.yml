@@ -371,3 +371,52 @@ tests:
     eval_time: 20m
     exp_samples:
     - {labels: '{alertname="JraftSnapshotsFail"}', value: 1}
+
+- name: many healthy groups, with a restart that moves a third of the leaders twice
+  interval: 30s
+  input_series:
+  - {series: 'jraft_build_info{job="jraft"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="all"}', values: '1000x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="no_leader"}', values: '0x10 333 0x48'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="no_failure_tolerance"}', values: '0x10 500x4 0x44'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="failed"}', values: '0x60'}
+  - {series: 'jraft_leader_changes_total{job="jraft",node="a"}', values: '1000x10 1333x4 1666x44'}
+  promql_expr_test:
+  - expr: count by (alertname) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples: []
+
+- name: many groups with problems; the repair of node b makes progress
+  interval: 30s
+  input_series:
+  - {series: 'jraft_build_info{job="jraft"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="all"}', values: '100x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="no_leader"}', values: '3x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="not_ready"}', values: '3x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="halted"}', values: '1x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="lost_data"}', values: '5x60'}
+  - {series: 'jraft_groups{job="jraft",node="b",state="lost_data"}', values: '100-1x60'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="no_failure_tolerance"}', values: '30x60'}
+  - {series: 'jraft_groups{job="jraft",node="c",state="no_failure_tolerance"}', values: '30x60'}
+  - {series: 'jraft_leader_changes_total{job="jraft",node="a"}', values: '0+50x60'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 25m
+    exp_samples:
+    - {labels: '{alertname="JraftGroupsWithoutLeader"}', value: 1}
+    - {labels: '{alertname="JraftGroupsNoFailureTolerance"}', value: 1}
+    - {labels: '{alertname="JraftGroupsFailed"}', value: 1}
+    - {labels: '{alertname="JraftGroupsLostData"}', value: 1}
+    - {labels: '{alertname="JraftGroupsNotReady"}', value: 1}
+    - {labels: '{alertname="JraftGroupsLeaderChanges"}', value: 1}
+
+- name: all processes with many groups are down
+  interval: 30s
+  input_series:
+  - {series: 'jraft_build_info{job="jraft"}', values: '1x10 stale'}
+  - {series: 'jraft_groups{job="jraft",node="a",state="all"}', values: '100x10 stale'}
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 8m
+    exp_samples:
+    - {labels: '{alertname="JraftAllProcessesDown"}', value: 1}

@@ -15,7 +15,7 @@ const CHANGE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Administer a Raft group of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
 #[derive(Parser, Debug)]
-#[command(name = "jraft-admin", version, after_help = EXAMPLES)]
+#[command(name = "jraft-admin", version, override_usage = USAGE, after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// The group name
     pub(crate) group: GroupId,
@@ -24,6 +24,13 @@ pub(crate) struct Args {
     pub(crate) peers: Configuration,
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+// The options of all commands.
+#[derive(clap::Args, Debug)]
+pub(crate) struct CommonArgs {
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -50,7 +57,7 @@ pub(crate) struct Args {
     member_names: Vec<String>,
 }
 
-impl Args {
+impl CommonArgs {
     /// Returns how long to wait for a membership change or snapshot (`--wait`).
     pub(crate) fn operation_timeout(&self) -> Duration {
         Duration::from_secs(self.wait.into())
@@ -164,9 +171,9 @@ pub(crate) enum Command {
     /// Check that all members have the same state, by comparing hashes. Hashing briefly pauses each
     /// state machine
     CheckHash,
-    /// Spread the leaders of several groups evenly over their members
+    /// Spread the leaders of the named groups evenly over their members
     Rebalance {
-        /// The other groups, which must have the same members
+        /// The other groups. PEERS must contain a member of each
         groups: Vec<GroupId>,
     },
     /// Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
@@ -241,6 +248,11 @@ impl std::str::FromStr for TransferTarget {
     }
 }
 
+const USAGE: &str = "\
+jraft-admin [OPTIONS] <GROUP> <PEERS> <COMMAND>
+       jraft-admin [OPTIONS] --all-groups <PEERS> <COMMAND>
+       jraft-admin groups [OPTIONS] <PEERS>";
+
 const WHY: &str = "\
 Explain why the leader changed, or why there is no leader
 
@@ -252,8 +264,8 @@ records that support it, and the section of docs/operations.md with the remedy. 
 They are corrected for the offset between each member's clock and this machine's.
 
 The command queries the flight recorder of every member, which holds its last 1024 events about
-leaders, membership and disks. A restart clears a member's recorder, but the records of the other
-members may suffice.
+leaders, membership and disks (fewer in a process with over 16 groups). A restart clears a member's
+recorder, but the records of the other members may suffice.
 
 Exit status:
   0  the cause was found
@@ -323,4 +335,9 @@ Examples for a three-node group named `counter`:
   jraft-admin counter $PEERS snapshot 127.0.0.1:8081
   jraft-admin counter $PEERS check-hash                               (detect diverged replicas)
   jraft-admin orders $PEERS rebalance users stock                     (three groups)
-  jraft-admin counter 127.0.0.1:8081 reset-peers 127.0.0.1:8081       (the other two are lost)";
+  jraft-admin counter 127.0.0.1:8081 reset-peers 127.0.0.1:8081       (the other two are lost)
+
+Processes with many groups (`jraft-admin --all-groups --help` has the details):
+  jraft-admin groups $PEERS                                           (one line per group)
+  jraft-admin --all-groups $PEERS status
+  jraft-admin --all-groups $PEERS replace 127.0.0.1:8083 127.0.0.1:8084";

@@ -304,7 +304,7 @@ fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
 
 /// Prompts for confirmation unless `is_confirmed` is set. Fails on EOF or any input other than
 /// `yes`.
-fn confirm(is_confirmed: bool, prompt: &str) -> Result<(), Failure> {
+pub(crate) fn confirm(is_confirmed: bool, prompt: &str) -> Result<(), Failure> {
     let mut input = String::new();
     if is_confirmed
         || writeln!(io::stderr(), "{prompt}").is_ok()

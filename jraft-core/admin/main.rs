@@ -1,6 +1,7 @@
 //! `jraft-admin`: a command-line front end for `CliService`.
 #![allow(clippy::print_stderr, reason = "a command-line tool prints its errors")]
 
+mod all_groups;
 mod args;
 mod commands;
 mod output;
@@ -13,15 +14,29 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::Parser;
+use jraft_core::Runtime;
 use jraft_core::admin::CliService;
 
-use args::Args;
+use all_groups::args::ClusterArgs;
+use args::{Args, CommonArgs};
 use commands::Admin;
-use output::{EXIT_FAILURE, EXIT_UNKNOWN, print};
+use output::{EXIT_FAILURE, EXIT_UNKNOWN, Failure, Output, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let args = Args::parse();
+    if let Some(ClusterArgs { peers, command, common, .. }) = ClusterArgs::parse_if_requested() {
+        let command = async |cli, runtime| all_groups::run(cli, runtime, peers.0, command).await;
+        return run(&common, command).await;
+    }
+    let Args { group, peers, command, common } = Args::parse();
+    run(&common, async |cli, runtime| Admin { cli, runtime, group, peers }.run(command).await).await
+}
+
+/// Runs `command` with a client that has the options `args`, and prints the result.
+async fn run(
+    args: &CommonArgs,
+    command: impl AsyncFnOnce(CliService, Runtime) -> Result<Output, Failure>,
+) -> ExitCode {
     let runtime = match args.runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -29,13 +44,8 @@ async fn main() -> ExitCode {
             return ExitCode::from(EXIT_FAILURE);
         }
     };
-    let admin = Admin {
-        cli: CliService::new(&runtime).change_timeout(args.operation_timeout()),
-        runtime,
-        group: args.group,
-        peers: args.peers,
-    };
-    let result = admin.run(args.command).await;
+    let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
+    let result = command(cli, runtime).await;
     // Write whole lines, so that they do not interleave with the output of other processes that
     // share stderr.
     let mut err = io::LineWriter::new(io::stderr());

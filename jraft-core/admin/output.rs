@@ -90,6 +90,23 @@ impl Failure {
     }
 }
 
+/// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are
+/// right-aligned.
+pub(crate) fn align<const N: usize>(
+    rows: &[[String; N]],
+    is_number: impl Fn(usize) -> bool,
+) -> Vec<String> {
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0));
+    let format_cell = |(column, cell): (usize, &String)| match widths[column] {
+        width if is_number(column) => format!("{cell:>width$}  "),
+        width => format!("{cell:<width$}  "),
+    };
+    let format_row =
+        |row: &[String; N]| row.iter().enumerate().map(format_cell).collect::<String>();
+    rows.iter().map(|row| format_row(row).trim_end().to_owned()).collect()
+}
+
 /// Prints results to `out`, and errors and hints to `err`. With `json`, prints exactly one line to
 /// `out` in every case.
 pub(crate) fn print(

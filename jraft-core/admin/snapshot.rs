@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use jraft_core::PeerId;
-use jraft_core::admin::{MemberStatus, leader_with_quorum};
-use jraft_core::members::Configuration;
+use jraft_core::admin::{CliService, MemberStatus, leader_with_quorum};
+use jraft_core::members::{Configuration, GroupId};
+use jraft_core::{PeerId, Runtime};
 use serde_json::json;
 
 use super::commands::Admin;
@@ -26,7 +26,7 @@ impl Admin {
         let required_index =
             leader.as_ref().and_then(|leader| Some(leader.status()?.last_log.index.0));
         if let Some(required_index) = required_index {
-            self.wait_until_applied(peer, required_index).await;
+            wait_until_applied(&self.cli, &self.runtime, (&self.group, peer), required_index).await;
         }
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_admin_error)?;
         let conf = Configuration::new(vec![peer.clone()], Vec::new());
@@ -68,17 +68,22 @@ impl Admin {
         let leader = leader_with_quorum(&statuses, member.status())?;
         (member.leader == leader.leader).then(|| leader.clone())
     }
+}
 
-    /// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the
-    /// caller reports any missing entries.
-    async fn wait_until_applied(&self, peer: &PeerId, index: u64) {
-        for _ in 0..MAX_POLLS {
-            let status = self.cli.node_status(&self.group, peer).await;
-            if status.map_or(true, |status| status.applied.0 >= index) {
-                return;
-            }
-            self.runtime.env().sleep(POLL_INTERVAL).await;
+/// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the
+/// caller reports any missing entries.
+pub(crate) async fn wait_until_applied(
+    cli: &CliService,
+    runtime: &Runtime,
+    (group, peer): (&GroupId, &PeerId),
+    index: u64,
+) {
+    for _ in 0..MAX_POLLS {
+        let status = cli.node_status(group, peer).await;
+        if status.map_or(true, |status| status.applied.0 >= index) {
+            return;
         }
+        runtime.env().sleep(POLL_INTERVAL).await;
     }
 }
 

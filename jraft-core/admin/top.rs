@@ -3,14 +3,16 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
+use jraft_core::Runtime;
 use jraft_core::admin::{MemberRow, Overview};
+use jraft_core::status::StatusPort;
 use serde_json::json;
 
 use super::commands::Admin;
-use super::output::{Failure, Output};
+use super::output::{Failure, Output, align};
 
 /// The interval between redraws, and the period over which rates are computed.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Moves the cursor to the top left and clears the screen.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 const HEADERS: [&str; 7] =
@@ -28,32 +30,40 @@ impl Admin {
                 Output::new(format_table(&overview), json!(overview)).fail_if(overview.unhealthy)
             );
         }
-        loop {
-            let text =
-                format!("{CLEAR_SCREEN}{}\n\nPress Ctrl-C to exit.\n", format_table(&overview));
-            let mut out = io::stdout().lock();
-            if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_err() {
-                // The terminal was closed.
-                return Ok(Output::new(String::new(), json!({})));
-            }
-            drop(out);
+        while redraw(&format_table(&overview)) {
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
             overview = self.overview(Some(&overview)).await;
         }
+        Ok(Output::new(String::new(), json!({})))
     }
 
     /// Serves the status page until interrupted.
     pub(crate) async fn dashboard(&self, address: &str) -> Result<Output, Failure> {
-        let server = self.runtime.serve_status(address).await;
-        let server = server.map_err(|error| Failure::invalid(error.to_string()))?;
-        // Select the group that the page shows.
-        let server = server.watch(self.group.clone(), self.peers.clone());
-        // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors,
-        // because the page can be served even if that pipe is closed.
-        let mut out = io::stdout();
-        let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", server.url()).and_then(|()| out.flush());
-        std::future::pending().await
+        let select = |port: StatusPort| port.watch(self.group.clone(), self.peers.clone());
+        serve_dashboard(&self.runtime, address, select).await
     }
+}
+
+/// Replaces the content of the terminal. Returns `false` if the terminal was closed.
+pub(crate) fn redraw(text: &str) -> bool {
+    let text = format!("{CLEAR_SCREEN}{text}\n\nPress Ctrl-C to exit.\n");
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok()
+}
+
+/// Serves the status page until interrupted. `select` sets what the page shows.
+pub(crate) async fn serve_dashboard(
+    runtime: &Runtime,
+    address: &str,
+    select: impl FnOnce(StatusPort) -> StatusPort,
+) -> Result<Output, Failure> {
+    let server = runtime.serve_status(address).await;
+    let server = select(server.map_err(|error| Failure::invalid(error.to_string()))?);
+    // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors, because
+    // the page can be served even if that pipe is closed.
+    let mut out = io::stdout();
+    let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", server.url()).and_then(|()| out.flush());
+    std::future::pending().await
 }
 
 fn format_table(overview: &Overview) -> String {
@@ -66,21 +76,11 @@ fn format_table(overview: &Overview) -> String {
     text += &format!("{}\n\n", load.join(", "));
     let mut rows = vec![HEADERS.map(str::to_owned)];
     rows.extend(overview.members.iter().map(row_cells));
-    let widths: Vec<usize> = (0..HEADERS.len())
-        .map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0))
-        .collect();
     let warnings = overview.members.iter().map(|member| &member.warnings[..]);
     let header_warnings: &[String] = &[];
     let warnings = std::iter::once(header_warnings).chain(warnings);
-    for (row, warnings) in rows.iter().zip(warnings) {
-        let mut line = String::new();
-        for (column, cell) in row.iter().enumerate() {
-            let width = widths[column];
-            // Text is left-aligned, numbers are right-aligned.
-            line +=
-                &if column < 2 { format!("{cell:<width$}  ") } else { format!("{cell:>width$}  ") };
-        }
-        text += line.trim_end();
+    for (line, warnings) in align(&rows, |column| column >= 2).iter().zip(warnings) {
+        text += line;
         text.push('\n');
         warnings.iter().for_each(|warning| text += &format!("    {warning}\n"));
     }

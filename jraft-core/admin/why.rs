@@ -123,7 +123,7 @@ impl Evidence {
 
 /// Formats a diagnosis: its explanation (`text`), the records that support it (`facts`), and where
 /// to find the remedy for its cause (`code`).
-fn describe_diagnosis(diagnosis: &Diagnosis) -> String {
+pub(crate) fn describe_diagnosis(diagnosis: &Diagnosis) -> String {
     let records: String = diagnosis.facts.iter().map(|record| format!("\n  {record}")).collect();
     let remedy = match diagnosis.code {
         Cause::Unknown => String::new(),

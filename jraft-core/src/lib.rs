@@ -152,7 +152,8 @@ pub mod admin {
     };
     #[doc(hidden)]
     pub use crate::cli::{
-        Inventory, LeaderLoad, MemberRole, MemberRow, Membership, Overview, check_same_group,
+        ClusterOverview, ClusterRecords, GroupRow, Inventory, LeaderLoad, MemberRole, MemberRow,
+        Membership, Overview, Problem, ProcessRow, SharedProblem, check_same_group,
         leader_with_quorum,
     };
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};

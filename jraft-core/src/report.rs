@@ -131,6 +131,34 @@ impl NodeReport {
         })
     }
 
+    /// Adds the counters and histograms of `other`, the report of another node.
+    pub(crate) fn add_counters(&mut self, other: &Self) {
+        let add_counts = |sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>| {
+            counts.iter().for_each(|(name, count)| *sums.entry(name.clone()).or_default() += count);
+        };
+        add_counts(&mut self.elections.step_downs, &other.elections.step_downs);
+        add_counts(&mut self.proposals.rejected, &other.proposals.rejected);
+        self.leader_changes += other.leader_changes;
+        self.elections.won += other.elections.won;
+        self.elections.lost += other.elections.lost;
+        self.reads.by_index += other.reads.by_index;
+        self.reads.by_lease += other.reads.by_lease;
+        self.reads.failed += other.reads.failed;
+        self.proposals.committed += other.proposals.committed;
+        self.proposals.unknown += other.proposals.unknown;
+        self.proposals.queue.merge(&other.proposals.queue);
+        self.proposals.commit.merge(&other.proposals.commit);
+        self.proposals.apply_wait.merge(&other.proposals.apply_wait);
+        self.proposals.apply.merge(&other.proposals.apply);
+        self.proposals.total.merge(&other.proposals.total);
+        self.log.snapshots += other.log.snapshots;
+        self.log.snapshots_failed += other.log.snapshots_failed;
+        self.log.written_entries += other.log.written_entries;
+        self.log.written_bytes += other.log.written_bytes;
+        self.log.fsync.merge(&other.log.fsync);
+        self.log.meta_fsync.merge(&other.log.meta_fsync);
+    }
+
     /// Returns whether the node considers itself the leader.
     pub(crate) fn is_leader(&self) -> bool {
         self.status.leader.as_ref() == Some(&self.status.id)

@@ -190,6 +190,8 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::rebalance(cli, std::slice::from_ref(group), conf, &mut BTreeMap::new());
         CliService::list_groups(cli, peer.endpoint());
         CliService::inventory(cli, seeds, SHORT_TIMEOUT);
+        CliService::get_cluster_records(cli, &block_on(cli.inventory(seeds, SHORT_TIMEOUT)));
+        CliService::run_for_groups(cli, vec![async { (group.clone(), Ok(())) }], 1);
         CliService::rebalance_everywhere(cli, seeds);
         CliService::replace_everywhere(cli, seeds, &"missing:1".parse().unwrap(), peer.endpoint());
         CliService::reset_peer(cli, group, peer, peers);

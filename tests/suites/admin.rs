@@ -6,6 +6,8 @@
 //! therefore causes no elections, and leadership moves only when a test causes it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
+mod admin_all_groups;
+
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -114,6 +114,92 @@ fn readiness_requires_leader_but_liveness_does_not() {
     block_on(runtime.shutdown());
 }
 
+/// Returns the value of the Prometheus series `series`.
+fn sample(metrics: &str, series: &str) -> Option<f64> {
+    metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
+#[test]
+fn metrics_of_many_groups_are_totals() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let ([me], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    let start = |number: usize| {
+        let (group, options) = (format!("g{number}"), cluster::options(1000));
+        let started = cluster::start_on(&world, &runtime, &group, (&me, &me), dir.path(), &options);
+        let service = started.unwrap().0;
+        block_on(service.node().wait_for_leader(TIMEOUT)).unwrap();
+        service
+    };
+    let mut services = vec![start(0)];
+    let own_log = format!("jraft_log_entries_total{{group=\"g0\",node=\"{me}\"}}");
+    assert!(sample(&runtime.prometheus_text(), &own_log).is_some());
+
+    services.extend((1..16).map(start));
+    let metrics = runtime.prometheus_text();
+    assert_eq!(metrics.matches("\njraft_is_leader{").count(), 16);
+    let shared_log =
+        format!("jraft_log_entries_total{{node=\"{me}\",dir=\"{}\"}}", dir.path().display());
+    assert!(sample(&metrics, &shared_log).is_some(), "{metrics}");
+    assert_eq!(metrics.matches("\njraft_log_entries_total{").count(), 1);
+
+    services.extend((16..20).map(start));
+    block_on(services.remove(0).shutdown());
+    let metrics = get(&port, "/metrics").1;
+    assert!(!metrics.contains("group=\""), "{metrics}");
+    let count =
+        |state| sample(&metrics, &format!("jraft_groups{{node=\"{me}\",state=\"{state}\"}}"));
+    assert_eq!(["all", "leader", "no_leader"].map(count), [19.0, 19.0, 0.0].map(Some));
+    let elections =
+        sample(&metrics, &format!("jraft_elections_total{{node=\"{me}\",result=\"won\"}}"));
+    assert_eq!(elections, Some(20.0), "a total must not decrease when a group stops");
+    let one_group = get(&port, "/metrics?group=g7").1;
+    assert_eq!(
+        sample(&one_group, &format!("jraft_is_leader{{group=\"g7\",node=\"{me}\"}}")),
+        Some(1.0)
+    );
+    assert_eq!(one_group.matches("\njraft_is_leader{").count(), 1);
+    assert_eq!(get(&port, "/metrics?group=g0").0, 404);
+    block_on(runtime.shutdown());
+}
+
+/// If the groups were queried one by one, the hung member would make the requests time out.
+#[test]
+fn page_summarizes_many_groups_despite_hung_member() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let ([me, hung], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    // The operating system accepts connections, and nothing ever responds.
+    let _hung_listener = TcpListener::bind(&hung).unwrap();
+    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    let start = |group: &str, peers: &str| {
+        let options = cluster::options(1000);
+        cluster::start_on(&world, &runtime, group, (&me, peers), dir.path(), &options).unwrap().0
+    };
+    let mut services = vec![start("alone", &me)];
+    services.extend((0..60).map(|number| start(&format!("g{number}"), &format!("{me},{hung}"))));
+    until("the group is ready", TIMEOUT, || get(&port, "/readyz?group=alone").0 == 200);
+
+    let (status, checks) = get(&port, "/readyz");
+    assert!(status == 503 && checks.ends_with("[-]61 nodes: 60 are not ready\n"), "{checks}");
+    assert!(!checks.contains("[+]") && checks.lines().count() == 51, "{checks}");
+    let page = get(&port, "/").1;
+    for part in [
+        "60 of 61 groups are unhealthy, 60 without a leader. 1 of 2 processes reachable.",
+        &format!("{hung} is unreachable</span> in 60 groups"),
+        "The 50 worst or busiest of 61 groups",
+    ] {
+        assert!(page.contains(part), "{part} is not in:\n{page}");
+    }
+    assert!(!page.contains("?group=alone"), "the healthy group must be omitted");
+    assert!(get(&port, "/?q=lon").1.contains("?group=alone"));
+    assert!(!get(&port, "/?q=%22%3E%3Cb%3E").1.contains("<b>"));
+    assert!(get(&port, "/?group=alone").1.contains(&format!("Leader is {me}")));
+    let json: serde_json::Value = serde_json::from_str(&get(&port, "/status.json").1).unwrap();
+    assert_eq!(json["cluster"]["total_groups"], 61);
+    assert_eq!(json["cluster"]["groups"].as_array().unwrap().len(), 50);
+    block_on(runtime.shutdown());
+}
+
 #[test]
 fn status_port_rejects_invalid_requests() {
     let runtime = Runtime::new().unwrap();

@@ -363,11 +363,13 @@ fn admin_tool_reports_access_errors() {
             "status unavailable: only members and admins may send this request",
         ),
         ("client", &["reset-peers", &voters], "only members and admins may send this request"),
+        ("client", &["status", "--all-groups"], "only members and admins may send this request"),
         // With `--member other`, the tool connects only to nodes whose certificate names "other".
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
     ] {
         let mut command = Command::new(admin_program());
-        command.current_dir(certificates.path(name)).args(["denied", cluster.address(0)]);
+        let group = (!arguments.contains(&"--all-groups")).then_some("denied");
+        command.current_dir(certificates.path(name)).args(group).arg(cluster.address(0));
         command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -59,7 +59,7 @@ fn unknown_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
 fn alerts_and_dashboard_use_existing_metrics() {
     let metrics = metrics();
     assert!(metrics.len() > 40, "{} metrics", metrics.len());
-    for file in ["alerts.yml", "alerts_test.yml", "dashboard.json"] {
+    for file in ["alerts.yml", "alerts_test.yml", "dashboard.json", "dashboard-groups.json"] {
         assert_clean(&unknown_metrics(&read(file), &metrics));
     }
     // Test `unknown_metrics` itself. In each text below, the first name is unknown and the second

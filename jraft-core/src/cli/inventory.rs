@@ -39,8 +39,8 @@ impl Inventory {
         }
     }
 
-    /// Returns the node with the best knowledge of a group: the one with the highest term, and among
-    /// those the leader, or else the one with the longest log.
+    /// Returns the node with the best knowledge of a group: the one with the highest term, and
+    /// among those the leader, or else the one with the longest log.
     pub fn best_view(&self, group: &GroupId) -> Option<&GroupSummary> {
         let nodes = self.groups.get(group)?.values();
         nodes.max_by_key(|node| (node.term, node.is_leader(), node.last_index))
@@ -105,7 +105,8 @@ impl CliService {
 
     /// Returns a summary of each node that uses the port `endpoint`, sorted by group.
     ///
-    /// Needs no leader. A long list is fetched in pages, so it may omit groups that start meanwhile.
+    /// Needs no leader. A long list is fetched in pages, so it may omit groups that start
+    /// meanwhile.
     ///
     /// # Errors
     /// - `ENOENT`: the process runs SOFAJRaft, or a version of this library without this request.
@@ -192,8 +193,15 @@ impl CliService {
         }
     }
 
+    pub(super) fn report_progress(&self, finished: usize, total: usize) {
+        if let Some(Progress(callback)) = &self.progress {
+            callback(finished, total);
+        }
+    }
+
     /// Runs `operations`, at most `limit` at a time, and reports the progress.
-    pub(super) async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
+    #[doc(hidden)]
+    pub async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
     where
         F: Future<Output = (GroupId, Result<(), AdminError>)>,
     {
@@ -201,9 +209,7 @@ impl CliService {
         let mut running = stream::iter(operations).buffer_unordered(limit);
         let mut results = GroupResults::new();
         loop {
-            if let Some(Progress(callback)) = &self.progress {
-                callback(results.len(), total);
-            }
+            self.report_progress(results.len(), total);
             let Some((group, result)) = running.next().await else { return results };
             results.insert(group, result);
         }

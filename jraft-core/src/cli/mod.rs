@@ -1,7 +1,9 @@
 //! The client side of group administration. Provides SOFAJRaft's `CliService` and `RouteTable`. It
 //! can also query each member's status and recorded events (the flight recorder), and compare the
-//! hashes of the members' states.
+//! hashes of the members' states. `inventory` lists all groups of a cluster, for the operations on
+//! all of them.
 
+mod cluster_overview;
 mod hash_check;
 mod inventory;
 mod leader;
@@ -14,6 +16,7 @@ mod route;
 mod service;
 mod split_brain;
 
+pub use cluster_overview::{ClusterOverview, GroupRow, Problem, ProcessRow, SharedProblem};
 pub use hash_check::{HashCheck, StateHash};
 pub(crate) use hash_check::{
     HashCheckRequest, HashChecker, HashProgress, StateHashes, hash_check_rpc_name,
@@ -23,7 +26,7 @@ pub use members::{MemberState, MemberStatus};
 pub use overview::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
 #[cfg(feature = "http")]
 pub(crate) use overview::{format_duration, leader_load};
-pub use records::MemberRecords;
+pub use records::{ClusterRecords, MemberRecords};
 pub use route::RouteTable;
 pub use service::CliService;
 pub use split_brain::{check_same_group, leader_with_quorum};

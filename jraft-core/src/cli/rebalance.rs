@@ -71,6 +71,9 @@ impl CliService {
     /// only to healthy voters, and never to a lower election priority. Groups without a leader are
     /// skipped. Up to 32 transfers run at a time, and each pauses the writes of its group briefly.
     ///
+    /// A process that cannot list its groups, such as a SOFAJRaft node, keeps its leaderships and
+    /// receives none.
+    ///
     /// # Errors
     /// Fails if no process lists its groups. The result for a group is that of
     /// [`transfer_leader`](Self::transfer_leader).

@@ -1,17 +1,21 @@
 //! Collects the recent events that each member keeps in its flight recorder, and converts their
 //! timestamps to the local clock.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
+use super::inventory::Inventory;
 use super::leader::DISCOVERY_TIMEOUT;
 use super::members::confirmed_leader;
 use super::service::CliService;
 use super::split_brain::is_in_other_group;
 use crate::explain::Record;
+use crate::group_summary::GroupSummary;
 use crate::report::in_millis;
 use crate::service::admin::processors::{CLOCK_RPC, RECORDS_RPC};
 
@@ -21,6 +25,9 @@ const CLOCK_SAMPLES: u32 = 5;
 /// link slow. A member that is down does not make the caller wait this long, because the preceding
 /// clock query already fails.
 const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of downloads in flight when the records of all groups are collected.
+const CONCURRENT_DOWNLOADS: usize = 32;
 
 const OTHER_GROUP_ERROR: &str = "it belongs to another group with the same name; \
     see \"Split brain\" in docs/operations.md";
@@ -38,7 +45,68 @@ pub struct MemberRecords {
     pub records: Result<Vec<Record>, Status>,
 }
 
+/// The flight recorder data of all groups, as returned by [`CliService::get_cluster_records`].
+#[non_exhaustive]
+#[derive(Clone, Debug, Default)]
+pub struct ClusterRecords {
+    /// The records of each group, with timestamps converted to the local clock.
+    pub groups: BTreeMap<GroupId, Vec<Record>>,
+    /// The processes whose records are incomplete, each with its first error.
+    pub errors: BTreeMap<Endpoint, Status>,
+}
+
 impl CliService {
+    /// Returns the flight recorder data of all nodes in `inventory`. Measures the clock offset once
+    /// per process, and skips a process after its first timeout.
+    #[doc(hidden)]
+    pub async fn get_cluster_records(&self, inventory: &Inventory) -> ClusterRecords {
+        let mut nodes: Vec<&GroupSummary> = Vec::new();
+        for view in inventory.best_views() {
+            let is_same_group =
+                |node: &&GroupSummary| !node.cluster_id.conflicts_with(view.cluster_id);
+            nodes.extend(inventory.groups[&view.group].values().filter(is_same_group));
+        }
+        let one_per_process: BTreeMap<_, _> =
+            nodes.iter().map(|node| (node.id.endpoint(), *node)).collect();
+        let deadline = self.env.clock.now() + DISCOVERY_TIMEOUT;
+        let mut measurements = Vec::new();
+        for node in one_per_process.values() {
+            measurements.push(self.measure_clock_offset(&node.group, &node.id, deadline));
+        }
+        let mut offsets: BTreeMap<&Endpoint, Result<i64, Status>> =
+            one_per_process.keys().copied().zip(join_all(measurements).await).collect();
+        let mut result = ClusterRecords::default();
+        for (position, batch) in nodes.chunks(CONCURRENT_DOWNLOADS).enumerate() {
+            self.report_progress(position * CONCURRENT_DOWNLOADS, nodes.len());
+            let mut downloads = Vec::new();
+            for node in batch {
+                let offset_ms = offsets[node.id.endpoint()].clone();
+                downloads.push(async move {
+                    self.download_records(&node.group, &node.id, offset_ms?).await
+                });
+            }
+            for (node, records) in batch.iter().zip(join_all(downloads).await) {
+                let address = node.id.endpoint();
+                match records {
+                    Ok(records) => {
+                        result.groups.entry(node.group.clone()).or_default().extend(records)
+                    }
+                    Err(error) => {
+                        if error.is(RaftError::ETIMEDOUT) {
+                            offsets.insert(address, Err(error.clone()));
+                        }
+                        result.errors.entry(address.clone()).or_insert(error);
+                    }
+                }
+            }
+        }
+        let unlisted = inventory.processes.iter();
+        result.errors.extend(
+            unlisted.filter_map(|(address, listed)| Some((address.clone(), listed.clone().err()?))),
+        );
+        result
+    }
+
     /// Returns the flight recorder data of the nodes in `conf` and of every member discovered
     /// through them, sorted by peer ID. Pass the records to [`explain`](crate::admin::explain).
     ///
@@ -76,6 +144,17 @@ impl CliService {
         peer: &PeerId,
         deadline: MonoTime,
     ) -> Result<Vec<Record>, Status> {
+        let offset_ms = self.measure_clock_offset(group, peer, deadline).await?;
+        self.download_records(group, peer, offset_ms).await
+    }
+
+    /// Returns the milliseconds to add to a timestamp of `peer`.
+    async fn measure_clock_offset(
+        &self,
+        group: &GroupId,
+        peer: &PeerId,
+        deadline: MonoTime,
+    ) -> Result<i64, Status> {
         let mut best_sample = (Duration::MAX, 0);
         for sample in 0..CLOCK_SAMPLES {
             let start = self.env.clock.now();
@@ -93,6 +172,15 @@ impl CliService {
             best_sample = best_sample.min((round_trip, clock_offset(midpoint_ms, remote_clock_ms)));
         }
         let (_, offset_ms) = best_sample;
+        Ok(offset_ms)
+    }
+
+    async fn download_records(
+        &self,
+        group: &GroupId,
+        peer: &PeerId,
+        offset_ms: i64,
+    ) -> Result<Vec<Record>, Status> {
         let mut records: Vec<Record> =
             self.query(RECORDS_RPC, group, peer, RECORDS_TIMEOUT).await?;
         for record in &mut records {

@@ -22,25 +22,25 @@ const MAX_ATTEMPTS: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl CliService {
-    /// Replaces the process at `old` with the one at `new`, in every group of which `old` is a voter
-    /// or learner. Returns the result for each of these groups.
+    /// Replaces the process at `old` with the one at `new`, in every group of which `old` is a
+    /// voter or learner. Returns the result for each of these groups.
     ///
-    /// First start the groups on `new`, without an initial configuration. `old` may be down, and may
-    /// be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from `old`
-    /// and `seeds`, the addresses of any other processes of the cluster.
+    /// First start the groups on `new`, without an initial configuration. `old` may be down, and
+    /// may be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from
+    /// `old` and `seeds`, the addresses of any other processes of the cluster.
     ///
-    /// Up to 16 groups change at a time. A voter is replaced in one membership change, after the new
-    /// voter has caught up. A group that fails does not stop the others, and a second call continues
-    /// with the groups that remain. Afterwards, call
+    /// Up to 16 groups change at a time. A voter is replaced in one membership change, after the
+    /// new voter has caught up. A group that fails does not stop the others, and a second call
+    /// continues with the groups that remain. Afterwards, call
     /// [`rebalance_everywhere`](Self::rebalance_everywhere) to give `new` its share of the leaders.
     ///
     /// # Errors
     /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
     /// process lists its groups.
     ///
-    /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and with
-    /// `EINVAL` if `new` is already a voter, because the group would lose a member. The errors of
-    /// [`change_peers`](Self::change_peers) are also possible.
+    /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
+    /// with `EINVAL` if `new` is already a voter, because the group would lose a member. The errors
+    /// of [`change_peers`](Self::change_peers) are also possible.
     ///
     /// # Cancel safety
     /// Dropping the future starts no further changes, and does not cancel those in flight.
@@ -159,7 +159,8 @@ impl Replacement<'_> {
         let members = members.map_err(Rejection::from_remote_status)?;
         let leader = &Configuration::new(vec![leader], Vec::new());
         let Some(old) = member_at(&members, self.old) else {
-            // The change may be uncommitted. The leader accepts a change only once it has committed.
+            // The change may be uncommitted. The leader accepts a change only once it has
+            // committed.
             return cli.change_peers(group, leader, members.peers()).await.map(drop);
         };
         if members.contains(new) {

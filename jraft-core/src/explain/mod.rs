@@ -13,7 +13,7 @@ mod record;
 mod rules;
 mod text;
 
-use jraft_spi::Cause;
+use jraft_spi::{Cause, PeerId};
 use serde::Serialize;
 
 use leader_terms::{TermEnd, known_terms};
@@ -34,6 +34,8 @@ pub struct Diagnosis {
     pub at: u64,
     /// The cause. `docs/operations.md` describes each cause and its remedy.
     pub code: Cause,
+    /// The member that lost its leadership. `None` in the diagnosis of a missing leader.
+    pub old_leader: Option<PeerId>,
     /// A human-readable explanation in one or two sentences. The wording is not stable.
     pub text: String,
     /// The records that support the diagnosis.
@@ -104,7 +106,8 @@ fn diagnose(term_end: &TermEnd<'_>) -> Option<Diagnosis> {
         }
         None => " No leader has been elected since.".to_owned(),
     };
-    Some(Diagnosis { at: end_time, code, text, facts: term_end.evidence(term_end.ended_at()) })
+    let facts = term_end.evidence(term_end.ended_at());
+    Some(Diagnosis { at: end_time, code, old_leader: Some(old.leader.clone()), text, facts })
 }
 
 #[cfg(test)]

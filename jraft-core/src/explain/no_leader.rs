@@ -52,7 +52,13 @@ pub fn explain_no_leader(records: &[Record]) -> Option<Diagnosis> {
     let text = format!("No leader{since_text}: {}.", describe(cause, record));
     // The facts of a diagnosis are the records that support it.
     let facts = reports.values().map(|(.., record)| (*record).clone()).collect();
-    Some(Diagnosis { at: leaderless_since.unwrap_or(record.at), code: cause, text, facts })
+    Some(Diagnosis {
+        at: leaderless_since.unwrap_or(record.at),
+        code: cause,
+        old_leader: None,
+        text,
+        facts,
+    })
 }
 
 /// Returns the precedence of a cause when members report different ones; lower values come first.

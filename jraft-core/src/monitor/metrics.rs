@@ -2,7 +2,7 @@
 
 use jraft_spi::metrics::HistogramSnapshot;
 
-use crate::node_status::Role;
+use crate::node_status::{NodeStatus, Role};
 use crate::report::{NodeReport, PeerReport, ReplicationState};
 
 /// A per-node metric.
@@ -11,6 +11,20 @@ pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) help: &'static str,
     pub(super) read: Reader,
+    pub(super) scope: Scope,
+}
+
+/// What a metric describes, which determines its series in a process with many groups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// One group. There is no series for all groups.
+    Group,
+    /// One group. The series for all groups is the sum.
+    Sum,
+    /// One group. The series for all groups is the value that is furthest from zero.
+    Max,
+    /// A log, which groups can share.
+    Log,
 }
 
 /// The type of a metric, with the function that reads its values.
@@ -29,7 +43,17 @@ pub(super) enum Reader {
 use Reader::{Counter, Counters, Gauge, Gauges, Histogram, Peers};
 
 const fn metric(name: &'static str, help: &'static str, read: Reader) -> Metric {
-    Metric { name, help, read }
+    let scope = match read {
+        Counter(_) | Counters(..) | Histogram(_) => Scope::Sum,
+        Gauge(_) | Gauges(..) | Peers(_) => Scope::Group,
+    };
+    Metric { name, help, read, scope }
+}
+
+impl Metric {
+    const fn scope(self, scope: Scope) -> Self {
+        Self { scope, ..self }
+    }
 }
 
 const fn flag(value: bool) -> f64 {
@@ -98,7 +122,8 @@ pub(super) const METRICS: &[Metric] = &[
         "leader_last_contact_seconds",
         "Time since this follower last received a message from the leader",
         Gauge(|report| report.leader_last_contact_ms.map_or(0.0, seconds)),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "wall_clock_offset_seconds",
         "Wall clock minus the group time. NaN if this node has no group time",
@@ -106,7 +131,8 @@ pub(super) const METRICS: &[Metric] = &[
             let offset = |time_ms| (report.wall_ms as f64 - time_ms as f64) / 1000.0;
             report.group_time_ms.map_or(f64::NAN, offset)
         }),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "elections_total",
         "Total number of elections in which this node campaigned, by `result`",
@@ -135,7 +161,8 @@ pub(super) const METRICS: &[Metric] = &[
         "proposals_queued",
         "Number of proposals that count towards the limit of the proposal queue",
         Gauge(|report| report.proposals.queued as f64),
-    ),
+    )
+    .scope(Scope::Sum),
     metric(
         "proposal_seconds",
         "End-to-end proposal latency, from submission until applied",
@@ -173,33 +200,39 @@ pub(super) const METRICS: &[Metric] = &[
         "wal_fsync_duration_seconds",
         "Latency of log fsyncs",
         Histogram(|report| &report.log.fsync),
-    ),
+    )
+    .scope(Scope::Log),
     metric(
         "meta_fsync_duration_seconds",
         "Latency of persisting the term and vote",
         Histogram(|report| &report.log.meta_fsync),
-    ),
+    )
+    .scope(Scope::Log),
     metric(
         "disk_stall_seconds",
         "Age of the oldest incomplete write. Reveals a stalled disk, whereas the latency \
          histograms count only completed writes",
         Gauge(|report| seconds(report.log.disk_stall_ms)),
-    ),
+    )
+    .scope(Scope::Log),
     metric(
         "disk_full",
         "1 if the disk is full",
         Gauge(|report| flag(report.status.disk_full.is_some())),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "log_entries_total",
         "Total number of entries written to the log",
         Counter(|report| report.log.written_entries as f64),
-    ),
+    )
+    .scope(Scope::Log),
     metric(
         "log_bytes_total",
         "Total payload bytes written to the log",
         Counter(|report| report.log.written_bytes as f64),
-    ),
+    )
+    .scope(Scope::Log),
     metric(
         "log_first_index",
         "Index of the first log entry",
@@ -225,12 +258,14 @@ pub(super) const METRICS: &[Metric] = &[
         "log_memory_bytes",
         "Size of the log entries in memory",
         Gauge(|report| report.log.memory_bytes as f64),
-    ),
+    )
+    .scope(Scope::Sum),
     metric(
         "log_disk_bytes",
         "Size of the log on disk",
         Gauge(|report| report.log.disk_bytes as f64),
-    ),
+    )
+    .scope(Scope::Sum),
     metric(
         "log_oldest_seconds",
         "Age of the oldest log entry, capped at the process uptime",
@@ -259,7 +294,8 @@ pub(super) const METRICS: &[Metric] = &[
         "peer_lag_entries",
         "Number of entries by which a peer lags the leader (absent if unknown)",
         Peers(|peer| peer.lag.map_or(f64::NAN, |lag| lag as f64)),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "peer_needs_snapshot",
         "1 if a peer needs compacted entries and must install a snapshot",
@@ -269,22 +305,26 @@ pub(super) const METRICS: &[Metric] = &[
                 ReplicationState::NeedsSnapshot | ReplicationState::InstallingSnapshot
             ))
         }),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "peer_last_contact_seconds",
         "Time since the last response from a peer",
         Peers(|peer| seconds(peer.last_contact_ms)),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "peer_round_trip_seconds",
         "Minimum recent round-trip time to a peer",
         Peers(|peer| peer.round_trip_us.map_or(f64::NAN, |micros| micros as f64 / 1e6)),
-    ),
+    )
+    .scope(Scope::Max),
     metric(
         "peer_inflight_bytes",
         "Size of the entries in flight to a peer",
         Peers(|peer| peer.inflight_bytes as f64),
-    ),
+    )
+    .scope(Scope::Sum),
     metric(
         "peer_window_bytes",
         "Maximum size of the entries in flight to a peer",
@@ -294,8 +334,33 @@ pub(super) const METRICS: &[Metric] = &[
         "peer_errors",
         "Number of failed requests since a peer last accepted entries",
         Peers(|peer| peer.errors as f64),
-    ),
+    )
+    .scope(Scope::Max),
 ];
+
+/// Returns whether a group is in some state, according to the report of its local node.
+type IsInState = fn(&NodeReport) -> bool;
+
+/// The values of the label `state` of `jraft_groups`.
+pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
+    ("all", |_| true),
+    ("leader", NodeReport::is_leader),
+    ("no_leader", |report| is_member(report) && report.status.leader.is_none()),
+    ("not_ready", |report| is_member(report) && !report.is_ready()),
+    ("no_failure_tolerance", |report| {
+        report.failure_tolerance == Some(0) && report.status.conf.peers().len() > 2
+    }),
+    ("lost_data", |report| report.lost_data),
+    ("halted", |report| report.status.halted.is_some()),
+    ("diverged", |report| report.state_divergence.is_some()),
+    ("failed", |report| report.status.role == Role::Error),
+];
+
+/// Returns `false` for a node that waits to be added, or that was removed.
+fn is_member(report: &NodeReport) -> bool {
+    let NodeStatus { conf, id, .. } = &report.status;
+    conf.contains(id) || conf.is_learner(id)
+}
 
 fn labelled_counts(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {
     counts.iter().map(|(name, count)| (name.as_str(), *count)).collect()

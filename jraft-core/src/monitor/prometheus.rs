@@ -1,12 +1,27 @@
 //! Renders metrics in the Prometheus text exposition format, version 0.0.4.
+//!
+//! A group has about 190 series. Above [`MAX_LABELLED_GROUPS`] groups, they are therefore combined
+//! into one set per address. A log or an RPC client that several nodes share has one set of series,
+//! without the label `group`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::sync::Arc;
 
-use super::metrics::{METRICS, Metric, Reader};
+use jraft_spi::{Endpoint, GroupId};
+
+use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope};
 use super::text::{escape_label, write_header, write_histogram, write_sample};
 use super::{process, traffic};
+use crate::node::Node;
 use crate::report::NodeReport;
 use crate::service::Runtime;
+
+/// The largest number of groups in a runtime for which each group has its own series.
+const MAX_LABELLED_GROUPS: usize = 16;
+
+/// A report, with the labels of the series that are read from it.
+type Labelled = (String, NodeReport);
 
 impl Runtime {
     /// Returns a report for each node of this runtime.
@@ -17,11 +32,30 @@ impl Runtime {
     /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
     ///
     /// Use this to export the metrics from your own HTTP server, with the content type
-    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics.
+    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics. With more than
+    /// 16 groups, the result has totals and the number of groups in each state, instead of series
+    /// for each group.
     pub fn prometheus_text(&self) -> String {
-        let mut text = render(&self.reports());
+        let (nodes, removed_counters) = self.node_manager().all_with_removed_counters();
+        let has_group_labels =
+            nodes.iter().map(Node::group).collect::<BTreeSet<_>>().len() <= MAX_LABELLED_GROUPS;
+        let logs = log_reports(&nodes, has_group_labels);
+        let mut text = String::new();
+        if has_group_labels {
+            write_groups(&mut text, &nodes, &logs);
+            write_group_counts(&mut text, &[]);
+        } else {
+            write_totals(&mut text, &nodes, removed_counters, &logs);
+        }
         traffic::write_port_metrics(&mut text, &self.port_stats());
-        traffic::write_rpc_failures(&mut text, &self.node_manager().all());
+        let client = |node: &Node| Arc::as_ptr(&node.inner().client).addr();
+        let clients = one_node_per(client, &nodes).map(|(node, is_shared)| {
+            match has_group_labels && !is_shared {
+                true => (group_labels(node), node),
+                false => (address_label(node.id().endpoint()), node),
+            }
+        });
+        traffic::write_rpc_failures(&mut text, &clients.collect::<Vec<_>>());
         let loop_lags = self.event_loop_lag();
         write_header(
             &mut text,
@@ -47,71 +81,162 @@ impl Runtime {
         process::render(&mut text);
         text
     }
+
+    /// Returns the series of one group in the Prometheus text format, however many groups there
+    /// are.
+    ///
+    /// Omits what groups share: the metrics of logs, connections and the process. The result has no
+    /// samples if this runtime has no node of `group`.
+    pub fn prometheus_text_of(&self, group: &GroupId) -> String {
+        let mut text = String::new();
+        write_groups(&mut text, &self.node_manager().nodes_of(group), &[]);
+        text
+    }
 }
 
-/// Renders the per-node metrics.
-fn render(reports: &[NodeReport]) -> String {
-    let mut text = String::new();
-    let labels: Vec<String> = reports.iter().map(labels).collect();
-    for Metric { name, help, read } in METRICS {
-        // `read` extracts the metric's values from a report. `Gauges` and `Counters` yield one
-        // sample for each value of a label, and `Peers` yields one for each peer.
-        let kind = match read {
-            Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => "gauge",
-            Reader::Counter(_) | Reader::Counters(..) => "counter",
-            Reader::Histogram(_) => "histogram",
+/// Writes the series of each node and of each log.
+fn write_groups(text: &mut String, nodes: &[Node], logs: &[Labelled]) {
+    let reports: Vec<_> =
+        nodes.iter().map(|node| (group_labels(node), node.group_report())).collect();
+    for metric in METRICS {
+        write_metric(text, metric, if metric.scope == Scope::Log { logs } else { &reports });
+    }
+}
+
+/// Writes the series of each address, combined over its groups, and those of each log. `sums`
+/// starts with the counters of the nodes that have stopped.
+fn write_totals(
+    text: &mut String,
+    nodes: &[Node],
+    mut sums: BTreeMap<Endpoint, NodeReport>,
+    logs: &[Labelled],
+) {
+    let mut reports = Vec::new();
+    for node in nodes {
+        let (address, report) = (node.id().endpoint(), node.group_report());
+        let empty = || NodeReport::new(report.status.clone());
+        sums.entry(address.clone()).or_insert_with(empty).add_counters(&report);
+        reports.push((address_label(address), report));
+    }
+    let sums: Vec<_> =
+        sums.into_iter().map(|(address, sum)| (address_label(&address), sum)).collect();
+    for metric in METRICS {
+        let reports = match (metric.scope, &metric.read) {
+            (Scope::Group, _) => continue,
+            (Scope::Log, _) => logs,
+            (_, Reader::Counter(_) | Reader::Counters(..) | Reader::Histogram(_)) => &sums,
+            _ => &reports,
         };
-        write_header(&mut text, name, help, kind);
-        for (report, labels) in reports.iter().zip(&labels) {
-            match read {
-                Reader::Gauge(read) | Reader::Counter(read) => {
-                    write_sample(&mut text, name, labels, read(report))
-                }
-                Reader::Gauges(label, read) => {
-                    for (label_value, number) in read(report) {
-                        write_sample(
-                            &mut text,
-                            name,
-                            &with_label(labels, label, label_value),
-                            number,
-                        );
-                    }
-                }
-                Reader::Counters(label, read) => {
-                    for (label_value, count) in read(report) {
-                        write_sample(
-                            &mut text,
-                            name,
-                            &with_label(labels, label, label_value),
-                            count as f64,
-                        );
-                    }
-                }
-                Reader::Histogram(read) => write_histogram(&mut text, name, labels, read(report)),
-                Reader::Peers(read) => {
-                    for peer in &report.peers {
-                        write_sample(
-                            &mut text,
-                            name,
-                            &with_label(labels, "peer", &peer.peer),
-                            read(peer),
-                        );
-                    }
-                }
-            }
+        write_metric(text, metric, reports);
+    }
+    write_group_counts(text, &reports);
+}
+
+fn write_group_counts(text: &mut String, reports: &[Labelled]) {
+    let states = GROUP_STATES.map(|(state, _)| state).join(", ");
+    let help = format!(
+        "Number of groups, if there are more than {MAX_LABELLED_GROUPS}, by `state`: {states}"
+    );
+    write_header(text, "groups", &help, "gauge");
+    for (state, is_in_state) in GROUP_STATES {
+        let mut counts = BTreeMap::<&str, u32>::new();
+        for (labels, report) in reports {
+            *counts.entry(labels).or_default() += u32::from(is_in_state(report));
+        }
+        for (labels, count) in counts {
+            write_sample(text, "groups", &with_label(labels, "state", state), count.into());
         }
     }
-    text
+}
+
+/// Writes one metric. Samples with equal labels are combined according to the metric's scope.
+fn write_metric(text: &mut String, metric: &Metric, reports: &[Labelled]) {
+    let Metric { name, help, read, scope } = metric;
+    let kind = match read {
+        Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => "gauge",
+        Reader::Counter(_) | Reader::Counters(..) => "counter",
+        Reader::Histogram(_) => "histogram",
+    };
+    write_header(text, name, help, kind);
+    let mut samples = BTreeMap::<String, f64>::new();
+    // NaN means that the value is unknown.
+    let mut add = |labels: String, value: f64| match samples.entry(labels).or_insert(f64::NAN) {
+        _ if value.is_nan() => {}
+        combined if combined.is_nan() => *combined = value,
+        combined if *scope == Scope::Sum => *combined += value,
+        combined if value.abs() > combined.abs() => *combined = value,
+        _ => {}
+    };
+    for (labels, report) in reports {
+        match read {
+            Reader::Gauge(read) | Reader::Counter(read) => add(labels.clone(), read(report)),
+            Reader::Gauges(label, read) => {
+                for (label_value, number) in read(report) {
+                    add(with_label(labels, label, label_value), number);
+                }
+            }
+            Reader::Counters(label, read) => {
+                for (label_value, count) in read(report) {
+                    add(with_label(labels, label, label_value), count as f64);
+                }
+            }
+            Reader::Peers(read) => {
+                for peer in &report.peers {
+                    add(with_label(labels, "peer", &peer.peer), read(peer));
+                }
+            }
+            Reader::Histogram(read) => write_histogram(text, name, labels, read(report)),
+        }
+    }
+    samples.iter().for_each(|(labels, value)| write_sample(text, name, labels, *value));
+}
+
+/// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.
+fn log_reports(nodes: &[Node], has_group_labels: bool) -> Vec<Labelled> {
+    let mut sums = BTreeMap::new();
+    for (node, is_shared) in
+        one_node_per(|node| Arc::as_ptr(&node.inner().storage.log).addr(), nodes)
+    {
+        let metrics = &node.inner().storage.log.metrics;
+        let labels = if has_group_labels && !is_shared {
+            group_labels(node)
+        } else {
+            let directory = metrics.directory.get().map_or("", String::as_str);
+            with_label(&address_label(node.id().endpoint()), "dir", directory)
+        };
+        let mut report = NodeReport::new(node.status());
+        metrics.add_to_report(node.inner().env.clock.now(), &mut report.log);
+        let sum = sums.entry(labels).or_insert_with(|| NodeReport::new(node.status()));
+        sum.add_counters(&report);
+        sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(report.log.disk_stall_ms);
+    }
+    sums.into_iter().collect()
+}
+
+/// Returns the first node that uses each `resource`, and whether other nodes use it too.
+fn one_node_per(
+    resource: impl Fn(&Node) -> usize,
+    nodes: &[Node],
+) -> impl Iterator<Item = (&Node, bool)> {
+    let mut users = BTreeMap::new();
+    for node in nodes {
+        users
+            .entry(resource(node))
+            .and_modify(|(_, is_shared)| *is_shared = true)
+            .or_insert((node, false));
+    }
+    users.into_values()
 }
 
 fn with_label(labels: &str, label: &str, value: &str) -> String {
     format!("{labels},{label}=\"{}\"", escape_label(value))
 }
 
-fn labels(report: &NodeReport) -> String {
-    format!(
-        "group=\"{}\",node=\"{}\"",
-        escape_label(report.status.group.as_ref()),
-        escape_label(&report.status.id.to_string())
-    )
+fn group_labels(node: &Node) -> String {
+    let group = escape_label(node.group().as_str());
+    with_label(&format!("group=\"{group}\""), "node", &node.id().to_string())
+}
+
+fn address_label(address: &Endpoint) -> String {
+    format!("node=\"{}\"", escape_label(&address.to_string()))
 }

@@ -1,5 +1,7 @@
 //! Metrics of RPC listeners and outgoing RPCs.
 
+use std::collections::BTreeMap;
+
 use jraft_spi::Endpoint;
 use jraft_spi::stats::{PortStats, TlsStats};
 
@@ -102,13 +104,13 @@ pub(super) fn write_port_metrics(text: &mut String, ports: &[(Endpoint, PortStat
     }
 }
 
-/// Writes the number of RPCs that got no response, by node, peer and reason.
-pub(super) fn write_rpc_failures(text: &mut String, nodes: &[Node]) {
+/// Writes the number of RPCs that got no response, by peer and reason. `clients` has one node for
+/// each RPC client, with the labels of that client. Clients with equal labels are summed.
+pub(super) fn write_rpc_failures(text: &mut String, clients: &[(String, &Node)]) {
     let name = "rpc_failures_total";
     write_header(text, name, "Total number of RPCs that got no response, by `reason`", "counter");
-    for node in nodes {
-        let group = escape_label(node.group().as_str());
-        let node_id = escape_label(&node.id().to_string());
+    let mut sums = BTreeMap::<String, u64>::new();
+    for (labels, node) in clients {
         for stats in node.inner().client.stats() {
             let peer = escape_label(&stats.to.to_string());
             for (reason, count) in [
@@ -117,11 +119,10 @@ pub(super) fn write_rpc_failures(text: &mut String, nodes: &[Node]) {
                 // The connection closed before the response arrived.
                 ("lost", stats.lost),
             ] {
-                let labels = format!(
-                    "group=\"{group}\",node=\"{node_id}\",peer=\"{peer}\",reason=\"{reason}\""
-                );
-                write_sample(text, name, &labels, count as f64);
+                let labels = format!("{labels},peer=\"{peer}\",reason=\"{reason}\"");
+                *sums.entry(labels).or_default() += count;
             }
         }
     }
+    sums.iter().for_each(|(labels, sum)| write_sample(text, name, labels, *sum as f64));
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::node::Node;
 use crate::node_status::Role;
-use crate::report::NodeReport;
 use crate::service::Runtime;
 
 /// Whether all checks passed, and a response body with one line per check.
@@ -14,6 +14,9 @@ pub(super) type Health = (bool, String);
 
 /// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of failed checks that `/readyz` lists for several groups.
+const MAX_LISTED_FAILURES: usize = 50;
 
 /// Checks liveness. Fails only if an event loop is stalled or all local nodes are in the error
 /// state. A missing leader or a full disk does not fail the check, because a restart would not fix
@@ -33,31 +36,44 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
         let problem = (!is_responsive).then(|| "not responding".to_owned());
         checks.push((format!("event loop {number}"), problem));
     }
-    let reports = runtime.reports();
-    let has_failed =
-        !reports.is_empty() && reports.iter().all(|report| report.status.role == Role::Error);
-    let reason = reports.iter().flat_map(|report| &report.warnings).next().cloned();
-    checks
-        .push(("nodes".to_owned(), has_failed.then(|| reason.unwrap_or_else(|| "failed".into()))));
+    let nodes = runtime.node_manager().all();
+    let have_all_failed = nodes.iter().all(|node| node.status().role == Role::Error);
+    let reason = |node: &Node| {
+        node.group_report().warnings.into_iter().next().unwrap_or_else(|| "failed".into())
+    };
+    checks.push(("nodes".to_owned(), nodes.first().filter(|_| have_all_failed).map(reason)));
     summarize(checks)
 }
 
 /// Checks whether the local nodes are ready to serve clients. A rolling restart waits for this
 /// before it moves on to the next process. If `group` is given, only the nodes of that group are
-/// checked.
-pub(super) fn check_readiness(reports: &[NodeReport], group: Option<&str>) -> Health {
-    let selected = reports
-        .iter()
-        .filter(|report| group.is_none_or(|group| report.status.group.as_ref() == group));
-    let checks: Vec<_> = selected
-        .flat_map(|report| {
-            let name =
-                |check: &str| format!("{} {} {check}", report.status.group, report.status.id);
-            report.checks.iter().map(move |check| (name(&check.name), check.problem.clone()))
-        })
-        .collect();
-    if checks.is_empty() {
+/// checked. For several groups, only failed checks are listed.
+pub(super) fn check_readiness(runtime: &Runtime, group: Option<&str>) -> Health {
+    let manager = runtime.node_manager();
+    let nodes = match group {
+        Some(group) => group.parse().map(|group| manager.nodes_of(&group)).unwrap_or_default(),
+        None => manager.all(),
+    };
+    let Some(first) = nodes.first() else {
         return (false, "[-]nodes: no node has started yet\n".to_owned());
+    };
+    let is_one_group = nodes.iter().all(|node| node.group() == first.group());
+    let (mut checks, mut unready_nodes) = (Vec::new(), 0);
+    for node in &nodes {
+        let report = node.group_report();
+        unready_nodes += usize::from(!report.is_ready());
+        for check in report.checks {
+            if is_one_group || check.problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
+                checks.push((
+                    format!("{} {} {}", node.group(), node.id(), check.name),
+                    check.problem,
+                ));
+            }
+        }
+    }
+    if !is_one_group {
+        let problem = (unready_nodes > 0).then(|| format!("{unready_nodes} are not ready"));
+        checks.push((format!("{} nodes", nodes.len()), problem));
     }
     summarize(checks)
 }

@@ -1,5 +1,6 @@
 //! The status port: a read-only HTTP server for the status page, metrics and health probes.
 
+mod cluster_page;
 mod group;
 mod health;
 mod page;

@@ -20,35 +20,6 @@ pub(super) fn no_nodes(group: Option<&str>, auto_refresh: bool) -> String {
     document("jraft", &format!("<h1>jraft</h1><p id=\"summary\">{text}</p>"), auto_refresh)
 }
 
-/// Renders the list of groups, unhealthy ones first.
-pub(super) fn group_list(groups: &[Overview], auto_refresh: bool) -> String {
-    let mut sorted: Vec<&Overview> = groups.iter().collect();
-    sorted.sort_by_key(|group| !group.unhealthy);
-    let unhealthy = groups.iter().filter(|group| group.unhealthy).count();
-    let summary = match unhealthy {
-        0 => format!("All {} groups are healthy.", groups.len()),
-        _ => format!("{unhealthy} of {} groups are unhealthy.", groups.len()),
-    };
-    let mut rows = String::new();
-    for group in sorted {
-        let name = escape_html(&group.group);
-        let class = if group.unhealthy { " class=\"bad\"" } else { "" };
-        append(
-            &mut rows,
-            &format!(
-                "<tr{class}><th scope=\"row\"><a href=\"?group={}\">{name}</a></th>",
-                percent_encode(&group.group)
-            ),
-        );
-        append(&mut rows, &format!("<td>{}</td></tr>", escape_html(&group.summary)));
-    }
-    let body = format!(
-        "<h1>jraft</h1><p id=\"summary\" aria-live=\"polite\">{summary}</p>\
-         <table><thead><tr><th scope=\"col\">Group</th><th scope=\"col\">Status</th></tr></thead><tbody>{rows}</tbody></table>"
-    );
-    document(&summary, &body, auto_refresh)
-}
-
 /// Renders the page of one group.
 pub(super) fn group_details(
     group: &Overview,
@@ -181,12 +152,22 @@ fn sparkline(samples: &[Option<f64>]) -> String {
 }
 
 fn document(title: &str, body: &str, auto_refresh: bool) -> String {
+    document_with_header(title, "", body, auto_refresh)
+}
+
+/// Renders a page. Unlike `body`, `header` is not replaced when the page refreshes.
+pub(super) fn document_with_header(
+    title: &str,
+    header: &str,
+    body: &str,
+    auto_refresh: bool,
+) -> String {
     let script = if auto_refresh { "<script src=\"page.js\" defer></script>" } else { "" };
     let title = escape_html(title);
     format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>{title}</title><link rel=\"icon\" href=\"data:,\"><link rel=\"stylesheet\" href=\"page.css\">{script}</head>\n\
-         <body><main id=\"live\">{body}</main>\n<p id=\"age\" role=\"status\" hidden></p>\n\
+         <body>{header}<main id=\"live\">{body}</main>\n<p id=\"age\" role=\"status\" hidden></p>\n\
          <footer>jraft {version} · <a href=\"./\">all groups</a> · <a href=\"metrics\">metrics</a> · <a href=\"status.json\">JSON</a> · \
          <a href=\"readyz\">checks</a></footer></body></html>\n",
         version = env!("CARGO_PKG_VERSION")
@@ -209,7 +190,7 @@ fn format_micros(micros: u64) -> String {
 }
 
 /// Formats `71200` as `71,200`.
-fn format_count(number: u64) -> String {
+pub(super) fn format_count(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
     for (i, digit) in digits.chars().enumerate() {
@@ -221,7 +202,7 @@ fn format_count(number: u64) -> String {
     text
 }
 
-fn escape_html(text: &str) -> String {
+pub(super) fn escape_html(text: &str) -> String {
     let mut html = String::with_capacity(text.len());
     for char in text.chars() {
         match char {
@@ -237,7 +218,7 @@ fn escape_html(text: &str) -> String {
 }
 
 /// Encodes `text` as a URL query value.
-fn percent_encode(text: &str) -> String {
+pub(super) fn percent_encode(text: &str) -> String {
     let mut url = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {

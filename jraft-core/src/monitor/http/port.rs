@@ -62,6 +62,9 @@ impl Runtime {
     /// | `/livez`, `/readyz` | Kubernetes liveness and readiness probes |
     /// | `/status.json` | The status as JSON |
     ///
+    /// With several groups, the page and the JSON summarize all of them. Add `?group=NAME` to any
+    /// path except `/livez` to select one.
+    ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
     /// The server does not authenticate clients. Start it before the groups, so that the probes
     /// respond during a long recovery.
@@ -167,6 +170,13 @@ impl StatusPort {
     /// `members` lists some of the group's members, which are queried over RPC.
     pub fn watch(self, group: GroupId, members: Configuration) -> Self {
         self.server.routes.groups.watch(group, members);
+        self
+    }
+
+    /// Makes the status page also show all groups of the processes at `seeds`, and of the processes
+    /// that share groups with them.
+    pub fn watch_cluster(self, seeds: Vec<Endpoint>) -> Self {
+        self.server.routes.groups.watch_cluster(seeds);
         self
     }
 

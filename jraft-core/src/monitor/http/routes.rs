@@ -9,13 +9,15 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
-use jraft_spi::GroupId;
 use jraft_spi::env::MonoTime;
 use serde_json::json;
+use tokio::sync::oneshot;
 
-use super::group::Groups;
+use super::cluster_page;
+use super::group::{Groups, Selection};
 use super::health::{check_liveness, check_readiness};
 use super::page;
+use crate::cli::ClusterOverview;
 use crate::sync::Mutex;
 
 /// The state that all requests share.
@@ -72,7 +74,7 @@ impl Routes {
 
     /// Serves a client that has neither a member nor an admin certificate. It gets only the results
     /// of health probes, without details.
-    async fn route_unauthorized(&self, request: &Request<Incoming>) -> Reply {
+    async fn route_unauthorized(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
         if !is_probe(request) {
             let reason = "a member or admin certificate is required\n";
             return (StatusCode::FORBIDDEN, TEXT, reason.to_owned());
@@ -88,7 +90,7 @@ impl Routes {
         (status, content_type, text)
     }
 
-    async fn route(&self, request: &Request<Incoming>) -> Reply {
+    async fn route(self: &Arc<Self>, request: &Request<Incoming>) -> Reply {
         let reject = |status, reason: &str| (status, TEXT, format!("{reason}\n"));
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return reject(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are supported");
@@ -99,22 +101,22 @@ impl Routes {
                 "host name not allowed: use the IP address, or call StatusPort::allow_host";
             return reject(StatusCode::MISDIRECTED_REQUEST, reason);
         }
-        let query = parse_query(request.uri().query().unwrap_or_default());
-        let group = query.get("group").map(String::as_str);
+        let query = Query::parse(request.uri().query().unwrap_or_default());
         let health = |(is_healthy, text): (bool, String)| {
             (if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, TEXT, text)
         };
         match request.uri().path() {
-            // The page refreshes itself unless the query has `live=0`.
-            "/" => self.page(group, query.get("live").is_none_or(|value| value != "0")).await,
+            "/" => self.on_worker(|routes| async move { routes.page(&query).await }).await,
             "/page.css" => (StatusCode::OK, "text/css; charset=utf-8", page::STYLE.to_owned()),
             "/page.js" => {
                 (StatusCode::OK, "text/javascript; charset=utf-8", page::SCRIPT.to_owned())
             }
-            "/metrics" => (StatusCode::OK, "text/plain; version=0.0.4", self.metrics()),
-            "/status.json" => self.json(group).await,
+            "/metrics" => self.on_worker(|routes| async move { routes.metrics(&query) }).await,
+            "/status.json" => {
+                self.on_worker(|routes| async move { routes.json(&query).await }).await
+            }
             "/livez" => health(check_liveness(&self.groups.runtime).await),
-            "/readyz" | "/health" => health(check_readiness(&self.groups.runtime.reports(), group)),
+            "/readyz" | "/health" => health(check_readiness(&self.groups.runtime, query.group())),
             _ => reject(
                 StatusCode::NOT_FOUND,
                 "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
@@ -141,49 +143,89 @@ impl Routes {
             || is_host_of_local_node()
     }
 
-    fn metrics(&self) -> String {
-        let now = self.groups.runtime.env().clock.now();
+    /// Builds a reply on a worker thread. Its cost grows with the number of groups, and on the
+    /// event loop it would delay their heartbeats.
+    async fn on_worker<F>(self: &Arc<Self>, build: impl FnOnce(Arc<Self>) -> F) -> Reply
+    where
+        F: Future<Output = Reply> + Send + 'static,
+    {
+        let (mut sender, receiver) = oneshot::channel();
+        let reply = build(Arc::clone(self));
+        self.groups.runtime.env().spawn_on_thread("status reply", "status", async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                reply = reply => drop(sender.send(reply)),
+            }
+        });
+        let failed =
+            |_| (StatusCode::INTERNAL_SERVER_ERROR, TEXT, "the worker has stopped\n".to_owned());
+        receiver.await.unwrap_or_else(failed)
+    }
+
+    fn metrics(&self, query: &Query) -> Reply {
+        let runtime = &self.groups.runtime;
+        let reply = |text| (StatusCode::OK, "text/plain; version=0.0.4", text);
+        if let Some(name) = query.group() {
+            let is_local = |group: &_| !runtime.node_manager().nodes_of(group).is_empty();
+            let Some(group) = name.parse().ok().filter(is_local) else {
+                return (
+                    StatusCode::NOT_FOUND,
+                    TEXT,
+                    "this process has no such group\n".to_owned(),
+                );
+            };
+            return reply(runtime.prometheus_text_of(&group));
+        }
+        let now = runtime.env().clock.now();
         let mut cache = self.cached_metrics.lock();
         let (rendered_at, text) = &mut *cache;
         if text.is_empty() || now.since(*rendered_at) >= METRICS_TTL {
             *rendered_at = now;
-            *text = self.groups.runtime.prometheus_text();
+            *text = runtime.prometheus_text();
         }
-        text.clone()
+        reply(text.clone())
     }
 
-    /// Returns the requested group if it is known, or all groups if none was requested.
-    fn selected_groups(&self, group: Option<&str>) -> Vec<GroupId> {
-        let mut group_ids = self.groups.group_ids();
-        group_ids.retain(|name| group.is_none_or(|group| name.as_ref() == group));
-        group_ids
-    }
-
-    async fn page(&self, group: Option<&str>, auto_refresh: bool) -> Reply {
-        let group_ids = self.selected_groups(group);
-        let mut overviews = Vec::new();
-        for name in &group_ids {
-            overviews.push(self.groups.overview(name).await);
-        }
-        let html = match (&group_ids[..], &overviews[..]) {
-            ([], _) => page::no_nodes(group, auto_refresh),
-            ([name], [overview]) => {
+    async fn page(&self, query: &Query) -> Reply {
+        let auto_refresh = query.auto_refresh();
+        let html = match self.groups.select(query.group()).await {
+            Selection::Nothing => page::no_nodes(query.group(), auto_refresh),
+            Selection::Group(group) => {
+                let overview = self.groups.overview(&group).await;
                 // The diagnoses explain recent leader changes. The history holds load samples.
-                let diagnoses = self.groups.diagnoses(name);
-                page::group_details(overview, &diagnoses, &self.groups.history(name), auto_refresh)
+                let diagnoses = self.groups.diagnoses(&group);
+                page::group_details(
+                    &overview,
+                    &diagnoses,
+                    &self.groups.history(&group),
+                    auto_refresh,
+                )
             }
-            _ => page::group_list(&overviews, auto_refresh),
+            Selection::Cluster(cluster) => {
+                cluster_page::render(&cluster, query.search(), auto_refresh)
+            }
         };
         (StatusCode::OK, HTML, html)
     }
 
-    async fn json(&self, group: Option<&str>) -> Reply {
-        let mut groups = Vec::new();
-        for name in self.selected_groups(group) {
-            let overview = self.groups.overview(&name).await;
-            groups.push(json!({ "now": overview, "leader_changes": self.groups.diagnoses(&name) }));
-        }
-        let body = json!({ "groups": groups, "nodes": self.groups.runtime.reports() });
+    async fn json(&self, query: &Query) -> Reply {
+        let body = match self.groups.select(query.group()).await {
+            Selection::Nothing => json!({ "groups": [], "nodes": [] }),
+            Selection::Group(group) => {
+                let overview = self.groups.overview(&group).await;
+                let details =
+                    json!({ "now": overview, "leader_changes": self.groups.diagnoses(&group) });
+                let nodes = self.groups.runtime.node_manager().nodes_of(&group);
+                let reports: Vec<_> = nodes.iter().map(|node| node.report()).collect();
+                json!({ "groups": [details], "nodes": reports })
+            }
+            Selection::Cluster(cluster) => {
+                let (groups, _) = cluster_page::select_groups(&cluster, query.search());
+                let groups = groups.into_iter().cloned().collect();
+                json!({ "cluster": ClusterOverview { groups, ..ClusterOverview::clone(&cluster) } })
+            }
+        };
         (StatusCode::OK, "application/json", format!("{body}\n"))
     }
 }
@@ -199,17 +241,36 @@ const RESPONSE_HEADERS: [(&str, &str); 4] = [
     (
         "content-security-policy",
         "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; frame-ancestors 'none'; base-uri 'none'; \
-         form-action 'none'",
+         form-action 'self'",
     ),
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
     ("cache-control", "no-store"),
 ];
 
-/// Parses a URL query such as `a=1&b=2`, decoding percent escapes and `+` in values.
-fn parse_query(query: &str) -> BTreeMap<String, String> {
-    let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-    pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect()
+/// The parameters of a request.
+struct Query(BTreeMap<String, String>);
+
+impl Query {
+    /// Parses a URL query such as `a=1&b=2`, decoding percent escapes and `+` in values.
+    fn parse(query: &str) -> Self {
+        let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        Self(pairs.map(|(name, value)| (name.to_owned(), percent_decode(value))).collect())
+    }
+
+    fn group(&self) -> Option<&str> {
+        self.0.get("group").map(String::as_str)
+    }
+
+    /// Returns the text that the name of a listed group must contain.
+    fn search(&self) -> &str {
+        self.0.get("q").map_or("", |text| text.trim())
+    }
+
+    /// Returns whether the page should refresh itself, which `live=0` turns off.
+    fn auto_refresh(&self) -> bool {
+        self.0.get("live").is_none_or(|value| value != "0")
+    }
 }
 
 fn percent_decode(value: &str) -> String {

@@ -198,8 +198,8 @@ impl Node {
     /// Returns this node's recent history from its in-memory flight recorder, oldest record first.
     ///
     /// The records are the last 1024 events about elections, membership, disks and snapshots, and a
-    /// load sample for every 10 s of the last hour. In a runtime with more than 16 nodes, each keeps
-    /// proportionally fewer, but at least 32 events. They are not persisted. Use
+    /// load sample for every 10 s of the last hour. In a runtime with more than 16 nodes, each
+    /// keeps proportionally fewer, but at least 32 events. They are not persisted. Use
     /// [`explain`](crate::admin::explain) to diagnose leader changes from them.
     pub fn recorder(&self) -> Vec<Record> {
         let (max_events, max_samples) = (usize::MAX, usize::MAX);

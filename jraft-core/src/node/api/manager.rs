@@ -14,6 +14,7 @@ use crate::node::file_service::FileService;
 use crate::node::leader_probe::LeaderProbes;
 use crate::node::metrics::recorder::RecorderBudget;
 use crate::raft::state::effect::ReplyTo;
+use crate::report::NodeReport;
 use crate::sync::RwLock;
 
 /// The local nodes of a group, ordered by ID. The usual single node is stored inline, because every
@@ -26,6 +27,9 @@ type GroupNodes = SmallVec<[(PeerId, Node); 1]>;
 #[derive(Debug, Default)]
 pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, GroupNodes>>,
+    /// The summed counters of the removed nodes of each address. Without them, a sum over all
+    /// groups would decrease when a group stops. Locked after `nodes`.
+    removed_counters: RwLock<BTreeMap<Endpoint, NodeReport>>,
     recorder_budget: Arc<RecorderBudget>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
@@ -58,6 +62,13 @@ impl NodeManager {
         self.nodes.read().values().flatten().map(|(_, node)| node.clone()).collect()
     }
 
+    /// Returns all nodes, and the summed counters of the nodes that have been removed, by address.
+    pub(crate) fn all_with_removed_counters(&self) -> (Vec<Node>, BTreeMap<Endpoint, NodeReport>) {
+        let nodes = self.nodes.read();
+        let all = nodes.values().flatten().map(|(_, node)| node.clone()).collect();
+        (all, self.removed_counters.read().clone())
+    }
+
     /// Registers a node. Returns `false` if one with the same group and ID is already registered.
     pub(crate) fn add(&self, node: &Node) -> bool {
         let mut nodes = self.nodes.write();
@@ -71,11 +82,16 @@ impl NodeManager {
     }
 
     pub(crate) fn remove(&self, node: &Node) {
+        let report = node.group_report();
         let mut nodes = self.nodes.write();
         if let Some(group) = nodes.get_mut(node.group()) {
             if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
                 group.remove(position);
                 self.recorder_budget.remove_one();
+                let mut removed = self.removed_counters.write();
+                let sums = removed.entry(node.id().endpoint().clone());
+                sums.or_insert_with(|| NodeReport::new(report.status.clone()))
+                    .add_counters(&report);
             }
             if group.is_empty() {
                 nodes.remove(node.group());

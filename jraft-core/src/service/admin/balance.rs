@@ -2,9 +2,9 @@
 //! rebalancing of a runtime.
 //!
 //! The plan repeatedly takes the process with the most leaders, and searches for a process with at
-//! least two fewer. If the two share no group, it follows a chain of processes, each of which passes
-//! one leadership to the next. When no such chain remains, the largest number of leaders per process
-//! is minimal (Harvey et al., "Semi-matchings for bipartite graphs and load balancing").
+//! least two fewer. If the two share no group, it follows a chain of processes, each of which
+//! passes one leadership to the next. When no such chain remains, the largest number of leaders per
+//! process is minimal (Harvey et al., "Semi-matchings for bipartite graphs and load balancing").
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

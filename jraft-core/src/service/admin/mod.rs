@@ -5,7 +5,8 @@
 //! Requests and responses are MessagePack with named fields, so later versions can add fields. The
 //! RPC that compares the members' state hashes uses the same encoding.
 //!
-//! The module `balance` decides which leaderships to transfer, for the admin client and the runtime.
+//! The module `balance` decides which leaderships to transfer, for the admin client and the
+//! runtime.
 
 pub(crate) mod balance;
 pub(crate) mod codec;

@@ -37,8 +37,8 @@ impl Runtime {
     ///
     /// Without this call, a port opens with its first group and closes with its last. The port
     /// serves the handlers of [`on_request`](Self::on_request), the admin requests, and the groups
-    /// of this runtime that have this address. If `address` is a wildcard such as `0.0.0.0:8081`, it
-    /// serves all groups with that port number. Calling this again has no effect.
+    /// of this runtime that have this address. If `address` is a wildcard such as `0.0.0.0:8081`,
+    /// it serves all groups with that port number. Calling this again has no effect.
     ///
     /// # Errors
     /// Returns [`StartError::Parse`] if `address` is invalid, and [`StartError::Listen`] if it
@@ -114,13 +114,15 @@ impl Runtime {
 
     /// Registers an async handler for the application request `name` on all ports of this runtime.
     ///
-    /// Unlike a handler of [`RaftGroupBuilder::on_request`](crate::RaftGroupBuilder::on_request), it
-    /// belongs to no group, and stays until [`shutdown`](Self::shutdown). Use it to create and
-    /// destroy groups, or to route requests to them. `access` declares who may send the request when
-    /// TLS is on. The future that `handler` returns is polled on an event loop and must not block.
+    /// Unlike a handler of [`RaftGroupBuilder::on_request`](crate::RaftGroupBuilder::on_request),
+    /// it belongs to no group, and stays until [`shutdown`](Self::shutdown). Use it to create and
+    /// destroy groups, or to route requests to them. `access` declares who may send the request
+    /// when TLS is on. The future that `handler` returns is polled on an event loop and must not
+    /// block.
     ///
     /// # Errors
-    /// Returns [`StartError::Duplicate`] if the runtime or one of its groups already handles `name`.
+    /// Returns [`StartError::Duplicate`] if the runtime or one of its groups already handles
+    /// `name`.
     ///
     /// # Examples
     /// ```

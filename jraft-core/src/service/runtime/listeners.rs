@@ -98,8 +98,9 @@ impl Port {
     }
 }
 
-/// Returns the address of the listener for `endpoint`. That is a wildcard address with the same port
-/// number if `Runtime::listen` has opened one, because `endpoint` could not be bound beside it.
+/// Returns the address of the listener for `endpoint`. That is a wildcard address with the same
+/// port number if `Runtime::listen` has opened one, because `endpoint` could not be bound beside
+/// it.
 fn listener_address(ports: &BTreeMap<Endpoint, Port>, endpoint: &Endpoint) -> Endpoint {
     let mut wildcards =
         ["0.0.0.0", "[::]"].into_iter().map(|host| Endpoint::new(host, endpoint.port()));
@@ -151,8 +152,9 @@ impl Listeners {
         Ok(())
     }
 
-    /// Returns the port at `endpoint`, with `processors` added. If the listener is not open yet, they
-    /// are registered before it opens, so that no request arrives without a processor to handle it.
+    /// Returns the port at `endpoint`, with `processors` added. If the listener is not open yet,
+    /// they are registered before it opens, so that no request arrives without a processor to
+    /// handle it.
     async fn open<'a>(
         &self,
         ports: &'a mut BTreeMap<Endpoint, Port>,

@@ -1,5 +1,6 @@
 //! Metrics of the log worker. It times fsyncs, not writes, since one fsync covers a whole batch.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use jraft_spi::env::{Clock, MonoTime};
@@ -26,6 +27,8 @@ pub(crate) struct LogMetrics {
     unsynced_since: Gauge,
     /// Start time of the oldest write that the fsync in flight covers; 0 if there is none.
     syncing_since: Gauge,
+    /// The data directory of the log, if it has one. Labels these metrics.
+    pub(crate) directory: OnceLock<String>,
     /// When a group last requested a dump of its flight recorder.
     last_dump: Mutex<Option<MonoTime>>,
 }
@@ -92,5 +95,18 @@ impl LogMetrics {
         report.meta_fsync = self.meta_fsync.snapshot();
         report.written_entries = self.entries.get();
         report.written_bytes = self.bytes.get();
+    }
+}
+
+#[cfg(all(test, not(feature = "shuttle")))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allows_one_dump_per_minute() {
+        let metrics = LogMetrics::default();
+        let may_dump =
+            |second: &u64| metrics.try_start_dump(MonoTime::from_nanos(second * 1_000_000_000));
+        assert!((5..150).filter(may_dump).eq([5, 65, 125]));
     }
 }

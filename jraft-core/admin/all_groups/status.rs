@@ -1,0 +1,122 @@
+//! The commands `status`, `top` and `groups`.
+
+use std::io::{self, IsTerminal};
+
+use jraft_core::admin::{ClusterOverview, GroupRow, SharedProblem};
+use jraft_core::members::Configuration;
+use serde_json::json;
+
+use super::args::Filter;
+use super::cluster::{Cluster, count_groups};
+use crate::output::{Failure, Output, align};
+use crate::top::{REFRESH_INTERVAL, redraw};
+
+/// The number of groups that `top` shows.
+const TOP_GROUPS: usize = 15;
+
+impl Cluster {
+    pub(super) async fn status(&self) -> Result<Output, Failure> {
+        let overview = self.overview(/* previous */ None).await;
+        let mut output = overview_output(format_status(&overview), &overview);
+        output.hint = overview.problems.first().map(|SharedProblem { example, .. }| {
+            format!(
+                "For details, run `jraft-admin groups PEERS --unhealthy` or \
+                 `jraft-admin {example} PEERS status`."
+            )
+        });
+        Ok(output)
+    }
+
+    /// Redraws the overview until interrupted. If `once` is set or stdout is not a terminal,
+    /// returns a single one instead.
+    pub(super) async fn top(&self, once: bool) -> Result<Output, Failure> {
+        let is_interactive = !once && io::stdout().is_terminal();
+        let mut overview = self.overview(/* previous */ None).await;
+        while !is_interactive || redraw(&format_top(&overview)) {
+            self.runtime.env().sleep(REFRESH_INTERVAL).await;
+            overview = self.overview(Some(&overview)).await;
+            if !is_interactive {
+                return Ok(overview_output(format_top(&overview), &overview));
+            }
+        }
+        Ok(Output::new(String::new(), json!({})))
+    }
+
+    /// Lists the groups by name. Unlike `status`, succeeds even if some are unhealthy.
+    pub(super) async fn list(&self, filter: &Filter) -> Result<Output, Failure> {
+        let inventory = self.inventory(filter.on.as_slice()).await?;
+        let mut groups =
+            ClusterOverview::new(&inventory, self.runtime.env().clock.now(), None).groups;
+        groups.retain(|row| !filter.unhealthy || !row.problems.is_empty());
+        if let Some(address) = &filter.on {
+            groups.retain(|row| {
+                let conf: Configuration = row.members.parse().unwrap_or_default();
+                conf.peers().iter().chain(conf.learners()).any(|peer| peer.endpoint() == address)
+            });
+        }
+        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        let mut rows = vec![
+            ["GROUP", "LEADER", "TERM", "COMMITTED", "TOLERANCE", "MEMBERS", "PROBLEMS"]
+                .map(str::to_owned),
+        ];
+        rows.extend(groups.iter().map(|row| {
+            let (term, committed) = (row.term.to_string(), row.committed.to_string());
+            let (leader, tolerance) =
+                (or_dash(row.leader.as_ref()), or_dash(row.failure_tolerance));
+            [
+                row.group.clone(),
+                leader,
+                term,
+                committed,
+                tolerance,
+                row.members.clone(),
+                causes(row),
+            ]
+        }));
+        let text = align(&rows, |column| (2..5).contains(&column)).join("\n");
+        Ok(Output::new(text, json!({ "groups": groups })))
+    }
+}
+
+/// Returns an output that fails if a group is unhealthy, or if no process responded.
+fn overview_output(text: String, overview: &ClusterOverview) -> Output {
+    let is_unreachable = overview.processes.iter().all(|row| row.error.is_some());
+    Output::new(text, json!(overview)).fail_if(overview.unhealthy_groups > 0 || is_unreachable)
+}
+
+fn format_status(overview: &ClusterOverview) -> String {
+    let mut rows = vec![["PROCESS", "GROUPS", "LEADERS", "UNHEALTHY", ""].map(str::to_owned)];
+    rows.extend(overview.processes.iter().map(|row| {
+        let [groups, leaders, unhealthy] =
+            [row.groups, row.leaders, row.unhealthy].map(|count| count.to_string());
+        [row.address.clone(), groups, leaders, unhealthy, row.error.clone().unwrap_or_default()]
+    }));
+    let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
+    let mut text = format!("{}\n\n{table}\n", overview.summary);
+    for SharedProblem { groups, example, problem, .. } in &overview.problems {
+        let example = if *groups == 1 { example.clone() } else { format!("such as {example}") };
+        text += &format!("\n{} ({example}): {}", count_groups(*groups), problem.cause);
+        if !problem.detail.is_empty() {
+            text += &format!(": {}", problem.detail);
+        }
+    }
+    text.trim_end().to_owned()
+}
+
+fn format_top(overview: &ClusterOverview) -> String {
+    let rate = |rate: Option<f64>| or_dash(rate.map(|rate| format!("{rate:.0}")));
+    let mut rows = vec![["GROUP", "LEADER", "COMMITS/S", "PROBLEMS"].map(str::to_owned)];
+    rows.extend(overview.groups.iter().take(TOP_GROUPS).map(|row| {
+        [row.group.clone(), or_dash(row.leader.as_ref()), rate(row.commits_per_s), causes(row)]
+    }));
+    rows.push(["all".to_owned(), String::new(), rate(overview.commits_per_s), String::new()]);
+    format!("{}\n\n{}", format_status(overview), align(&rows, |column| column == 2).join("\n"))
+}
+
+fn causes(row: &GroupRow) -> String {
+    row.problems.iter().map(|problem| &*problem.cause).collect::<Vec<_>>().join("; ")
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
