@@ -9,9 +9,14 @@ use jraft_core::admin::{CliService, GroupResults, GroupSummary};
 use jraft_core::members::Endpoint;
 use jraft_core::memory::Network;
 use jraft_core::rpc::{Access, UserMessage};
-use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Runtime, StartError};
+use jraft_core::{
+    ApplyError, Entries, RaftError, RaftGroupBuilder, RaftGroupService, Runtime, StartError,
+    StateMachine,
+};
 
-use crate::support::{Sum, encode_number, in_virtual_time, runtime, sleep_ms, wait_until};
+use crate::support::{
+    Sum, block, blocking_runtime, encode_number, in_virtual_time, runtime, sleep_ms, wait_until,
+};
 
 const ABC: &str = "a:1,b:1,c:1";
 
@@ -156,24 +161,32 @@ fn runtime_and_groups_cannot_handle_same_request() {
     });
 }
 
+/// A state machine that takes one second to shut down.
+struct SlowShutdown;
+
+impl StateMachine for SlowShutdown {
+    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+
+    fn on_shutdown(&mut self) {
+        block(sleep_ms(1000));
+    }
+}
+
 #[test]
-fn slow_transfer_does_not_delay_shutdown_of_other_groups() {
+fn runtime_stops_groups_concurrently() {
     in_virtual_time(async {
         let mut cluster = Cluster::new();
-        cluster.start(0..10, ABC, ABC).await;
-        cluster.wait_until_healthy(10).await;
-        cluster.move_leaders_to("a:1").await;
-        cluster.runtimes["b:1"].shutdown().await;
-        cluster.runtimes["c:1"].shutdown().await;
-        // No successor receives this entry, so the transfer of the first group times out.
-        let _uncommitted = cluster.services[0].node().propose::<i64>(encode_number(1));
-        sleep_ms(1).await;
-        let ((), remaining) = tokio::join!(cluster.runtimes["a:1"].shutdown(), async {
-            sleep_ms(200).await;
-            cluster.summaries()
-        });
-        assert_eq!(remaining.iter().map(|node| node.group.as_str()).collect::<Vec<_>>(), ["g000"]);
-        assert_eq!(cluster.summaries(), []);
+        cluster.runtimes.insert("a:1".to_owned(), blocking_runtime());
+        for group in ["f", "g", "h"] {
+            let service = cluster.builder(group, "a:1").start(SlowShutdown).await.unwrap();
+            cluster.services.push(service);
+        }
+        let clock = cluster.runtimes["a:1"].env().clock;
+        let start = clock.now();
+        cluster.runtimes["a:1"].shutdown().await;
+        assert_eq!(clock.now().since(start).as_secs(), 1);
     });
 }
 
