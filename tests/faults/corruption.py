@@ -13,6 +13,7 @@ acknowledged write, and the outcome is one of these:
 
   harmless  the member reported no corruption
   healed    the member reported the corruption, and recovered without an operator
+  restarted the member found a corrupt entry while running, exited, and recovered after a restart
   reported  the member exited with an error that names the file and the cure, and the cure worked
 
 Uses loopback only, and does not need root. Build the programs first:
@@ -40,6 +41,8 @@ RECOVERY_TIMEOUT_SECONDS = 60
 UNKNOWN_OUTCOME = 3
 # The part of an error message that describes the cure, which `Group.apply_cure` follows.
 CURE = "move its data directory away"
+# The corresponding part for a corrupt entry in an older segment, which a start does not read.
+RESTART_CURE = "restart it"
 CORRUPTION_REPORT = re.compile("corrupt|lost (its )?data|data loss", re.IGNORECASE)
 
 
@@ -98,9 +101,10 @@ class Group:
     def has_exited(self, member):
         return self.servers[member].poll() is not None
 
-    def apply_cure(self, member):
+    def apply_cure(self, member, moves_data_dir):
         self.stop([member], signal.SIGKILL)
-        self.data_dir(member).rename(self.directory / "old")
+        if moves_data_dir:
+            self.data_dir(member).rename(self.directory / "old")
         self.start(member)
 
     def run_program(self, program, *arguments):
@@ -187,14 +191,15 @@ def write_and_stop(group, rng, victim, lagging, intact):
 
 
 def cure_if_exited(group, victim, path):
-    """Returns whether the member had exited. If so, checks its error and applies the cure."""
+    """If the member has exited, checks its error, applies the cure, and returns the outcome."""
     if not group.has_exited(victim):
-        return False
+        return None
     error = group.log_file(victim).read_text()
-    if CURE not in error or not (path.name in error or f"{path.parent}" in error):
+    has_cure = CURE in error or RESTART_CURE in error
+    if not has_cure or not (path.name in error or f"{path.parent}" in error):
         raise Failure(f"the member exited without naming the file and the cure: {error[-500:]}")
-    group.apply_cure(victim)
-    return True
+    group.apply_cure(victim, moves_data_dir=CURE in error)
+    return "reported" if CURE in error else "restarted"
 
 
 def restart_and_recover(group, path, victim, lagging, intact):
@@ -204,13 +209,13 @@ def restart_and_recover(group, path, victim, lagging, intact):
     group.start(lagging)
     # These two may elect a leader only if the corrupt member still has every acknowledged write.
     group.try_increment(timeout_ms=2500)
-    needed_cure = cure_if_exited(group, victim, path)
+    cured_outcome = cure_if_exited(group, victim, path)
     group.start(intact)
     deadline = time.monotonic() + RECOVERY_TIMEOUT_SECONDS
     while (status := group.run_program("jraft-admin", "status")).returncode != 0:
         if time.monotonic() > deadline:
             raise Failure(f"the group did not recover:\n{status.stdout}")
-        needed_cure = needed_cure or cure_if_exited(group, victim, path)
+        cured_outcome = cured_outcome or cure_if_exited(group, victim, path)
         time.sleep(0.2)
     for member in range(3):
         group.read_from(member)
@@ -219,8 +224,8 @@ def restart_and_recover(group, path, victim, lagging, intact):
     # A healthy group tolerates a failure, so the repaired member must count towards the quorum.
     group.stop([intact], signal.SIGKILL)
     group.increment(1)
-    if needed_cure:
-        return "reported"
+    if cured_outcome:
+        return cured_outcome
     log = group.log_file(victim).read_text().replace(str(group.directory), "")
     return "healed" if CORRUPTION_REPORT.search(log) else "harmless"
 
@@ -260,7 +265,7 @@ def main():
     for job in range(args.jobs):
         free_ports.put(args.first_port + 3 * job)
     seeds = range(args.seed, args.seed + args.runs)
-    counts = collections.Counter(harmless=0, healed=0, reported=0, FAILED=0)
+    counts = collections.Counter(harmless=0, healed=0, restarted=0, reported=0, FAILED=0)
     with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
         results = pool.map(lambda seed: run(args.programs.resolve(), seed, free_ports), seeds)
         for seed, (outcome, description) in zip(seeds, results):

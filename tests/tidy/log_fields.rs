@@ -7,8 +7,8 @@ use super::{assert_finds, repository};
 
 /// All fields that the library logs. Record any rename or removal in the changelog.
 const FIELDS: &str = "address addresses blocked_in bytes cause detail dir end entries error file \
-    from group groups ignored kind moved_to name node offset opened_by panic policy reason segment \
-    segments suppressed task thread to used";
+    from group groups kind moved_to name node offset panic policy reason segment segments \
+    suppressed task thread to";
 
 /// Returns the field names used in slog macro calls.
 fn logged_fields(files: &[Source]) -> Vec<String> {
