@@ -201,8 +201,8 @@ mod tests {
         let (limiter, executor) = limiter(1_000_000);
         let one_connection = send(&limiter, &executor, &[(1, 500_000), (1, 100_000)]);
         assert_eq!(one_connection, [(1, 500), (1, 600)]);
-        let connections = send(&limiter, &executor, &[(1, 500_000), (1, 500_000), (2, 1_000)]);
-        assert_eq!(connections, [(2, 2), (1, 501), (1, 1001)]);
+        let two_connections = send(&limiter, &executor, &[(1, 500_000), (1, 500_000), (2, 1_000)]);
+        assert_eq!(two_connections, [(2, 2), (1, 501), (1, 1001)]);
     }
 
     #[test]
