@@ -1,7 +1,6 @@
 //! Opening, starting and shutting down a node.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,22 +164,18 @@ impl NodeImpl {
         let handle = Arc::clone(&self.fsm);
         let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
         // `run` only creates the worker's future, which is spawned below.
-        let worker_task = self.fsm.thread.run(worker);
+        let mut worker_task = Box::pin(self.fsm.thread.run(worker));
         let target = match self.options.apply_mode {
             ApplyMode::Inline => SpawnTarget::Loop,
             _ => SpawnTarget::Pool,
         };
         let fsm_thread = Arc::clone(&self.lifecycle.fsm_thread);
-        let task = async move {
-            let mut worker_task = pin!(worker_task);
-            poll_fn(|context| {
-                *fsm_thread.lock() = Some(thread::current().id());
-                let poll = worker_task.as_mut().poll(context);
-                *fsm_thread.lock() = None;
-                poll
-            })
-            .await;
-        };
+        let task = poll_fn(move |context| {
+            *fsm_thread.lock() = Some(thread::current().id());
+            let poll = worker_task.as_mut().poll(context);
+            *fsm_thread.lock() = None;
+            poll
+        });
         self.env.spawn.spawn("fsm", &target, Box::pin(task));
         self.spawn_callback_watchdog();
     }

@@ -204,7 +204,8 @@ impl SnapshotWorker {
     async fn run_step(&mut self, job_id: JobId, work: SnapshotWork) {
         match work {
             SnapshotWork::Fetch { last, uri } => {
-                let draft = self.fetch(job_id, last, uri).await;
+                // Boxed, because the future is large and would be a part of every idle worker.
+                let draft = Box::pin(self.fetch(job_id, last, uri)).await;
                 self.store_draft(job_id, draft);
             }
             SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),
