@@ -88,9 +88,15 @@ impl ReplyFuture {
             }
             Pushed::Closed => reject(Rejection::shutting_down()),
             Pushed::Full => {
+                let (max_bytes, origin) = match node.event_loop.limits.memory.share() {
+                    Some(share) if share < MAX_PENDING_BYTES => {
+                        (share, ", which is its share of the runtime's `log_memory_bytes`")
+                    }
+                    _ => (MAX_PENDING_BYTES, ""),
+                };
                 let message = format!(
                     "{} has too many pending commands (limits: {} commands, which is option \
-                     `disruptor_buffer_size`, and {MAX_PENDING_BYTES} bytes)",
+                     `disruptor_buffer_size`, and {max_bytes} bytes{origin})",
                     member.node.id(),
                     node.options.raft.disruptor_buffer_size
                 );

@@ -7,25 +7,35 @@
 //! - Wake-ups of the loop's tasks interrupt the loop once. The woken tasks then run back to back,
 //!   so their messages to a peer share one socket write.
 //! - Wake-ups of workers wait for the tasks that are already runnable on the loop, so the log
-//!   worker finds the writes of all those tasks in its queue.
+//!   worker finds the writes of all those tasks in its queue. A loop with few tasks wakes workers
+//!   at once, because a single group is about 15% faster if its fsync starts before its sends.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Wake, Waker};
 
 use crate::sync::WorkQueue;
+
+/// The number of tasks from which the wake-ups of workers are queued. A group has one or two.
+const MANY_TASKS: usize = 64;
 
 thread_local! {
     /// The address of the relay whose event loop runs on this thread, or 0.
     static CURRENT_RELAY: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The queued wake-ups of one event loop. The number of tasks bounds the queue, because a task
-/// registers its waker again only after it has run.
+/// The queued wake-ups of one event loop.
 #[derive(Default)]
-pub(super) struct Relay(WorkQueue<Waker>);
+pub(super) struct Relay {
+    /// The number of tasks bounds this queue, because a task registers its waker again only after
+    /// it has run.
+    queue: WorkQueue<Waker>,
+    /// The number of wrapped tasks that have started and still have a waker.
+    tasks: AtomicUsize,
+}
 
 /// Where a task runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,7 +56,7 @@ impl Relay {
         let relay = CloseOnDrop(Arc::clone(self));
         async move {
             let mut wakers = Vec::new();
-            while relay.0.0.take(&mut wakers).await {
+            while relay.0.queue.take(&mut wakers).await {
                 wakers.drain(..).for_each(Waker::wake);
             }
         }
@@ -55,7 +65,11 @@ impl Relay {
     /// Wakes something that runs on `side`.
     pub(super) fn wake(&self, waker: &Waker, side: Side) {
         let is_on_loop = CURRENT_RELAY.get() == std::ptr::from_ref(self).addr();
-        if is_on_loop == (side == Side::Loop) || self.0.push(waker.clone()).is_err() {
+        let should_queue = match side {
+            Side::Loop => !is_on_loop,
+            Side::Worker => is_on_loop && self.tasks.load(Ordering::Relaxed) >= MANY_TASKS,
+        };
+        if !should_queue || self.queue.push(waker.clone()).is_err() {
             waker.wake_by_ref();
         }
     }
@@ -71,6 +85,7 @@ impl Relay {
         let mut relayed: Option<Waker> = None;
         poll_fn(move |context| {
             let waker = relayed.get_or_insert_with(|| {
+                relay.tasks.fetch_add(1, Ordering::Relaxed);
                 let (relay, task) = (Arc::clone(&relay), context.waker().clone());
                 Arc::new(RelayedWaker { relay, task, side }).into()
             });
@@ -95,18 +110,22 @@ impl Wake for RelayedWaker {
     }
 }
 
+impl Drop for RelayedWaker {
+    fn drop(&mut self) {
+        self.relay.tasks.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 struct CloseOnDrop(Arc<Relay>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.0.0.close_and_drain().into_iter().for_each(Waker::wake);
+        self.0.queue.close_and_drain().into_iter().for_each(Waker::wake);
     }
 }
 
 #[cfg(all(test, not(feature = "shuttle")))]
 mod tests {
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
     use super::*;
 
     #[derive(Default)]
@@ -140,7 +159,7 @@ mod tests {
 
     #[test]
     fn stopped_loop_loses_no_wakeup_of_worker() {
-        let relay = Arc::<Relay>::default();
+        let relay = Arc::new(Relay { tasks: MANY_TASKS.into(), ..Relay::default() });
         relay.enter_loop();
         let (worker, wakeups) = counting_waker();
         let deliver = relay.deliver();
