@@ -202,10 +202,12 @@ impl Operator {
 
     /// Checks that the quiet group does not keep segments in use (I-62).
     fn check_space_is_reclaimed(&mut self) {
-        self.wait_for("I-62: the log does not recycle its oldest segment", |operator| {
-            let is_pinning = |node: usize| operator.pinned_segments[node].is_some();
-            operator.nodes().all(|node| operator.copy_counts[node] > 0 || !is_pinning(node))
-        });
+        for node in self.nodes() {
+            let violation = format!("I-62: node {node} does not recycle its oldest segment");
+            self.wait_for(&violation, |operator| {
+                operator.copy_counts[node] > 0 || operator.pinned_segments[node].is_none()
+            });
+        }
     }
 
     /// Checks that all members converge and shut down (I-27).
@@ -353,9 +355,9 @@ impl Operator {
 
 fn describe_member(member: &Node) -> String {
     let report = member.report();
-    let status = &report.status;
+    let (status, first) = (&report.status, member.inspect(|view| view.first_log_index()));
     format!(
-        "{} of term {}, last entry {}, committed {}, applied {}, {:?}",
+        "{} of term {}, entries {first} to {}, committed {}, applied {}, {:?}",
         status.role,
         status.term,
         status.last_log.index,
