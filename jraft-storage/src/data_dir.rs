@@ -128,7 +128,8 @@ impl LogEngine for DataDirEngine {
 }
 
 impl DataDir {
-    /// Returns whether the directory has been created, even if some of its files are missing.
+    /// Returns whether the directory has been created, even if some of its files are missing. An
+    /// interrupted creation does not count.
     ///
     /// # Errors
     ///

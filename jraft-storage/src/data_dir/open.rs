@@ -95,8 +95,8 @@ impl OpenDir {
 }
 
 pub(super) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
-    let format = path.join(FORMAT);
-    Ok(disk.exists(&format).context("stat", &format)? || Wal::exists(disk, path)?)
+    let has = |name: &str| disk.exists(&path.join(name)).context("stat", path);
+    Ok(has(FORMAT)? || !has(INCOMPLETE_FORMAT)? && Wal::exists(disk, path)?)
 }
 
 /// Creates the log and `FORMAT`.
