@@ -51,7 +51,7 @@ public final class BenchNode {
             }
             BenchMachine machine = new BenchMachine(args.stateMib);
             RaftGroupService service = createService(args, machine, server);
-            Node node = service.start();
+            Node node = service.start(/* startRpcServer */ server == null);
             server = service.getRpcServer();
             machines.add(machine);
             if (args.progressMs > 0) {
