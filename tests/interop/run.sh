@@ -212,29 +212,27 @@ test_transfers() { # KIND KIND KIND: transfers leadership between the implementa
 # those to requests on its other connections.
 test_shared() { # several groups share the connections to one Java process
   kinds=(rust rust java) data=$(new_dir shared) pid=() seconds=30 extra_args=(--rate 300)
-  local group group_count=9 names=(interop interop-{1..8}) i round before connections start
+  local group group_count=9 names=(interop interop-{1..8}) i round before targets loaded connections start
   log "SOFAJRaft $version: $group_count groups in processes of ${kinds[*]}"
   for i in 0 1 2; do start "$i"; done
-  for group in "${names[@]}"; do
-    # Leadership can be transferred only to a member that is running.
-    wait_for "process 3 does not apply the entries of $group" has_applied 2 1
-  done
+  wait_for "the Java process does not apply entries in all groups" has_applied 2 "$(printf '1\n%.0s' "${names[@]}")"
   for i in "${!names[@]}"; do group=${names[$i]}; transfer_to $((i % 3)); done
   sleep 2 # a new leader starts its load after 1 s
   for round in $(seq 1 8); do
-    start=$SECONDS before=$(applied_by_group 0 | paste -sd' ')
+    start=$SECONDS before=$(applied_by_group 0)
     touch "$data/${ports[2]}.close"
     wait_for "the Java process closes no connection" test ! -e "$data/${ports[2]}.close"
     sleep 1
-    for group in "${names[@]}"; do
-      for i in 0 1 2; do
-        wait_for "$group is stalled on process $((i + 1))" has_applied "$i" "$(for i in 0 1 2; do applied "$i"; done | sort -n | tail -1)"
-      done
-    done
+    # The leader of a group has applied the most.
+    targets=$(paste <(applied_by_group 0) <(applied_by_group 1) <(applied_by_group 2) |
+      awk '{max = $1 > $2 ? $1 : $2; print (max > $3 ? max : $3)}')
+    for i in 0 1 2; do wait_for "a group is stalled on process $((i + 1))" has_applied "$i" "$targets"; done
+    loaded=$(paste <(echo "$before") <(applied_by_group 0) | awk '$2 > $1' | wc -l)
     connections=$(grep -o 'closing 1 of [0-9]*' "$data/${ports[2]}.err" | tail -1)
-    log "  $connections connections; all members have caught up after $((SECONDS - start)) s"
+    log "  $connections connections; $loaded groups are under load, and all have caught up after $((SECONDS - start)) s"
     [ "${connections##* }" -lt "$group_count" ] || fail "the groups do not share their connections"
-    [ "$round" != 1 ] || paste <(tr ' ' '\n' <<<"$before") <(applied_by_group 0) | awk '$2 <= $1 {exit 1}' || fail "a group has no load"
+    # Later rounds may run after the end of the load, if the Java process hangs.
+    [ "$round" != 1 ] || [ "$loaded" = "$group_count" ] || fail "a group has no load"
   done
   log "  leaders:" $(for group in "${names[@]}"; do i=$(leader) && echo "${kinds[$i]}"; done)
   for group in "${names[@]}"; do check_reads mixed; done
@@ -281,7 +279,7 @@ check_reads() { # LEADER_KIND: checks that every process completes reads
 progress() { grep "progress, .*group: $group\$" "$data/${ports[$1]}.err" | tail -1; } # INDEX: prints that process's last progress line
 reads() { progress "$1" | grep -o ' reads: [0-9]*' | grep -oE '[0-9]+$' || echo 0; } # INDEX: prints how many reads that process has completed
 applied() { progress "$1" | grep -o ' applied: [0-9]*' | cut -d: -f2 | tr -d ' '; } # INDEX: prints how many entries that process has applied
-has_applied() { [ "$(applied "$1")" -ge "$2" ] 2>/dev/null; } # INDEX COUNT
+has_applied() { paste <(applied_by_group "$1") <(echo "$2") | awk 'NF != 2 || $1 < $2 {exit 1}'; } # INDEX COUNTS: one count per group
 applied_by_group() { local group; for group in interop $(seq -f interop-%g $((group_count - 1))); do applied "$1"; done; } # INDEX
 last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
   grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
