@@ -154,7 +154,8 @@ impl LeaderClock {
         }
     }
 
-    /// Appends a tick if the alarm is due. Otherwise sleeps until it is due or a request ID expires.
+    /// Appends a tick if the alarm is due. Otherwise sleeps until it is due or a request ID
+    /// expires.
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
         let Some(now) = self.group_time(node) else { return env.sleep(TICK_INTERVAL).await };

@@ -135,7 +135,8 @@ fn delay_adjuster(
 /// Returns the time between heartbeats on an event loop with `nodes` nodes.
 ///
 /// A heartbeat touches the state of its group in both processes, which with hundreds of groups is
-/// no longer in the CPU cache. The period therefore grows with their number, as far as that is safe.
+/// no longer in the CPU cache. The period therefore grows with their number, as far as that is
+/// safe.
 fn heartbeat_period(timing: &Timing, nodes: usize) -> Duration {
     let interval = timing.heartbeat_interval;
     let longest = timing.leader_lease / MIN_HEARTBEATS_PER_LEASE;

@@ -102,9 +102,9 @@ impl RuntimeBuilder {
     /// bytes. Default: 512 MiB.
     ///
     /// Above it, each group that uses more than an equal share gets backpressure, as if it had
-    /// reached `max_logs_in_memory_bytes`. The other groups may still fill their shares, and a group
-    /// that holds nothing always accepts one batch, so the total can exceed this value. It has no
-    /// effect on a runtime with a single group.
+    /// reached `max_logs_in_memory_bytes`. The other groups may still fill their shares, and a
+    /// group that holds nothing always accepts one batch, so the total can exceed this value. It
+    /// has no effect on a runtime with a single group.
     ///
     /// The replies that are stored for `propose_once` and remote clients may use another quarter of
     /// this value. Above that, groups over their share evict their oldest replies.

@@ -25,7 +25,7 @@ use crate::sync::{Mutex, MutexGuard};
 /// A thread counts as blocked once it has run one task for this long, and the queue as backed up
 /// once a task has waited for this long. Also the interval at which the monitor checks both.
 const SLOW: Duration = Duration::from_millis(2);
-/// With this many busy threads, another is added only after a task has waited for [`LONG_WAIT`].
+/// With this many busy threads, another is spawned only after a task has waited for [`LONG_WAIT`].
 /// On an overloaded machine, threads that merely wait for a CPU also look blocked.
 const MANY_THREADS: usize = 16;
 const LONG_WAIT: Duration = Duration::from_millis(10);
@@ -61,8 +61,9 @@ impl State {
     fn needs_thread(&self, waited: Duration, now: Instant, cpus: usize) -> bool {
         let unblocked = self.busy.values().filter(|since| now - **since < SLOW).count();
         let has_idle_cpu = unblocked == 0 || (waited >= SLOW && unblocked < cpus);
+        let is_cheap = !self.idle.is_empty() || self.busy.len() < MANY_THREADS;
         // A closed pool has no monitor that could add the thread later.
-        self.is_closed || has_idle_cpu && (self.busy.len() < MANY_THREADS || waited >= LONG_WAIT)
+        self.is_closed || has_idle_cpu && (is_cheap || waited >= LONG_WAIT)
     }
 }
 
@@ -272,5 +273,8 @@ mod tests {
         assert!(!needs_thread(1, 0, Duration::ZERO) && needs_thread(1, 0, SLOW));
         assert!(!needs_thread(2, 0, LONG_WAIT), "all CPUs are in use");
         assert!(!needs_thread(0, MANY_THREADS, SLOW) && needs_thread(0, MANY_THREADS, LONG_WAIT));
+        let busy = (0..MANY_THREADS as u64).map(|number| (number, start)).collect();
+        let state = State { busy, idle: vec![(99, thread::current())], ..State::default() };
+        assert!(state.needs_thread(Duration::ZERO, now, 2), "an idle thread is used at once");
     }
 }
