@@ -34,6 +34,9 @@ impl CliService {
     /// continues with the groups that remain. Afterwards, call
     /// [`rebalance_everywhere`](Self::rebalance_everywhere) to give `new` its share of the leaders.
     ///
+    /// Make no other membership changes meanwhile. This call sets the voters of each group from a
+    /// list that it has just read, which would undo a concurrent change.
+    ///
     /// # Errors
     /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
     /// process lists its groups.
