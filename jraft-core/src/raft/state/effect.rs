@@ -228,7 +228,7 @@ impl Write {
 pub(crate) enum SnapshotWork {
     /// Downloads a snapshot into a draft (an unpublished snapshot). `last` holds the ID of the
     /// snapshot's last entry and the configuration at that entry.
-    Fetch { last: ConfigurationEntry, uri: SnapshotUri },
+    Fetch { last: Box<ConfigurationEntry>, uri: SnapshotUri },
     /// Publishes the draft as the latest snapshot. `is_from_leader` means that the draft came from
     /// the leader. In that case the worker first writes a file, the *install marker*. If crash
     /// recovery finds the marker, it accepts that the snapshot may be ahead of the local log.

@@ -206,7 +206,8 @@ fn plan_local_transfers(summaries: &[GroupSummary]) -> Vec<(GroupSummary, PeerId
     transfers
 }
 
-#[cfg(all(test, not(feature = "shuttle")))]
+#[cfg(test)]
+#[cfg(not(feature = "shuttle"))]
 mod tests {
     use jraft_spi::Configuration;
 

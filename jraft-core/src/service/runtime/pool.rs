@@ -218,7 +218,8 @@ impl Wake for Pool {
     }
 }
 
-#[cfg(all(test, not(feature = "shuttle")))]
+#[cfg(test)]
+#[cfg(not(feature = "shuttle"))]
 mod tests {
     use std::sync::Barrier;
     use std::sync::mpsc::channel;
@@ -234,7 +235,7 @@ mod tests {
         let barrier = Arc::new(Barrier::new(count + 1));
         for _ in 0..count {
             let barrier = Arc::clone(&barrier);
-            pool.spawn(relay, async move { drop(barrier.wait()) });
+            pool.spawn(relay, async move { _ = barrier.wait() });
         }
         barrier.wait();
     }

@@ -205,7 +205,7 @@ impl SnapshotWorker {
         match work {
             SnapshotWork::Fetch { last, uri } => {
                 // Boxed, because the future is large and would be a part of every idle worker.
-                let draft = Box::pin(self.fetch(job_id, last, uri)).await;
+                let draft = Box::pin(self.fetch(job_id, *last, uri)).await;
                 self.store_draft(job_id, draft);
             }
             SnapshotWork::Publish { is_from_leader } => self.publish(job_id, is_from_leader),

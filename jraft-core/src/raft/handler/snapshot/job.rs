@@ -212,7 +212,7 @@ impl NodeState {
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
             let job_id = self.snapshots.start_job(Some(Install { last, reply }), step.now);
-            let work = SnapshotWork::Fetch { last: *request.last, uri: request.uri };
+            let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
             step.push(Effect::Snapshot(job_id, work));
         }
     }
