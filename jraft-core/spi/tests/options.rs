@@ -20,9 +20,10 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 4] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 16] = [
+const EXTENSIONS: [&str; 17] = [
     "apply_mode",
     "hash_check_interval_secs",
+    "log_dir_bytes",
     "log_retention_bytes",
     "log_retention_for_peer_bytes",
     "log_retention_secs",
