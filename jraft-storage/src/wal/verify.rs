@@ -95,7 +95,7 @@ fn corruption_at_end(
 }
 
 /// Locates the entries in the earlier segments, without reading them. Marks a group as suspect if
-/// some of its entries may be gone. Only that group's snapshot can tell whether that is a loss.
+/// some of its entries may be missing. They are lost unless the group's snapshot covers them.
 fn load_earlier_segments(listing: &Listing, replay: &mut Replay) -> Result<(), StorageError> {
     let Groups { by_number, live, .. } = &mut replay.groups;
     let mut suspects = Vec::new();

@@ -118,7 +118,7 @@ fn reads_interleaved_groups_from_any_index() {
     }
 }
 
-/// The replaced entries have the same index and term, so only their location tells them apart.
+/// The replaced entries have the same index and term, so they differ only in their location.
 #[test]
 fn never_reads_truncated_entries() {
     let disk = new_disk();
