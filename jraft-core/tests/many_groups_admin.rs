@@ -263,6 +263,21 @@ fn replaces_process_that_leads_all_groups() {
 }
 
 #[test]
+fn shutdown_spreads_leaderships_over_remaining_processes() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..60, ABC, ABC).await;
+        cluster.wait_until_healthy(60).await;
+        cluster.move_leaders_to("a:1").await;
+        sleep_ms(500).await;
+        cluster.runtimes["a:1"].shutdown().await;
+        wait_until(|| cluster.leader_counts()[1..].iter().sum::<usize>() == 60).await;
+        let counts = cluster.leader_counts();
+        assert!(counts[1..].iter().all(|count| *count >= 20), "{counts:?}");
+    });
+}
+
+#[test]
 fn rebalances_groups_with_different_members() {
     in_virtual_time(async {
         let mut cluster = Cluster::new();

@@ -184,6 +184,8 @@ fn rolling_upgrade_under_load_enables_new_command() {
             new_members.push(builder(i).start_app(NewApp::default()).await.unwrap());
             endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
             if i < 2 {
+                // The leader learns the new version from the next heartbeat response.
+                sleep_ms(200).await;
                 let reason = propose_double_expecting_rejection(&new_members[i]).await;
                 let is_named_in_reason =
                     |old: &&str| reason.contains(&format!("upgrade {old} first"));

@@ -14,7 +14,7 @@ use jraft_spi::{
 use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
-use super::event_loop::EventLoop;
+use super::event_loop::{EventLoop, stable_hash};
 use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::recovery::recover_meta;
@@ -113,7 +113,9 @@ impl NodeImpl {
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let app_version = parts.app_version;
         let has_group_time = parts.extract_command.is_some();
-        let setup = Setup { app_version, has_group_time, ..Setup::new(id, Arc::clone(&options)) };
+        let group_hash = stable_hash(id.group.as_str());
+        let setup = Setup::new(id, Arc::clone(&options));
+        let setup = Setup { app_version, has_group_time, group_hash, ..setup };
         let state = NodeState::new(setup, state, env.clock.now());
         let node =
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);

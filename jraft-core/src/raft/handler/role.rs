@@ -99,6 +99,10 @@ impl NodeState {
         if self.role == Role::Candidate {
             step.update_timer(TimerKind::Vote, TimerAction::Stop);
         }
+        // A vote request delays a follower's campaign only if it is granted (Raft thesis 3.4).
+        // Otherwise a candidate with an outdated log could prevent all elections by retrying.
+        let keeps_election_timer =
+            self.role == Role::Follower && matches!(reason, Reason::HigherTermVote(_));
         let last = self.log.last().index;
         let peer_health = self
             .leadership
@@ -119,12 +123,14 @@ impl NodeState {
             peer_health,
             step,
         );
-        self.election.last_leader_contact = step.now;
         if term > self.term {
             self.cancel_snapshot_fetch(step);
             self.set_term_and_vote(term, None);
         }
-        self.restart_election_timer(step);
+        if !keeps_election_timer {
+            self.election.last_leader_contact = step.now;
+            self.restart_election_timer(step);
+        }
     }
 
     /// Clears the known leader. Notifies the state machine if this node was following it.

@@ -18,6 +18,8 @@ pub(crate) struct Setup {
     pub(crate) app_version: u32,
     /// Whether the group maintains a group time, as forwarding groups do.
     pub(crate) has_group_time: bool,
+    /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
+    pub(crate) group_hash: u64,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
     pub(crate) max_entry_bytes_per_request: usize,
 }
@@ -35,6 +37,7 @@ impl Setup {
             timing: Timing::new(&options),
             app_version: 1,
             has_group_time: false,
+            group_hash: 0,
             id,
             options,
         }

@@ -465,3 +465,16 @@ fn disk_slower_than_vote_timeout_does_not_inflate_term() {
         assert_eq!(group.state(0).role(), Role::Leader, "{step_down}");
     }
 }
+
+#[test]
+fn only_granted_vote_delays_campaign() {
+    for (last_log, is_granted) in [(at(1, 0), true), (at(0, 0), false)] {
+        let mut group = Group::bootstrapped(3, NodeOptions::default());
+        group.advance_ms(2000);
+        let (from, to, term) = (1, 0, 5);
+        assert_eq!(group.vote(from, to, term, last_log).vote_result(), Some((5, is_granted)));
+        group.fire(0, TimerKind::Election);
+        let pre_votes = group.take(|packet| packet.kind() == "PreVote");
+        assert_eq!(pre_votes.len(), if is_granted { 0 } else { 2 });
+    }
+}

@@ -148,7 +148,8 @@ fn zero_priority_member_leads_until_higher_priority_member_catches_up() {
     group.heal();
     let (leader, failover_time) = group.kill_leader();
     assert_eq!(leader, 2, "node 2 must win, because node 1 lacks the entry");
-    assert!((1..=3).contains(&failover_time.as_secs()), "{failover_time:?}");
+    // Waiting for the round of priority 0 would take at least seven election timeouts.
+    assert!((1..=5).contains(&failover_time.as_secs()), "{failover_time:?}");
     group.run_secs(2);
     assert_eq!(group.leader(), Some(1));
     assert!(group.state(1).committed() > last.index);

@@ -12,7 +12,8 @@ use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl NodeState {
-    /// Returns the voter with the highest match index, breaking ties by priority.
+    /// Returns the voter with the highest match index, breaking ties by priority and then by the
+    /// group's hash, so that a process that shuts down spreads its leaderships over its peers.
     ///
     /// Skips voters that are unresponsive, whose last request failed, or whose state machine has
     /// halted. Also skips those with priority 0, unless all voters have priority 0. A voter that
@@ -32,11 +33,13 @@ impl NodeState {
         let can_campaign_at_once = |successor: &Replicator| {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
         };
-        candidates
-            .max_by_key(|(successor, priority)| {
-                (can_campaign_at_once(successor), successor.matched(), *priority)
-            })
-            .map(|(successor, _)| successor)
+        let rank = |(successor, priority): &(&Replicator, i32)| {
+            (can_campaign_at_once(successor), successor.matched(), *priority)
+        };
+        let best_rank = candidates.clone().map(|candidate| rank(&candidate)).max()?;
+        let mut best = candidates.filter(|candidate| rank(candidate) == best_rank);
+        let choice = self.setup.group_hash % best.clone().count() as u64;
+        best.nth_back(choice as usize).map(|(successor, _)| successor)
     }
 
     /// Returns whether the peer's state machine is known to have halted, either from the peer's
