@@ -13,7 +13,7 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RaftError, RpcOptions};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
@@ -78,6 +78,57 @@ impl UserProcessor for DeferredProcessor {
     }
     fn handle(&self, _: UserRequest, reply: Replier) {
         *self.0.lock() = Some(reply);
+    }
+}
+
+/// A processor that never responds, like a group that cannot commit.
+#[derive(Default)]
+struct StalledProcessor(Mutex<Vec<Replier>>);
+
+impl UserProcessor for StalledProcessor {
+    fn request_name(&self) -> &'static str {
+        "test.Stalled"
+    }
+    fn access(&self) -> Access {
+        Access::Anyone
+    }
+    fn handle(&self, _: UserRequest, reply: Replier) {
+        self.0.lock().push(reply);
+    }
+}
+
+#[test]
+fn stalled_processors_do_not_block_other_requests_of_connection() {
+    // Each case exceeds the limit on either the number or the size of requests.
+    for (names, requests, len) in [(1, 200, 0), (10, 20, 0), (1, 30, 100_000), (30, 1, 100_000)] {
+        run_paused(async move {
+            let mut options = RpcOptions::default();
+            (options.max_open_requests_per_connection, options.max_frame_bytes) = (100, 1 << 20);
+            let stalled = Arc::<StalledProcessor>::default();
+            let names: Vec<_> = (0..names).map(|group| format!("test.Stalled/{group}")).collect();
+            let mut processors = echo_processors().0.clone();
+            processors.extend(names.iter().map(|name| (name.clone(), Arc::clone(&stalled) as _)));
+            let factory = jraft_rpc::BoltRpcFactory::new(env(), Arc::new(PipeNet::new()), options);
+            let (node, processors) = (Arc::<FakeNode>::default(), Arc::new(Processors(processors)));
+            let listener = factory.listen(&"a:1".parse().unwrap(), node, processors).await.unwrap();
+            let client = factory.client();
+            let invoke = |name: &str, len| {
+                client.invoke(listener.endpoint(), UserMessage::new(name, vec![0; len]), TIMEOUT)
+            };
+            let calls = names.iter().flat_map(|name| (0..requests).map(move |_| name));
+            let calls: Vec<_> = calls.map(|name| invoke(name, len)).collect();
+            invoke("test.Echo", 1000).await.unwrap();
+
+            // Dropping the repliers fails the accepted requests with `EINTERNAL`.
+            let (sent, accepted) = (calls.len(), std::mem::take(&mut *stalled.0.lock()).len());
+            let mut rejected = 0;
+            for call in calls {
+                let Err(RpcError::Remote(status)) = call.await else { panic!("no rejection") };
+                rejected += usize::from(status.is(RaftError::EBUSY));
+            }
+            assert_eq!(accepted + rejected, sent, "a rejected request must not be processed");
+            invoke("test.Echo", 1 << 20).await.unwrap();
+        });
     }
 }
 

@@ -52,8 +52,8 @@ pub struct BadRequests {
     pub stalled: u64,
     /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// An application request arrived while too many other connections each had an application
-    /// request in flight.
+    /// An application request exceeded its share of the connection, or arrived while too many other
+    /// connections each had an application request in flight.
     pub busy: u64,
 }
 

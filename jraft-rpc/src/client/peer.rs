@@ -9,10 +9,10 @@
 //! responses when a connection closes.
 //!
 //! Application requests use the *requests* connection. A forwarded command is answered only after
-//! it commits, and a server stops reading from a connection with too many requests in flight. If
-//! such commands shared the bulk connection, two processes that each lead some groups could block
-//! the entries that the other one waits for. Snapshot files use it too, so that they do not delay
-//! the entries of other groups.
+//! it commits, and a server limits the requests in flight on a connection. If such commands shared
+//! the bulk connection, two processes that each lead some groups could block the entries that the
+//! other one waits for. Snapshot files use it too, so that they do not delay the entries of other
+//! groups.
 
 use std::sync::Arc;
 use std::time::Duration;

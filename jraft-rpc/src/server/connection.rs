@@ -174,34 +174,37 @@ impl Connection {
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
     ///
-    /// Returns `None` for an application request that would exceed the port's limit of *busy*
-    /// connections. For this limit, a connection is busy while it has an application request in
-    /// flight.
-    pub(super) fn track_request(&self, request: &RequestFrame, handler: Handler) -> Option<u64> {
-        let Context { env, limits, .. } = &*self.context;
+    /// # Errors
+    /// Returns the reason to reject an application request: it would exceed its share of this
+    /// connection, or the port's limit of *busy* connections. For this limit, a connection is busy
+    /// while it has an application request in flight.
+    pub(super) fn track_request(
+        &self,
+        request: &RequestFrame,
+        handler: Handler,
+    ) -> Result<u64, &'static str> {
+        let Context { env, options, limits, .. } = &*self.context;
         // Set a deadline. Without one, a request that never gets a response would count toward the
         // connection's limits forever.
         let deadline = env.clock.now() + request_timeout(request);
         let reply_to = ReplyTo::for_request(request);
         let bytes = request.size();
-        let is_for_application = handler == Handler::Application;
+        // Copy the name, because a slice would keep the whole read buffer in memory.
+        let name = (handler == Handler::Application).then(|| Box::<[u8]>::from(&request.class[..]));
         self.with_state(|state| {
-            if is_for_application
-                && state.in_flight.application_requests == 0
-                && !limits.try_add_busy_connection()
-            {
-                return None;
+            if let Some(name) = &name {
+                if !state.in_flight.has_room_for(name, bytes, options) {
+                    return Err("too many requests are in flight on this connection; retry later");
+                }
+                if !state.in_flight.has_application_requests() && !limits.try_add_busy_connection()
+                {
+                    return Err("too many connections have requests in flight; retry later");
+                }
             }
             // For an ordered request, reserve the position of its response in the send order.
             let is_ordered = handler == Handler::NodeInOrder;
             let position = is_ordered.then(|| state.order.reserve(&request.header));
-            Some(state.in_flight.add(Request {
-                reply_to,
-                position,
-                bytes,
-                is_for_application,
-                deadline,
-            }))
+            Ok(state.in_flight.add(Request { reply_to, position, bytes, name, deadline }))
         })
     }
 
@@ -221,7 +224,7 @@ impl Connection {
     fn finish_request(&self, state: &mut State, sequence: u64, content: Content) {
         let Context { env, options, limits, .. } = &*self.context;
         let Some(request) = state.in_flight.remove(sequence) else { return };
-        if request.is_for_application && state.in_flight.application_requests == 0 {
+        if request.name.is_some() && !state.in_flight.has_application_requests() {
             limits.remove_busy_connection();
         }
         state.last_active_at = env.clock.now();

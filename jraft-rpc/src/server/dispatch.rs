@@ -107,15 +107,19 @@ fn describe_client(connection: &Connection) -> String {
     }
 }
 
-/// Tracks a request and returns its replier. Returns `None` for an application request if too many
-/// connections already have application requests in flight.
+/// Tracks a request and returns its replier. If there is no room for the request, rejects it with
+/// `EBUSY` and returns `None`.
 fn track_request<T: 'static>(
     connection: &Arc<Connection>,
     request: &RequestFrame,
     handler: Handler,
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
-    let sequence = connection.track_request(request, handler)?;
+    let reject = |reason: &&str| {
+        connection.report_bad_request(BadRequest::Busy, "rejected a request", reason);
+        respond_now(connection, request, Content::Error(Status::new(RaftError::EBUSY, *reason)));
+    };
+    let sequence = connection.track_request(request, handler).inspect_err(reject).ok()?;
     // A strong reference would form a cycle: the node holds the replier, and the connection holds
     // the node.
     let connection = Arc::downgrade(connection);
@@ -144,14 +148,9 @@ fn handle_user_request(
         return deny(connection, &request, &reason);
     }
     let identity = client.map(|client| Arc::clone(&client.identity));
-    let Some(reply) = track_request(connection, &request, Handler::Application, Content::User)
-    else {
-        let reason = "too many connections have requests in flight; retry later";
-        let status = Status::new(RaftError::EBUSY, reason);
-        connection.report_bad_request(BadRequest::Busy, "rejected a request", reason);
-        return respond_now(connection, &request, Content::Error(status));
-    };
-    processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
+    if let Some(reply) = track_request(connection, &request, Handler::Application, Content::User) {
+        processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
+    }
 }
 
 /// Responds with an empty `SERVER_EXCEPTION` to a request whose class has no handler. An empty

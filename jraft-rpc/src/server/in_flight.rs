@@ -1,7 +1,13 @@
 //! Requests that await a response. Each has a deadline, because its handler might never respond.
+//!
+//! The server stops reading from a connection that reaches its limits, which blocks every group
+//! that uses the connection. Application requests can wait for a group that cannot commit, so they
+//! are rejected before that point. They are counted per request name, which includes the group for
+//! forwarded commands and for remote clients.
 
 use std::collections::BTreeMap;
 
+use jraft_spi::RpcOptions;
 use jraft_spi::env::MonoTime;
 
 use super::order::Position;
@@ -14,8 +20,15 @@ pub(super) struct InFlight {
     requests: BTreeMap<u64, Request>,
     /// The total size of the requests in bytes.
     pub(super) bytes: usize,
-    /// The number of application requests.
-    pub(super) application_requests: usize,
+    /// The application requests, by name. A name without requests has no entry.
+    by_name: BTreeMap<Box<[u8]>, Usage>,
+}
+
+/// The number and the total size of some requests.
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    requests: usize,
+    bytes: usize,
 }
 
 /// The component that responds to a request.
@@ -35,7 +48,8 @@ pub(super) struct Request {
     /// The position of the response in its queue, if it must be sent in request order.
     pub(super) position: Option<Position>,
     pub(super) bytes: usize,
-    pub(super) is_for_application: bool,
+    /// The name of an application request. `None` for a Raft request.
+    pub(super) name: Option<Box<[u8]>>,
     /// When the sender's timeout expires.
     pub(super) deadline: MonoTime,
 }
@@ -45,11 +59,42 @@ impl InFlight {
         self.requests.len()
     }
 
+    pub(super) fn has_application_requests(&self) -> bool {
+        !self.by_name.is_empty()
+    }
+
+    /// Returns whether an application request of `bytes` bytes may be added.
+    ///
+    /// Any name may use the first three quarters of the limits. Beyond that, a name may hold only
+    /// an equal share of what is free, which leaves room for names that hold little.
+    pub(super) fn has_room_for(&self, name: &[u8], bytes: usize, options: &RpcOptions) -> bool {
+        let max_requests = options.max_open_requests_per_connection as usize;
+        let max_bytes = options.max_frame_bytes as usize;
+        // Reading stops at `max_requests`, so the last place is not free.
+        let free_requests = (max_requests - 1).saturating_sub(self.len());
+        let free_bytes = max_bytes.saturating_sub(self.bytes);
+        let held = self.by_name.get(name).copied().unwrap_or_default();
+        let names = self.by_name.len();
+        // Without this, a request of the maximum size would never be accepted.
+        if names == 0 {
+            return true;
+        }
+        let is_count_allowed = self.len() < max_requests - max_requests / 4
+            || held.requests < free_requests.div_ceil(names);
+        let is_size_allowed = (self.bytes < max_bytes - max_bytes / 4 && bytes <= free_bytes)
+            || held.bytes + bytes <= free_bytes / names;
+        is_count_allowed && is_size_allowed
+    }
+
     /// Adds a request and returns its sequence number.
     pub(super) fn add(&mut self, request: Request) -> u64 {
         self.last_sequence += 1;
         self.bytes += request.bytes;
-        self.application_requests += usize::from(request.is_for_application);
+        if let Some(name) = &request.name {
+            let usage = self.by_name.entry(name.clone()).or_default();
+            usage.requests += 1;
+            usage.bytes += request.bytes;
+        }
         self.requests.insert(self.last_sequence, request);
         self.last_sequence
     }
@@ -58,7 +103,15 @@ impl InFlight {
     pub(super) fn remove(&mut self, sequence: u64) -> Option<Request> {
         let request = self.requests.remove(&sequence)?;
         self.bytes -= request.bytes;
-        self.application_requests -= usize::from(request.is_for_application);
+        if let Some(name) = &request.name
+            && let Some(usage) = self.by_name.get_mut(name)
+        {
+            usage.requests -= 1;
+            usage.bytes -= request.bytes;
+            if usage.requests == 0 {
+                self.by_name.remove(name);
+            }
+        }
         Some(request)
     }
 

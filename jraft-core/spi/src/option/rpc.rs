@@ -33,7 +33,9 @@ options! {
         /// do not count (not in SOFAJRaft).
         max_connections: u32 = 1024, 1..=JAVA_INT_MAX;
         /// The maximum number of requests in flight on one connection. At the limit, the server
-        /// stops reading from it until a response is sent (not in SOFAJRaft).
+        /// stops reading from it until a response is sent. Above three quarters of this limit, or
+        /// of `max_frame_bytes` in flight, it rejects application requests with `EBUSY` if their
+        /// name holds more than an equal share of the rest (not in SOFAJRaft).
         max_open_requests_per_connection: u32 = 4096, 1..=JAVA_INT_MAX;
     }
 }

@@ -130,7 +130,10 @@ fn invoke(
             }
             // The remote RPC server rejected the request without passing it to a node.
             Err(RpcError::Remote(status))
-                if matches!(status.error(), RaftError::ENOENT | RaftError::EACCES) =>
+                if matches!(
+                    status.error(),
+                    RaftError::ENOENT | RaftError::EACCES | RaftError::EBUSY
+                ) =>
             {
                 BatchResponse::rejected(status)
             }

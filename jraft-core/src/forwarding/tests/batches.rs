@@ -69,6 +69,22 @@ fn lost_and_rejected_batches_are_resent_in_order() {
     });
 }
 
+#[test]
+fn batch_rejected_by_busy_server_is_resent_in_order_without_fence() {
+    in_virtual_time(async {
+        let group = Group::start(|options| options.raft.max_body_size = 1).await;
+        // The third batch reaches the leader, although the second does not.
+        let mut faults = [Fault::None, Fault::Busy].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let last_index = || group.leader().node().status().last_log.index.0;
+        let start = last_index();
+        let results = join_all((0..6).map(|number| group.follower().propose(number))).await;
+        assert!(results.into_iter().map(Result::unwrap).eq(1..=6));
+        assert_eq!(group.applied().await, [0, 1, 2, 3, 4, 5]);
+        assert_eq!(last_index() - start, 6, "a rejection needs no fence");
+    });
+}
+
 /// Further fences would compete with the entries that the follower is waiting for.
 #[test]
 fn one_fence_covers_all_earlier_commands() {

@@ -41,6 +41,8 @@ pub(super) enum Fault {
     DeliverLate(u64),
     NotSent,
     NoProcessor,
+    /// The server rejects the request, because its connection is nearly full.
+    Busy,
 }
 
 /// Returns faults for a random quarter of the requests.
@@ -194,6 +196,7 @@ impl RaftClientService for Faulty<dyn RaftClientService> {
             Fault::None => self.inner.invoke(to, request, timeout),
             Fault::NotSent => not_connected(to),
             Fault::NoProcessor => ready(Err(RpcError::Remote(Status::new(RaftError::ENOENT, "")))),
+            Fault::Busy => ready(Err(RpcError::Remote(Status::new(RaftError::EBUSY, "")))),
             Fault::DeliverLate(millis) => {
                 let (inner, address) = (Arc::clone(&self.inner), to.clone());
                 let delay = self.env.sleep(Duration::from_millis(millis));
