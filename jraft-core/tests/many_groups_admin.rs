@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use jraft_core::admin::{CliService, GroupResults, GroupSummary};
 use jraft_core::members::Endpoint;
 use jraft_core::memory::Network;
@@ -200,6 +201,9 @@ fn lists_groups_of_one_port_in_pages() {
         let builder =
             cluster.builder("private", "b:1").configure(|options| options.disable_cli = true);
         let _private = builder.start(Sum::default()).await.unwrap();
+        let builder =
+            cluster.builder("g100x", "a:1").configure(|options| options.disable_cli = true);
+        let _omitted = builder.start(Sum::default()).await.unwrap();
 
         let nodes = cluster.cli.list_groups(&endpoint("a:1")).await.unwrap();
         let names = nodes.iter().map(|node| node.group.to_string());
@@ -260,6 +264,36 @@ fn replaces_process_that_leads_all_groups() {
         wait_until(|| cluster.leader_counts()[1..].iter().sum::<usize>() == 20).await;
         assert_eq!(cluster.configurations(), [("d:1,b:1,c:1".to_owned(), 20)]);
     });
+}
+
+/// Adds a voter after each step of the replacement in turn.
+#[test]
+fn replacement_preserves_concurrent_membership_change() {
+    for steps in 0..15 {
+        in_virtual_time(async move {
+            let mut cluster = Cluster::new();
+            cluster.start(0..1, ABC, ABC).await;
+            cluster.wait_until_healthy(1).await;
+            cluster.move_leaders_to("a:1").await;
+            cluster.start(0..1, "d:1,e:1", "").await;
+            let mut replacement = std::pin::pin!(cluster.replace("c:1", "d:1").fuse());
+            let mut results = None;
+            for _ in 0..steps {
+                results = results.or((&mut replacement).now_or_never());
+                sleep_ms(1).await;
+            }
+            let leader = cluster.services[0].node();
+            while leader.add_peer("e:1".parse().unwrap()).await.is_err() {
+                sleep_ms(100).await;
+            }
+            let results = match results {
+                Some(results) => results,
+                None => replacement.await,
+            };
+            assert_eq!(failures(&results), [], "after {steps} steps");
+            assert_eq!(leader.status().conf.to_string(), "a:1,b:1,d:1,e:1", "after {steps} steps");
+        });
+    }
 }
 
 #[test]

@@ -129,3 +129,21 @@ fn append_responses_are_ordered_except_heartbeats() {
         });
     }
 }
+
+#[test]
+fn condition_of_membership_change_reaches_node() {
+    run_paused(async {
+        let net = Arc::new(PipeNet::new());
+        let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+        let command = CliCommand::ChangePeersIf {
+            peers: vec!["c:1".parse().unwrap()],
+            expected: "b:1,a:1,l:1/learner".parse().unwrap(),
+        };
+        let (group, peer) = ("g".parse().unwrap(), Some("a:1".parse().unwrap()));
+        let request = CliRequest { group, peer, command: command.clone(), caller: String::new() };
+        let client = server.factory.client();
+        drop(client.call(&server.endpoint, RaftRequest::Cli(request), TIMEOUT).await);
+        let requests = server.node.requests.lock();
+        assert!(matches!(&requests[..], [RaftRequest::Cli(cli)] if cli.command == command));
+    });
+}

@@ -387,7 +387,9 @@ fn describe_command(fields: &mut FieldWriter, command: &CliCommand) {
         CliCommand::AddPeer(peer)
         | CliCommand::RemovePeer(peer)
         | CliCommand::TransferLeader(Some(peer)) => fields.add_quoted("content.peer_id", peer),
-        CliCommand::ChangePeers(peers) | CliCommand::ResetPeer(peers) => {
+        CliCommand::ChangePeers(peers)
+        | CliCommand::ChangePeersIf { peers, .. }
+        | CliCommand::ResetPeer(peers) => {
             fields.add_peers("content.new_peers", peers);
         }
         CliCommand::AddLearners(learners)

@@ -106,11 +106,11 @@ impl CliService {
     /// Returns a summary of each node that uses the port `endpoint`, sorted by group.
     ///
     /// Needs no leader. A long list is fetched in pages, so it may omit groups that start
-    /// meanwhile.
+    /// meanwhile. Nodes with the option `disable_cli` are omitted.
     ///
     /// # Errors
     /// - `ENOENT`: the process runs SOFAJRaft, or a version of this library without this request.
-    /// - `EACCES`: the caller has no member or admin certificate, or a group has set `disable_cli`.
+    /// - `EACCES`: the caller has no member or admin certificate, or all nodes have `disable_cli`.
     /// - `EHOSTDOWN` or `ETIMEDOUT`: the process is unreachable.
     ///
     /// # Examples

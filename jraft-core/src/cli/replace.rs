@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::slice;
 use std::time::Duration;
 
+use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::inventory::{GroupResults, Inventory};
@@ -34,8 +35,9 @@ impl CliService {
     /// continues with the groups that remain. Afterwards, call
     /// [`rebalance_everywhere`](Self::rebalance_everywhere) to give `new` its share of the leaders.
     ///
-    /// Make no other membership changes meanwhile. This call sets the voters of each group from a
-    /// list that it has just read, which would undo a concurrent change.
+    /// Concurrent membership changes are preserved, because the leader rejects a change that is
+    /// based on an outdated configuration, and this call then retries. A leader that runs SOFAJRaft
+    /// does not check this. Groups whose nodes have the option `disable_cli` are not found.
     ///
     /// # Errors
     /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
@@ -157,14 +159,36 @@ impl Replacement<'_> {
         new: &PeerId,
     ) -> Result<(), AdminError> {
         let cli = self.cli;
-        let members =
-            cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT).await;
-        let members = members.map_err(Rejection::from_remote_status)?;
-        let leader = &Configuration::new(vec![leader], Vec::new());
-        let Some(old) = member_at(&members, self.old) else {
+        let read_members =
+            || cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT);
+        let members = read_members().await.map_err(Rejection::from_remote_status)?;
+        let result = self.change(group, &leader, &members, new).await;
+        // A failed condition has the same code as other invalid changes.
+        if result.as_ref().is_err_and(|error| error.status().is(RaftError::EINVAL))
+            && read_members().await.is_ok_and(|current| current != members)
+        {
+            let status = Status::new(RaftError::EAGAIN, "the members have changed concurrently");
+            return Err(Rejection::from_remote_status(status).into());
+        }
+        result
+    }
+
+    /// Replaces the member in `members`, the configuration that `leader` has just reported.
+    async fn change(
+        &self,
+        group: &GroupId,
+        leader: &PeerId,
+        members: &Configuration,
+        new: &PeerId,
+    ) -> Result<(), AdminError> {
+        let (cli, leader) = (self.cli, &Configuration::new(vec![leader.clone()], Vec::new()));
+        let set_voters = |peers, expected| {
+            cli.change_membership(group, leader, CliCommand::ChangePeersIf { peers, expected })
+        };
+        let Some(old) = member_at(members, self.old) else {
             // The change may be uncommitted. The leader accepts a change only once it has
             // committed.
-            return cli.change_peers(group, leader, members.peers()).await.map(drop);
+            return set_voters(members.peers().to_vec(), members.clone()).await.map(drop);
         };
         if members.contains(new) {
             let message = format!("{new} is already a voter, so the group would lose a member");
@@ -176,12 +200,13 @@ impl Replacement<'_> {
             cli.add_learners(group, leader, slice::from_ref(new)).await?;
             return cli.remove_learners(group, leader, slice::from_ref(old)).await.map(drop);
         }
+        let mut learners = members.learners().to_vec();
         if members.is_learner(new) {
-            cli.remove_learners(group, leader, slice::from_ref(new)).await?;
+            learners = cli.remove_learners(group, leader, slice::from_ref(new)).await?;
         }
         let voters = members.peers().iter().map(|voter| if voter == old { new } else { voter });
-        let voters: Vec<PeerId> = voters.cloned().collect();
-        cli.change_peers(group, leader, &voters).await.map(drop)
+        let expected = Configuration::new(members.peers().to_vec(), learners);
+        set_voters(voters.cloned().collect(), expected).await.map(drop)
     }
 }
 

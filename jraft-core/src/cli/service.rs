@@ -509,7 +509,7 @@ impl CliService {
     }
 
     /// Sends a membership change to the leader, and returns the resulting voters or learners.
-    async fn change_membership(
+    pub(super) async fn change_membership(
         &self,
         group: &GroupId,
         conf: &Configuration,

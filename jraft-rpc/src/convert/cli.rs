@@ -30,10 +30,16 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
             Class::RemovePeerRequest,
             &pb::RemovePeerRequest { group_id, leader_id, peer_id: Some(peer.to_string()) },
         ),
-        CliCommand::ChangePeers(peers) => EncodedRequest::from_message(
-            Class::ChangePeersRequest,
-            &pb::ChangePeersRequest { group_id, leader_id, new_peers: to_strings(peers) },
-        ),
+        CliCommand::ChangePeers(peers) | CliCommand::ChangePeersIf { peers, .. } => {
+            let new_peers = to_strings(peers);
+            let mut message =
+                pb::ChangePeersRequest { group_id, leader_id, new_peers, ..Default::default() };
+            if let CliCommand::ChangePeersIf { expected, .. } = &request.command {
+                message.expected_peers = to_strings(expected.peers());
+                message.expected_learners = to_strings(expected.learners());
+            }
+            EncodedRequest::from_message(Class::ChangePeersRequest, &message)
+        }
         CliCommand::AddLearners(learners) => EncodedRequest::from_message(
             Class::AddLearnersRequest,
             &pb::AddLearnersRequest { group_id, leader_id, learners: to_strings(learners) },
@@ -67,6 +73,18 @@ pub(super) fn encode(request: &CliRequest) -> EncodedRequest {
     }
 }
 
+fn decode_change_peers(message: &pb::ChangePeersRequest) -> Result<CliCommand, DecodeError> {
+    let peers = parse_peers("new_peers", &message.new_peers)?;
+    if message.expected_peers.is_empty() {
+        return Ok(CliCommand::ChangePeers(peers));
+    }
+    let expected = Configuration::new(
+        parse_peers("expected_peers", &message.expected_peers)?,
+        parse_peers("expected_learners", &message.expected_learners)?,
+    );
+    Ok(CliCommand::ChangePeersIf { peers, expected })
+}
+
 pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, DecodeError> {
     check_size(content)?;
     let (group_id, target, command) = match class {
@@ -89,8 +107,8 @@ pub(super) fn decode(class: Class, content: &Bytes) -> Result<CliRequest, Decode
         }
         Class::ChangePeersRequest => {
             let message: pb::ChangePeersRequest = parse_message(content)?;
-            let new_peers = parse_peers("new_peers", &message.new_peers)?;
-            (message.group_id, parse_leader(message.leader_id)?, CliCommand::ChangePeers(new_peers))
+            let command = decode_change_peers(&message)?;
+            (message.group_id, parse_leader(message.leader_id)?, command)
         }
         Class::AddLearnersRequest => {
             let message: pb::AddLearnersRequest = parse_message(content)?;
@@ -140,7 +158,7 @@ pub(super) const fn response_class(command: &CliCommand) -> Class {
         CliCommand::GetPeers { .. } => Class::GetPeersResponse,
         CliCommand::AddPeer(_) => Class::AddPeerResponse,
         CliCommand::RemovePeer(_) => Class::RemovePeerResponse,
-        CliCommand::ChangePeers(_) => Class::ChangePeersResponse,
+        CliCommand::ChangePeers(_) | CliCommand::ChangePeersIf { .. } => Class::ChangePeersResponse,
         CliCommand::AddLearners(_)
         | CliCommand::RemoveLearners(_)
         | CliCommand::ResetLearners(_) => Class::LearnersOpResponse,

@@ -35,6 +35,13 @@ pub enum CliCommand {
     RemovePeer(PeerId),
     /// Replace the voters.
     ChangePeers(Vec<PeerId>),
+    /// Replace the voters if the configuration is as expected. SOFAJRaft ignores the condition.
+    ChangePeersIf {
+        /// The new voters.
+        peers: Vec<PeerId>,
+        /// The configuration that the leader must have.
+        expected: Configuration,
+    },
     /// Add learners.
     AddLearners(Vec<PeerId>),
     /// Remove learners.
@@ -60,7 +67,7 @@ pub enum CliResponse {
     AddPeer(PeerListChange),
     /// The voters before and after `RemovePeer`.
     RemovePeer(PeerListChange),
-    /// The voters before and after `ChangePeers`.
+    /// The voters before and after `ChangePeers` or `ChangePeersIf`.
     ChangePeers(PeerListChange),
     /// The learners before and after `AddLearners`, `RemoveLearners` or `ResetLearners`.
     Learners(PeerListChange),
@@ -82,7 +89,7 @@ impl CliCommand {
             Self::GetPeers { .. } => "GetPeers",
             Self::AddPeer(_) => "AddPeer",
             Self::RemovePeer(_) => "RemovePeer",
-            Self::ChangePeers(_) => "ChangePeers",
+            Self::ChangePeers(_) | Self::ChangePeersIf { .. } => "ChangePeers",
             Self::AddLearners(_) => "AddLearners",
             Self::RemoveLearners(_) => "RemoveLearners",
             Self::ResetLearners(_) => "ResetLearners",

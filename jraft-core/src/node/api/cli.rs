@@ -34,6 +34,10 @@ impl Node {
             CliCommand::ChangePeers(peers) => {
                 self.change_voters(Change::set_peers(peers)).await.map(CliResponse::ChangePeers)
             }
+            CliCommand::ChangePeersIf { peers, expected } => {
+                let change = Change::set_peers(peers).only_if(expected);
+                self.change_voters(change).await.map(CliResponse::ChangePeers)
+            }
             CliCommand::AddLearners(learners) => {
                 self.change_learners(learners, Change::add_learners).await
             }
@@ -77,7 +81,11 @@ impl Node {
             CliCommand::TransferLeader(_) => Some(Cause::Transfer),
             CliCommand::ResetPeer(_) => Some(Cause::ResetPeers),
             CliCommand::RemovePeer(peer) if peer == local_id => Some(Cause::Removed),
-            CliCommand::ChangePeers(peers) if !peers.contains(local_id) => Some(Cause::Removed),
+            CliCommand::ChangePeers(peers) | CliCommand::ChangePeersIf { peers, .. }
+                if !peers.contains(local_id) =>
+            {
+                Some(Cause::Removed)
+            }
             _ => None,
         }
     }
@@ -140,7 +148,9 @@ fn describe(command: &CliCommand) -> Option<String> {
         CliCommand::GetPeers { .. } => return None,
         CliCommand::AddPeer(peer) => format!("add {peer}"),
         CliCommand::RemovePeer(peer) => format!("remove {peer}"),
-        CliCommand::ChangePeers(peers) => format!("set the voters to {}", join_peers(peers)),
+        CliCommand::ChangePeers(peers) | CliCommand::ChangePeersIf { peers, .. } => {
+            format!("set the voters to {}", join_peers(peers))
+        }
         CliCommand::AddLearners(peers) => format!("add learners {}", join_peers(peers)),
         CliCommand::RemoveLearners(peers) => format!("remove learners {}", join_peers(peers)),
         CliCommand::ResetLearners(peers) => format!("set the learners to {}", join_peers(peers)),

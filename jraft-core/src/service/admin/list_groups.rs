@@ -54,15 +54,15 @@ impl PortNodes {
     fn respond(&self, body: &[u8]) -> Result<UserMessage, Status> {
         let PageRequest { after } = decode(body)?;
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let nodes: Vec<Node> = self
-            .0
-            .lock()
-            .range(range)
-            .take(MAX_PAGE_NODES + 1)
-            .map(|(_, node)| node.clone())
-            .collect();
-        // Fail rather than omit a node, because callers act on all groups of a process.
-        nodes.iter().try_for_each(Node::check_cli_enabled)?;
+        let all = self.0.lock();
+        let is_listed = |node: &&Node| !node.options().disable_cli;
+        // An empty list would mean that the process runs no groups.
+        if !all.values().any(|node| is_listed(&node)) {
+            all.values().try_for_each(Node::check_cli_enabled)?;
+        }
+        let listed = all.range(range).map(|(_, node)| node).filter(is_listed);
+        let nodes: Vec<Node> = listed.take(MAX_PAGE_NODES + 1).cloned().collect();
+        drop(all);
         let mut page = Page {
             nodes: nodes.iter().take(MAX_PAGE_NODES).map(Node::summary).collect(),
             has_more: nodes.len() > MAX_PAGE_NODES,
