@@ -99,6 +99,10 @@ groups:
       description: "Replace the certificate file. No restart is needed."
 
   # The same, for processes with more than 16 groups, which export only totals.
+  #
+  # None of these replaces JraftSplitBrain: two leaders of one group give the same totals as the
+  # leaders of two groups. Run `jraft-admin --all-groups PEERS status` periodically, or scrape
+  # `/metrics?group=NAME` for the groups that need the alert.
 
   - alert: JraftGroupsWithoutLeader
     expr: jraft_groups{state="no_leader"} > 0

@@ -25,7 +25,8 @@ use crate::sync::Mutex;
 pub(in crate::node) const MAX_EVENTS: usize = 1024;
 /// The number of events that a node keeps even if this exceeds its share of `RUNTIME_EVENTS`.
 const MIN_EVENTS: usize = 32;
-/// The number of events for all nodes of a runtime, which take about 4 MiB.
+/// The number of events for all nodes of a runtime, which take about 4 MiB. More than 512 nodes
+/// exceed it, because each keeps `MIN_EVENTS`.
 const RUNTIME_EVENTS: usize = 16 * MAX_EVENTS;
 /// The number of periodic load measurements (`LoadSample`) that go with `MAX_EVENTS`: one hour.
 const MAX_SAMPLES: usize = 360;
