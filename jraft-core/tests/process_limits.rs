@@ -10,8 +10,8 @@ use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, RaftGroupBuilder, RaftGroupService, Runtime,
-    RuntimeBuilder, StateMachine,
+    ApplyError, Entries, ForwardingStateMachine, RaftError, RaftGroupBuilder, RaftGroupService,
+    Runtime, RuntimeBuilder, StateMachine,
 };
 
 use crate::support::{
@@ -195,6 +195,70 @@ fn sends_and_fetches_few_snapshots_at_a_time() {
 }
 
 #[test]
+fn slow_receiver_leaves_send_slot_for_other_peers() {
+    in_virtual_time(async {
+        let (network, machine) = (Network::new(), Machine::default());
+        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..4, &machine).await;
+        compact(&leaders).await;
+        let (slow, fast) = (slow_runtime(100), runtime());
+        let restore_fast_peer = async {
+            sleep_ms(500).await;
+            add_learners((&fast, &network, "c:1"), (&leaders[3..], 3), &machine).await
+        };
+        assert_finishes_first(
+            restore_fast_peer,
+            add_learners((&slow, &network, "b:1"), (&leaders[..3], 0), &machine),
+        )
+        .await;
+    });
+}
+
+/// Returns a runtime that needs 8 s to fetch a snapshot, and makes progress every second.
+fn slow_runtime(transfers: usize) -> Runtime {
+    let rate = SNAPSHOT_BYTES as u64 / 8;
+    build(Runtime::builder().snapshot_transfers(transfers).snapshot_bytes_per_sec(rate))
+}
+
+/// Asserts that `fast` finishes within 2 s, while `slow` is still running.
+async fn assert_finishes_first<A, B>(fast: impl Future<Output = A>, slow: impl Future<Output = B>) {
+    tokio::select! {
+        biased;
+        _ = slow => panic!("the slow operation has finished first"),
+        _ = fast => {}
+        () = sleep_ms(2000) => panic!("the fast operation has waited for the slow one"),
+    }
+}
+
+#[test]
+fn install_cancels_save_that_waits_for_slot() {
+    in_virtual_time(async {
+        let (network, machine) = (Network::new(), Machine::default());
+        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..1, &machine).await;
+        let receiver = build(Runtime::builder().snapshot_transfers(1));
+        let learners = add_learners((&receiver, &network, "b:1"), (&leaders, 0), &machine).await;
+        let (leader, learner) = (leaders[0].node(), learners[0].node());
+        // The learner misses some entries, which the leader then compacts.
+        let remove = ConfigurationChange::remove_learners([learner.id().clone()]);
+        leader.change_members(remove).await.unwrap();
+        sleep_ms(500).await;
+        leader.propose::<()>(vec![1]).await.unwrap();
+        compact(&leaders).await;
+        // A stuck group holds the only slot for the next few seconds.
+        let stuck = start_single_voters((&receiver, &network, "b:1"), 1..2, &machine).await;
+        drop(stuck[0].node().propose::<()>(STUCK));
+        sleep_ms(10).await;
+        let install = async {
+            sleep_ms(10).await;
+            let add = ConfigurationChange::add_learners([learner.id().clone()]);
+            let (saved, added) = tokio::join!(learner.snapshot(), leader.change_members(add));
+            assert!(saved.unwrap_err().status().is(RaftError::ECANCELED) && added.is_ok());
+            wait_until(|| learner.status().snapshot == leader.status().snapshot).await;
+        };
+        assert_finishes_first(install, stuck[0].node().snapshot()).await;
+    });
+}
+
+#[test]
 fn downloads_share_rate_limit() {
     in_virtual_time(async {
         let (network, machine) = (Network::new(), Machine::default());
@@ -255,6 +319,34 @@ fn stored_replies_share_budget() {
         };
         assert!(has_reply(0, 0).await && has_reply(1, 39).await);
         assert!(!has_reply(1, 0).await);
+    });
+}
+
+#[test]
+fn idle_group_evicts_replies_when_another_group_needs_budget() {
+    in_virtual_time(async {
+        // The budget holds 16 replies, and the share of each of the four groups is 4.
+        let runtime = build(Runtime::builder().log_memory_bytes(4 * 16 * REPLY_BYTES));
+        let network = Network::new();
+        let groups = join_all((0..4).map(|group| {
+            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            builder.start_forwarding(Machine::default())
+        }));
+        let groups: Vec<_> = groups.await.into_iter().map(Result::unwrap).collect();
+        // Proposes `count` commands, and returns whether the group still has the first reply.
+        let stores_replies = async |group: usize, count| {
+            let handle = groups[group].handle();
+            groups[group].node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+            let ids: Vec<_> = (0..count).map(|_| handle.new_request_id()).collect();
+            for id in &ids {
+                handle.propose_once(*id, vec![1]).await.unwrap();
+            }
+            sleep_ms(1500).await;
+            handle.propose_once(ids[0], vec![1]).await.is_ok()
+        };
+        assert!(stores_replies(0, 12).await);
+        assert!(!stores_replies(1, 6).await, "the budget must be exhausted");
+        assert!(stores_replies(2, 10).await, "group 0 must have evicted its replies");
     });
 }
 

@@ -288,6 +288,10 @@ impl EnvelopeMachine {
         Ok(())
     }
 
+    fn charge_replies(&mut self) {
+        self.reply_charge.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
+    }
+
     /// Schedules a wake-up for the group time that the application requests through `wake_at`, and
     /// the next eviction of request IDs.
     fn set_alarm(&self) {
@@ -309,13 +313,14 @@ impl StateMachine for EnvelopeMachine {
         // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
         // to the last entry.
         catch_panic("wake_at", || self.set_alarm())?;
-        self.reply_charge.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
+        self.charge_replies();
         self.complete_local_commands(entries);
         Ok(())
     }
 
     fn on_leader_start(&mut self, term: Term) {
         self.forwarding.mark_startup_replay_ended();
+        self.charge_replies();
         self.inner.on_leader_start(term);
         self.set_alarm();
         // `member()` is `None` only during startup, before the node is attached to this state.
@@ -333,6 +338,8 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_start_following(&mut self, change: &LeaderChange) {
+        // A snapshot that is loaded at startup cannot be charged yet, and no command may follow it.
+        self.charge_replies();
         self.inner.on_start_following(change);
     }
 
@@ -370,6 +377,7 @@ impl StateMachine for EnvelopeMachine {
             self.forwarding.clock.mark_protocol_version_recorded();
         }
         self.forwarding.tracker.on_snapshot_loaded();
+        self.charge_replies();
         self.set_alarm();
         Ok(())
     }
@@ -382,6 +390,10 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_shutdown(&mut self) {
         self.inner.on_shutdown();
+    }
+
+    fn evict_replies(&mut self) {
+        self.reply_charge.shrink_to_share(&mut self.dedup, &mut self.sessions);
     }
 }
 

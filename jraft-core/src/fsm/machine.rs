@@ -176,6 +176,11 @@ pub trait StateMachine: Send + 'static {
 
     /// Called when the node shuts down. This is the last call.
     fn on_shutdown(&mut self) {}
+
+    /// Evicts the replies that a forwarding group stores beyond its share of the runtime's budget.
+    /// Only the library implements this method.
+    #[doc(hidden)]
+    fn evict_replies(&mut self) {}
 }
 
 // Forward every method: a missing one would silently use the default.
@@ -218,6 +223,10 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 
     fn on_shutdown(&mut self) {
         (**self).on_shutdown();
+    }
+
+    fn evict_replies(&mut self) {
+        (**self).evict_replies();
     }
 }
 

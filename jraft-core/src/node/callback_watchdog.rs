@@ -9,6 +9,7 @@ use super::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
+use crate::sync::atomic::Ordering;
 
 /// Timeout for each step of a shutdown. Abandoning a step loses no acknowledged writes, because
 /// such writes are already in the log.
@@ -16,10 +17,12 @@ const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
-    /// callback, logs leader changes, and samples the node's load.
-    pub(super) fn spawn_callback_watchdog(self: &Arc<Self>) {
+    /// callback, logs leader changes, samples the node's load, and evicts stored replies if another
+    /// group is short of memory for its own.
+    pub(super) fn register_periodic_checks(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
         let mut was_long = false;
+        let mut last_shortages = self.event_loop.limits.reply_shortages.load(Ordering::Relaxed);
         let mut leader_change = LeaderChangeLogger::default();
         let mut load_sampler = LoadSampler::default();
         self.event_loop.check_every_second(Box::new(move || match Weak::upgrade(&node) {
@@ -27,6 +30,10 @@ impl NodeImpl {
                 was_long = node.check_current_call(was_long);
                 leader_change.poll(&node);
                 load_sampler.poll(&node);
+                let shortages = node.event_loop.limits.reply_shortages.load(Ordering::Relaxed);
+                if std::mem::replace(&mut last_shortages, shortages) != shortages {
+                    node.fsm.request_reply_eviction();
+                }
                 true
             }
             _ => false,

@@ -26,6 +26,7 @@ use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
 use jraft_spi::{LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::batching::Batching;
+use super::limits::Charge;
 use super::metrics::node_metrics::ProposalTracker;
 use super::node_impl::NodeImpl;
 use super::snapshot_slots::JobGuard;
@@ -66,8 +67,8 @@ pub(crate) struct NodeDriver {
     /// When the first task of the current batch was queued. Used for latency metrics.
     batch_queued_at: MonoTime,
     proposal_tracker: ProposalTracker,
-    /// The size of the in-memory log that is charged to the runtime's memory budget.
-    charged_bytes: usize,
+    /// Charges the in-memory log to the runtime's memory budget.
+    log_charge: Charge,
     /// Holds the slot of the running snapshot job.
     snapshot_job: Option<JobGuard>,
 }
@@ -83,8 +84,8 @@ impl NodeDriver {
     pub(crate) fn new(node: Arc<NodeImpl>) -> Self {
         node.event_loop.add_node();
         Self {
+            log_charge: node.event_loop.limits.memory.charge(),
             node,
-            charged_bytes: 0,
             snapshot_job: None,
             events: Vec::new(),
             effects: Vec::new(),
@@ -161,8 +162,7 @@ impl NodeDriver {
         let memory = &self.node.event_loop.limits.memory;
         state.set_memory_shares(memory.share(), memory.retention_share());
         change(&mut state, &mut step);
-        let bytes = state.bytes_in_memory();
-        memory.resize(mem::replace(&mut self.charged_bytes, bytes), bytes);
+        self.log_charge.set(state.bytes_in_memory());
         let ended_job = self.snapshot_job.take_if(|_| state.snapshot_progress().is_none());
         self.effects = step.effects;
         #[cfg(feature = "sim")]
@@ -250,7 +250,7 @@ impl NodeDriver {
             }
             Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
             Effect::Snapshot(job_id, work) => self.start_snapshot_work(job_id, work),
-            Effect::CancelDownload(job_id) => self.node.snapshot_worker().cancel_download(job_id),
+            Effect::CancelSnapshot(job_id) => self.cancel_snapshot_job(job_id),
             // Sending fails if the caller has stopped waiting, which is harmless.
             Effect::RespondSnapshot { responder, result } => {
                 drop(responder.0.send(result.map_err(|reason| reason.status())));
@@ -310,11 +310,17 @@ impl NodeDriver {
     }
 
     fn start_snapshot_work(&mut self, job_id: JobId, work: SnapshotWork) {
-        if matches!(work, SnapshotWork::Fetch { .. }) {
-            self.snapshot_job = Some(self.node.fetch_snapshot_in_slot(job_id, work));
+        if let SnapshotWork::Fetch { uri, .. } = &work {
+            let from = uri.endpoint.clone();
+            self.snapshot_job = Some(self.node.fetch_snapshot_in_slot(job_id, from, work));
         } else {
             self.node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, work));
         }
+    }
+
+    fn cancel_snapshot_job(&self, job_id: JobId) {
+        self.snapshot_job.iter().for_each(JobGuard::cancel_if_waiting);
+        self.node.snapshot_worker().cancel_download(job_id);
     }
 
     /// Adds tasks to `pending` after their entries were appended, and updates the metrics.
@@ -434,7 +440,6 @@ impl Drop for NodeDriver {
     /// loop is dropped before the node has shut down.
     fn drop(&mut self) {
         self.node.event_loop.remove_node();
-        self.node.event_loop.limits.memory.resize(self.charged_bytes, 0);
         drop(self.node.inbox.close_and_drain());
         let status = Status::new(RaftError::ESHUTDOWN, "the node's event loop has stopped");
         self.abandon_pending(&status);

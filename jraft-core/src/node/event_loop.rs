@@ -66,8 +66,8 @@ impl EventLoop {
         }
     }
 
-    fn node_counts(&self) -> [&AtomicUsize; 3] {
-        [&self.nodes, &self.limits.memory.nodes, &self.limits.replies.nodes]
+    fn node_counts(&self) -> [&AtomicUsize; 2] {
+        [&self.nodes, &self.limits.nodes]
     }
 
     pub(super) fn node_count(&self) -> usize {
@@ -98,7 +98,7 @@ impl EventLoop {
         drop(new_checks);
         if !is_task_running {
             let task = run_checks(self.env.clone(), Arc::clone(&self.new_checks));
-            self.env.spawn_on_loop("callback watchdog", task);
+            self.env.spawn_on_loop("periodic checks", task);
         }
     }
 }

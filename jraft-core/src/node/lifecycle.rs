@@ -179,7 +179,7 @@ impl NodeImpl {
             poll
         });
         self.env.spawn.spawn("fsm", &target, Box::pin(task));
-        self.spawn_callback_watchdog();
+        self.register_periodic_checks();
     }
 
     /// Starts the node driver. Does nothing if the node was already started or shut down.

@@ -1,9 +1,12 @@
 //! The limits that apply to all nodes of a runtime together.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
+use jraft_spi::Endpoint;
 use tokio::sync::Semaphore;
 
+use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::worker::snapshot::throttle::RateLimit;
 
@@ -26,27 +29,70 @@ impl Default for LimitSettings {
 
 /// The limits of a runtime, and their current usage.
 pub(crate) struct ProcessLimits {
+    /// The number of running nodes.
+    pub(super) nodes: Arc<AtomicUsize>,
     /// The memory for log entries and pending commands.
-    pub(crate) memory: MemoryBudget,
+    pub(crate) memory: Arc<MemoryBudget>,
     /// The memory for the replies that forwarding groups store for retries.
-    pub(crate) replies: MemoryBudget,
+    pub(crate) replies: Arc<MemoryBudget>,
+    /// How often a group has found `replies` exhausted. After each increase, all groups evict the
+    /// replies that exceed their share.
+    pub(crate) reply_shortages: AtomicUsize,
     /// The slots for saving, sending and fetching snapshots. See `node::snapshot_slots`.
-    pub(super) saves: Semaphore,
-    pub(super) sends: Semaphore,
-    pub(super) fetches: Semaphore,
+    pub(super) saves: Slots,
+    pub(super) sends: Slots,
+    pub(super) fetches: Slots,
     pub(super) fetch_rate: Arc<RateLimit>,
 }
 
 impl ProcessLimits {
     pub(crate) fn new(settings: LimitSettings) -> Arc<Self> {
-        let slots = || Semaphore::new(settings.snapshot_transfers.clamp(1, Semaphore::MAX_PERMITS));
+        let slots = || Slots::new(settings.snapshot_transfers);
+        let nodes = Arc::new(AtomicUsize::new(0));
         Arc::new(Self {
-            memory: MemoryBudget::new(settings.log_memory_bytes),
-            replies: MemoryBudget::new(settings.log_memory_bytes / 4),
+            memory: MemoryBudget::new(settings.log_memory_bytes, &nodes),
+            replies: MemoryBudget::new(settings.log_memory_bytes / 4, &nodes),
+            reply_shortages: AtomicUsize::new(0),
+            nodes,
             saves: slots(),
             sends: slots(),
             fetches: slots(),
             fetch_rate: Arc::new(RateLimit::new(settings.snapshot_bytes_per_sec)),
+        })
+    }
+}
+
+/// Limits the concurrency of one kind of snapshot operation. Slots are granted in FIFO order.
+pub(super) struct Slots {
+    all: Semaphore,
+    /// One peer may use half of the slots, so that a slow peer leaves some for the others.
+    max_per_peer: usize,
+    by_peer: Mutex<BTreeMap<Endpoint, Weak<Semaphore>>>,
+}
+
+impl Slots {
+    fn new(count: usize) -> Self {
+        let count = count.clamp(1, Semaphore::MAX_PERMITS);
+        let max_per_peer = count.div_ceil(2);
+        Self { all: Semaphore::new(count), max_per_peer, by_peer: Mutex::default() }
+    }
+
+    /// Waits for a slot, which is released on drop. `peer` is the other end of a transfer.
+    pub(super) async fn acquire(&self, peer: Option<&Endpoint>) -> impl Send + use<'_> {
+        let peer_slot = match peer {
+            Some(peer) => Some(self.slots_of(peer).acquire_owned().await),
+            None => None,
+        };
+        (self.all.acquire().await, peer_slot)
+    }
+
+    fn slots_of(&self, peer: &Endpoint) -> Arc<Semaphore> {
+        let mut by_peer = self.by_peer.lock();
+        by_peer.get(peer).and_then(Weak::upgrade).unwrap_or_else(|| {
+            by_peer.retain(|_, slots| slots.strong_count() > 0);
+            let slots = Arc::new(Semaphore::new(self.max_per_peer));
+            by_peer.insert(peer.clone(), Arc::downgrade(&slots));
+            slots
         })
     }
 }
@@ -58,22 +104,22 @@ impl ProcessLimits {
 pub(crate) struct MemoryBudget {
     limit: usize,
     used: AtomicUsize,
-    pub(super) nodes: AtomicUsize,
+    nodes: Arc<AtomicUsize>,
 }
 
 impl MemoryBudget {
-    fn new(limit: usize) -> Self {
-        Self { limit, used: AtomicUsize::new(0), nodes: AtomicUsize::new(0) }
+    fn new(limit: usize, nodes: &Arc<AtomicUsize>) -> Arc<Self> {
+        Arc::new(Self { limit, used: AtomicUsize::new(0), nodes: Arc::clone(nodes) })
     }
 
-    /// Records that a buffer has changed its size from `old` to `new` bytes.
-    pub(crate) fn resize(&self, old: usize, new: usize) {
-        let (old, new) = (old - old % CHARGE_UNIT, new - new % CHARGE_UNIT);
-        if new > old {
-            self.used.fetch_add(new - old, Ordering::Relaxed);
-        } else if new < old {
-            self.used.fetch_sub(old - new, Ordering::Relaxed);
-        }
+    /// Returns the charge for a new, empty buffer.
+    pub(crate) fn charge(self: &Arc<Self>) -> Charge {
+        Charge { budget: Arc::clone(self), bytes: 0 }
+    }
+
+    /// Returns the share of each node, whether or not the budget is exhausted.
+    pub(crate) fn equal_share(&self) -> usize {
+        self.limit / self.nodes.load(Ordering::Relaxed).max(1)
     }
 
     /// Returns the size above which a buffer must not grow, or `None` while the budget lasts.
@@ -91,5 +137,31 @@ impl MemoryBudget {
         let nodes = self.nodes.load(Ordering::Relaxed);
         // A single node is limited only by its own options.
         (nodes > 1 && self.used.load(Ordering::Relaxed) > limit).then(|| limit / nodes)
+    }
+}
+
+/// The part of a [`MemoryBudget`] that one buffer uses. It is released on drop.
+pub(crate) struct Charge {
+    budget: Arc<MemoryBudget>,
+    /// A multiple of [`CHARGE_UNIT`].
+    bytes: usize,
+}
+
+impl Charge {
+    /// Records the current size of the buffer.
+    pub(crate) fn set(&mut self, bytes: usize) {
+        let new = bytes - bytes % CHARGE_UNIT;
+        let old = std::mem::replace(&mut self.bytes, new);
+        if new > old {
+            self.budget.used.fetch_add(new - old, Ordering::Relaxed);
+        } else if new < old {
+            self.budget.used.fetch_sub(old - new, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }

@@ -43,7 +43,7 @@ pub use self::api::user_log::{UserLog, UserLogError};
 pub(crate) use self::batching::Batching;
 pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;
-pub(crate) use self::limits::{LimitSettings, ProcessLimits};
+pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]

@@ -6,7 +6,11 @@
 //! cannot deadlock.
 //!
 //! An operation that makes no progress continues without its slot. Otherwise a few stuck state
-//! machines, or a hung peer, would stop the snapshots of all groups.
+//! machines, or a hung peer, would stop the snapshots of all groups. A slow peer does make
+//! progress, so the transfers to or from one peer may use only half of the slots.
+//!
+//! Hash checks need no slot. They capture the state at a fixed log index, so waiting would only
+//! keep that copy in memory for longer, and periodic checks start at random times.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,10 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::Env;
-use tokio::sync::{Semaphore, oneshot};
+use jraft_spi::{Endpoint, RaftError, Status};
+use tokio::sync::mpsc;
 
+use super::limits::Slots;
 use super::node_impl::NodeImpl;
-use crate::raft::state::effect::SnapshotWork;
+use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
+use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
 use crate::sync::atomic::Ordering;
 use crate::worker::fsm::queue::FsmCommand;
@@ -27,7 +34,15 @@ use crate::worker::snapshot::SnapshotCommand;
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps the slot of a snapshot job, or its place in the queue, until it is dropped.
-pub(super) type JobGuard = oneshot::Sender<()>;
+pub(super) struct JobGuard(mpsc::Sender<()>);
+
+impl JobGuard {
+    /// Fails the job with `ECANCELED` if it still waits for a slot.
+    pub(super) fn cancel_if_waiting(&self) {
+        // If the channel is full or closed, the job is already cancelled.
+        let _ = self.0.try_send(());
+    }
+}
 
 /// Awaits `operation`, and drops `slot` as soon as the value of `progress` stops changing.
 pub(super) async fn hold_while_progressing<T, P: PartialEq>(
@@ -54,38 +69,47 @@ impl NodeImpl {
     /// which may copy all of it.
     pub(super) fn save_snapshot_in_slot(self: &Arc<Self>, job_id: JobId) -> JobGuard {
         let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id));
-        self.start_job_in_slot(|node| &node.event_loop.limits.saves, start)
+        self.start_job_in_slot(job_id, |node| &node.event_loop.limits.saves, None, start)
     }
 
     /// Starts to fetch a snapshot once a slot is free.
     pub(super) fn fetch_snapshot_in_slot(
         self: &Arc<Self>,
         job_id: JobId,
+        from: Endpoint,
         fetch: SnapshotWork,
     ) -> JobGuard {
         let start = move |node: &Self| {
             node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, fetch));
         };
-        self.start_job_in_slot(|node| &node.event_loop.limits.fetches, start)
+        self.start_job_in_slot(job_id, |node| &node.event_loop.limits.fetches, Some(from), start)
     }
 
     fn start_job_in_slot(
         self: &Arc<Self>,
-        slots: fn(&Self) -> &Semaphore,
+        job_id: JobId,
+        slots: fn(&Self) -> &Slots,
+        peer: Option<Endpoint>,
         start: impl FnOnce(&Self) + Send + 'static,
     ) -> JobGuard {
-        let (guard, mut job_ended) = oneshot::channel();
+        let (sender, mut cancellations) = mpsc::channel(1);
         let node = Arc::clone(self);
         self.env.spawn_on_loop("snapshot slot", async move {
             let slot = tokio::select! {
                 biased;
-                _ = &mut job_ended => return,
-                slot = slots(&node).acquire() => slot,
+                // If the job has ended instead, the node ignores this event.
+                _ = cancellations.recv() => {
+                    let message = "the snapshot was cancelled while it waited for other groups";
+                    let failed = SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, message));
+                    return node.inbox.send(Event::Snapshot(job_id, failed));
+                }
+                slot = slots(&node).acquire(peer.as_ref()) => slot,
             };
             start(&node);
+            let job_ended = async { while cancellations.recv().await.is_some() {} };
             let progress = || node.snapshot_worker().written_bytes.load(Ordering::Relaxed);
-            drop(hold_while_progressing(&node.env, slot, progress, job_ended).await);
+            hold_while_progressing(&node.env, slot, progress, job_ended).await;
         });
-        guard
+        JobGuard(sender)
     }
 }

@@ -57,7 +57,7 @@ impl NodeDriver {
     ) {
         let (node, to) = (Arc::clone(&self.node), to.clone());
         self.node.env.spawn_on_loop("install response", async move {
-            let slot = node.event_loop.limits.sends.acquire().await;
+            let slot = node.event_loop.limits.sends.acquire(Some(to.endpoint())).await;
             // The leader may have changed in the meantime, or the peer may have been removed.
             if node.with_state(|state| state.is_install_in_flight(&sent)) {
                 let result = send_newest(&node, (to, cluster_id), &mut sent, timeout, slot).await;

@@ -11,7 +11,7 @@ use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
 
 use crate::forwarding::command_result::AppliedReply;
-use crate::node::{NodeImpl, ProposeError};
+use crate::node::{Charge, NodeImpl, ProposeError};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
@@ -72,6 +72,8 @@ struct State {
     last_number: u64,
     pending_commands: usize,
     pending_bytes: usize,
+    /// Charges `pending_bytes` to the runtime's memory budget. Set by the first command.
+    charge: Option<Charge>,
     sender_waker: Option<Waker>,
     is_closed: bool,
 }
@@ -90,8 +92,8 @@ impl State {
     }
 
     fn set_pending_bytes(&mut self, bytes: usize, node: &NodeImpl) {
-        let old_bytes = std::mem::replace(&mut self.pending_bytes, bytes);
-        node.event_loop.limits.memory.resize(old_bytes, bytes);
+        self.pending_bytes = bytes;
+        self.charge.get_or_insert_with(|| node.event_loop.limits.memory.charge()).set(bytes);
     }
 }
 

@@ -77,8 +77,9 @@ pub(crate) enum Effect {
     SaveSnapshot(JobId),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
-    /// Cancels the download of a snapshot.
-    CancelDownload(JobId),
+    /// Cancels a download, or a save that still waits for a slot. A save that has started
+    /// continues.
+    CancelSnapshot(JobId),
     /// Runs work on the snapshot worker, which reports progress with `Event::Snapshot`.
     Snapshot(JobId, SnapshotWork),
     /// Completes a snapshot request.
@@ -136,7 +137,7 @@ impl Effect {
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
             Self::SaveSnapshot(_)
             | Self::LoadSnapshot(_)
-            | Self::CancelDownload(_)
+            | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
             Self::RespondSnapshot { .. } => ("before respond snapshot", "after respond snapshot"),
             Self::Respond { .. } => ("before respond", "after respond"),

@@ -73,7 +73,7 @@ impl Group {
             Effect::SendSnapshot { .. }
             | Effect::SaveSnapshot(_)
             | Effect::LoadSnapshot(_)
-            | Effect::CancelDownload(_)
+            | Effect::CancelSnapshot(_)
             | Effect::Snapshot(..)
             | Effect::RespondSnapshot { .. }
             | Effect::Compact { .. } => panic!("Group does not support snapshots"),

@@ -156,7 +156,7 @@ fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
         Effect::SaveSnapshot(_) => Some("save".to_owned()),
         Effect::LoadSnapshot(_) => Some("load".to_owned()),
-        Effect::CancelDownload(_) => Some("interrupt".to_owned()),
+        Effect::CancelSnapshot(_) => Some("interrupt".to_owned()),
         Effect::Snapshot(_, SnapshotWork::Fetch { last, .. }) => {
             Some(format!("fetch {}", last.id.index))
         }

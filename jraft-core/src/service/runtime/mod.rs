@@ -107,7 +107,7 @@ impl RuntimeBuilder {
     /// has no effect on a runtime with a single group.
     ///
     /// The replies that are stored for `propose_once` and remote clients may use another quarter of
-    /// this value. Above that, groups over their share evict their oldest replies.
+    /// this value. Above that, all groups over their share evict their oldest replies.
     pub const fn log_memory_bytes(mut self, bytes: usize) -> Self {
         self.limits.log_memory_bytes = bytes;
         self
@@ -116,8 +116,9 @@ impl RuntimeBuilder {
     /// Sets how many snapshots are saved at a time, how many are sent, and how many are fetched.
     /// Further groups wait in FIFO order. Default: 2. A value of 0 counts as 1.
     ///
-    /// An operation that has made no progress for a few seconds no longer counts, so that a stuck
-    /// state machine or a hung peer does not block the snapshots of other groups.
+    /// The transfers to or from one peer may use half of this number, rounded up, so that a slow
+    /// peer does not delay the others. An operation that has made no progress for a few seconds no
+    /// longer counts, so that a stuck state machine or a hung peer blocks no other group.
     pub const fn snapshot_transfers(mut self, count: usize) -> Self {
         self.limits.snapshot_transfers = count;
         self

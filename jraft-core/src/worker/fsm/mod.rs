@@ -29,6 +29,7 @@ use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::event::Event;
 use crate::raft::state::health::applied_hashes::AppliedHasher;
 use crate::raft::state::reason::Reason;
+use crate::sync::atomic::Ordering;
 use crate::sync::panic_text;
 
 /// The node as seen by the FSM worker. All methods are called on the worker.
@@ -114,6 +115,10 @@ impl Worker for FsmWorker {
             FsmCommand::RunWaiters => {
                 self.handle.waiters.on_wakeup();
                 self.resolve_orphans_and_applied_callbacks();
+            }
+            FsmCommand::EvictReplies => {
+                self.handle.is_eviction_queued.store(false, Ordering::SeqCst);
+                self.machine.evict_replies();
             }
             FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),

@@ -10,7 +10,7 @@ use crate::closure::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
-use crate::sync::atomic::{AtomicUsize, Ordering};
+use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
 
 /// A range of committed entries to apply.
@@ -45,6 +45,8 @@ pub(crate) enum FsmCommand {
     CompleteDroppedTask(Callback, Outcome),
     /// Run the [`Waiters`] whose index is already applied.
     RunWaiters,
+    /// Evict the stored replies that exceed this group's share of the runtime's budget.
+    EvictReplies,
     /// Capture the state for a snapshot.
     SaveSnapshot(JobId),
     /// Load the latest snapshot.
@@ -74,6 +76,7 @@ impl Work for FsmCommand {
             | Self::AbandonOrphans(..)
             | Self::Notice(_)
             | Self::RunWaiters
+            | Self::EvictReplies
             | Self::SaveSnapshot(_)
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}
@@ -90,6 +93,8 @@ pub(crate) struct FsmThread {
     pending_completions: AtomicUsize,
     /// Number of pending `Complete` commands at which backpressure applies.
     max_completions: usize,
+    /// Whether an `EvictReplies` command is queued.
+    pub(super) is_eviction_queued: AtomicBool,
 }
 
 impl FsmThread {
@@ -101,6 +106,14 @@ impl FsmThread {
             waiters: Waiters::default(),
             pending_completions: AtomicUsize::new(0),
             max_completions,
+            is_eviction_queued: AtomicBool::new(false),
+        }
+    }
+
+    /// Queues `EvictReplies`, unless it is already queued.
+    pub(crate) fn request_reply_eviction(&self) {
+        if !self.is_eviction_queued.swap(true, Ordering::SeqCst) {
+            self.push(FsmCommand::EvictReplies);
         }
     }
 

@@ -231,6 +231,10 @@ impl NodeState {
         let stage = job.stage;
         let Some(install) = &mut job.install else {
             step.reject(reply, Reason::SavingSnapshot);
+            // A save that has not started is obsolete, and would delay the leader's retry.
+            if stage == Stage::WritingFiles {
+                step.push(Effect::CancelSnapshot(job_id));
+            }
             return None;
         };
         if install.last == last {
@@ -243,7 +247,7 @@ impl NodeState {
             step.reject(reply, Reason::InstallingSnapshot);
             // Cancel the download of the outdated snapshot, so that the leader's retry can succeed.
             if stage == Stage::WritingFiles {
-                step.push(Effect::CancelDownload(job_id));
+                step.push(Effect::CancelSnapshot(job_id));
             }
         }
         None
@@ -255,7 +259,7 @@ impl NodeState {
         let is_fetching = |job: &&Job| job.install.is_some() && job.stage == Stage::WritingFiles;
         if let Some(job_id) = self.snapshots.job.as_ref().filter(is_fetching).map(|job| job.job_id)
         {
-            step.push(Effect::CancelDownload(job_id));
+            step.push(Effect::CancelSnapshot(job_id));
         }
     }
 
