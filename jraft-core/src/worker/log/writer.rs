@@ -141,6 +141,8 @@ struct LogWorker {
     closing: Vec<(u64, oneshot::Sender<()>)>,
     /// The slots of the groups with deferred writes, in the order in which they began to wait.
     waiting_for_space: VecDeque<u64>,
+    /// The compactions that are waiting for disk space: the first index to keep, by slot.
+    deferred_compactions: BTreeMap<u64, LogIndex>,
     /// The message of the latest disk-full error.
     full_disk_message: String,
     maintenance_rounds: u64,
@@ -178,6 +180,7 @@ impl Worker for LogWorker {
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
             Command::Maintain(sender) => {
+                self.retry_compactions();
                 self.maintain();
                 self.retry().await;
                 // Ignore a send error, which means that the event loop has stopped.
@@ -227,6 +230,7 @@ impl LogWorker {
             unsynced: Unsynced::default(),
             closing: Vec::new(),
             waiting_for_space: VecDeque::new(),
+            deferred_compactions: BTreeMap::new(),
             full_disk_message: String::new(),
             maintenance_rounds: 0,
             sync_in_flight: None,
@@ -240,18 +244,31 @@ impl LogWorker {
     /// Removes a log prefix immediately, even if earlier writes are still waiting for disk space.
     ///
     /// This reordering is safe because compaction affects only committed entries, and it is useful
-    /// because compaction frees space. A disk-full error is ignored, since the next compaction
-    /// covers the same entries.
+    /// because compaction frees space. If the disk is full, the compaction is retried later,
+    /// because the node does not repeat it.
     fn compact(&mut self, slot: u64, first_kept: LogIndex) {
+        self.deferred_compactions.remove(&slot);
         if self.report_if_failed() {
             return;
         }
         let Some(group) = self.groups.get_mut(&slot) else { return };
         sim_point!("before compact");
-        if let Err(error) = group.storage.truncate_prefix(first_kept)
-            && !error.is_full()
-        {
-            self.fail_all_groups(error);
+        match group.storage.truncate_prefix(first_kept) {
+            Ok(()) => {}
+            Err(error) if error.is_full() => {
+                self.deferred_compactions.insert(slot, first_kept);
+            }
+            Err(error) => self.fail_all_groups(error),
+        }
+    }
+
+    /// Retries the deferred compactions until one fails again.
+    fn retry_compactions(&mut self) {
+        while let Some((slot, first_kept)) = self.deferred_compactions.pop_first() {
+            self.compact(slot, first_kept);
+            if self.deferred_compactions.contains_key(&slot) {
+                return;
+            }
         }
     }
 
@@ -350,7 +367,11 @@ impl LogWorker {
             Write::Log(LogChange::TruncateSuffix(last_kept)) => {
                 group.storage.truncate_suffix(*last_kept)?;
             }
-            Write::Log(LogChange::Reset(next)) => group.storage.reset(*next)?,
+            Write::Log(LogChange::Reset(next)) => {
+                group.storage.reset(*next)?;
+                // An earlier compaction must not remove entries of the new log.
+                self.deferred_compactions.remove(&slot);
+            }
         }
         sim_point!("after log write");
         if group.last_unsynced_write.replace(write_id).is_none() {

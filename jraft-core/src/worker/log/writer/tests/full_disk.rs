@@ -29,6 +29,21 @@ fn compaction_bypasses_writes_waiting_for_space() {
 }
 
 #[test]
+fn retries_latest_rejected_compaction_unless_log_was_reset() {
+    let engine = SlowEngine::default();
+    let (mut worker, _) = worker(&engine);
+    engine.0.lock().rejects_compaction = true;
+    for (slot, index) in [(0, 5), (1, 6), (1, 7)] {
+        execute(&mut worker, Command::Compact { slot, first_kept: LogIndex(index) });
+    }
+    execute(&mut worker, maintain_command());
+    execute(&mut worker, reset_command(1, 2));
+    engine.0.lock().rejects_compaction = false;
+    (0..2).for_each(|_| execute(&mut worker, maintain_command()));
+    assert_eq!(engine.0.lock().compacted, [LogIndex(2), LogIndex(7)]);
+}
+
+#[test]
 fn reset_discards_appends_waiting_for_space() {
     let engine = SlowEngine::default();
     let (mut worker, [inbox, _]) = worker(&engine);

@@ -53,6 +53,8 @@ pub(super) struct EngineState {
     /// Number of entries that still fit on the disk. `None` is unlimited.
     pub(super) capacity: Option<usize>,
     append_calls: usize,
+    /// Whether `truncate_prefix` reports a full disk.
+    rejects_compaction: bool,
     /// The calls that concern metadata or whole groups, in order.
     calls: Vec<&'static str>,
     usage: LogUsage,
@@ -140,7 +142,12 @@ impl LogStorage for SlowEngine {
     }
 
     fn truncate_prefix(&mut self, first: LogIndex) -> Result<(), StorageError> {
-        self.0.lock().compacted.push(first);
+        let mut state = self.0.lock();
+        if state.rejects_compaction {
+            let source = Arc::new(std::io::ErrorKind::StorageFull.into());
+            return Err(StorageError::Full { dir: "/data".into(), source, appended: 0 });
+        }
+        state.compacted.push(first);
         Ok(())
     }
 
