@@ -57,6 +57,28 @@ impl DataDirEngine {
         Self(Arc::new(Engine { disk, path, options, logger, worker_env, dir }))
     }
 
+    /// Returns the groups in the data directory at `path`, in ascending order, without requiring
+    /// its options. Opens the directory, which runs recovery, and closes it again. A directory that
+    /// does not exist has no groups, and is not created.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Locked`] if the directory is open, and any other [`StorageError`] if
+    /// its log cannot be opened.
+    pub fn stored_groups(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        logger: Logger,
+    ) -> Result<Vec<GroupId>, StorageError> {
+        if !open::exists(&*disk, path)? {
+            return Ok(Vec::new());
+        }
+        let options = open::stored_options(&disk, path);
+        let mut engine = Self::new(disk, path, options, logger);
+        let groups = engine.groups()?;
+        engine.close().map(|()| groups)
+    }
+
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
     /// writes. Call it once, before the engine is used.
     ///
@@ -128,16 +150,6 @@ impl LogEngine for DataDirEngine {
 }
 
 impl DataDir {
-    /// Returns whether the directory has been created, even if some of its files are missing. An
-    /// interrupted creation does not count.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StorageError::Io`] if the directory cannot be read.
-    pub fn exists(&self) -> Result<bool, StorageError> {
-        open::exists(&*self.disk, &self.path)
-    }
-
     /// Returns the snapshot store of `group`, which retains the newest `max_snapshots` snapshots
     /// (at least one).
     ///

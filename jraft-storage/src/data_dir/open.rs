@@ -94,9 +94,20 @@ impl OpenDir {
     }
 }
 
+/// Returns whether the directory has been created, even if some of its files are missing. An
+/// interrupted creation does not count.
 pub(super) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError> {
     let has = |name: &str| disk.exists(&path.join(name)).context("stat", path);
     Ok(has(FORMAT)? || !has(INCOMPLETE_FORMAT)? && Wal::exists(disk, path)?)
+}
+
+/// Returns options under which opening the directory keeps its spares and its segment size.
+pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
+    // Opening the directory reports any error.
+    let id = read_id(&**disk, path).ok();
+    let stored = id.and_then(|id| Wal::stored_segment_bytes(disk, (path, id)));
+    let segment_bytes = stored.unwrap_or_else(|| WalOptions::default().segment_bytes);
+    WalOptions { segment_bytes, target_bytes: u64::MAX }
 }
 
 /// Creates the log and `FORMAT`.

@@ -65,7 +65,13 @@ impl SnapshotDirs {
             let dir = root.path().join(name);
             match name_of(number) {
                 Some(group) if self.path(number, group) == dir => {}
-                None if number < removed_below => root.remove(&dir)?,
+                None if number < removed_below => {
+                    // The directory only wastes space, because its number is never reused.
+                    if let Err(error) = root.remove(&dir) {
+                        warn!(log, "cannot delete the snapshots of a removed group";
+                            "error" => %error);
+                    }
+                }
                 _ => {
                     let to = dir.with_extension("corrupt");
                     warn!(log, "setting aside the snapshots of a group that is not in the log";

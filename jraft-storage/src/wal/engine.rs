@@ -76,7 +76,7 @@ impl Wal {
         let segment = pool.take_next_segment(/* min_bytes */ 0)?;
         let mut tail = Tail::new(Arc::clone(&segment), DATA_START, segment.checksum_seed);
         for (header, body) in Groups::new().checkpoint(/* previous_segment */ 0) {
-            tail.try_push(&header, &body, Priority::Normal);
+            tail.push(&header, &body);
         }
         let (offset, bytes) = tail.seal(Position::default()).expect("a record is pending");
         let file = segment.file()?;
@@ -95,6 +95,20 @@ impl Wal {
         }
         let names = disk.list(&dir).context("list", &dir)?;
         Ok(names.iter().any(|name| name.to_string_lossy().contains(".wal")))
+    }
+
+    /// Returns the size of the smallest segment in the data directory `dir`, which is normally the
+    /// configured size. Returns `None` if no segment can be read.
+    pub(crate) fn stored_segment_bytes(
+        disk: &Arc<dyn Disk>,
+        (dir, directory_id): (&Path, u64),
+    ) -> Option<u64> {
+        let (dir, files) = (dir.join(LOG), Arc::new(FileCache::new(Arc::clone(disk))));
+        (disk.list(&dir).ok()?.iter())
+            .filter_map(|name| Segment::parse_name(name.to_str()?))
+            .filter_map(|sequence| Segment::open(&files, &dir, sequence, directory_id).ok()?.ok())
+            .map(|segment| segment.header.file_size.min(MAX_SEGMENT_BYTES))
+            .min()
     }
 
     /// Opens the log in the data directory `dir`, and runs crash recovery. When this returns, the
@@ -116,7 +130,7 @@ impl Wal {
         let end = replay.end();
         end_file.advance(end);
         end_file.write_both_slots_unless_full()?;
-        let Replay { mut groups, listed_segments, segment, chain, .. } = replay;
+        let Replay { mut groups, listed_segments, segment, chain, salvaged_removals, .. } = replay;
         let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
         let name_of = |number| groups.by_number.get(&number).map(|group| &group.state.name);
         // After a loss, a group may be unknown although it was never removed.
@@ -127,7 +141,7 @@ impl Wal {
         }
         let pool = Pool::new(files, (log_dir.clone(), directory_id), options, &segments, spares);
         let pool = Arc::new(pool);
-        pool.record_write_progress(end.offset, /* new_bytes */ 0);
+        pool.record_write_progress(end.offset, /* new_bytes */ 0, groups.live.total);
         let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
         let tail = Tail::new(segment, end.offset, chain);
         let shared =
@@ -137,6 +151,8 @@ impl Wal {
             Writer::new(Arc::clone(&pool), Arc::clone(&shared), listed_segments, end, log.clone());
         if data_loss.is_some() {
             writer.sync_with_changed_groups()?;
+            salvaged_removals.into_iter().try_for_each(|number| writer.remove_group(number))?;
+            writer.sync()?;
             writer.clear_data_loss_in_end_file()?;
         }
         Ok(Self {
@@ -198,7 +214,7 @@ impl Wal {
     pub(crate) fn remove_group(&self, name: &GroupId) -> Result<Option<u32>, StorageError> {
         let mut writer = self.writer.lock();
         let Some(number) = self.closed_group(name)? else { return Ok(None) };
-        writer.write_control(&Header::new(Kind::Remove, number, 0), &[], Priority::High)?;
+        writer.remove_group(number)?;
         Ok(Some(number))
     }
 
@@ -240,8 +256,9 @@ impl Wal {
     /// group is waiting for, such as copies and compactions.
     pub(crate) fn maintain(&self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
         self.shared.lock().check_not_failed()?;
-        let corrupt_entries = self.maintenance.lock().scrub();
+        self.pool.tick();
         let mut writer = self.writer.lock();
+        self.maintenance.lock().scrub();
         self.maintenance.lock().copy_periodically(&mut writer)?;
         let state = self.shared.lock();
         let has_records = state.tail.pending_bytes() > 0
@@ -253,7 +270,7 @@ impl Wal {
         }
         drop(writer);
         self.run_after_write();
-        Ok(corrupt_entries)
+        Ok(self.shared.lock().groups.take_corrupt_entries())
     }
 
     pub(crate) fn usage(&self) -> LogUsage {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use jraft_spi::entity::GroupId;
+use jraft_spi::entity::{GroupId, LogIndex};
 
 use super::index::{GroupIndex, LiveBytes};
 use super::record::{Fields, Header, Kind, MALFORMED, RecordError, push_bytes, to_u32};
@@ -20,6 +20,8 @@ pub(super) struct Groups {
     pub(super) live: LiveBytes,
     /// The groups whose [`GroupState`] has changed without a record. The next batch persists it.
     pub(super) changed: BTreeSet<u32>,
+    /// The groups whose suspect index has risen since [`Self::take_corrupt_entries`] was called.
+    newly_suspect: BTreeSet<u32>,
 }
 
 pub(super) struct Group {
@@ -92,6 +94,7 @@ impl Groups {
             next_number: 1,
             live: LiveBytes::default(),
             changed: BTreeSet::new(),
+            newly_suspect: BTreeSet::new(),
         }
     }
 
@@ -154,7 +157,18 @@ impl Groups {
         {
             group.state.suspect_index = index;
             self.changed.insert(number);
+            self.newly_suspect.insert(number);
         }
+    }
+
+    /// Returns the highest corrupt entry of each open group in which any read has found a new one
+    /// since the previous call.
+    pub(super) fn take_corrupt_entries(&mut self) -> Vec<(GroupId, LogIndex)> {
+        (std::mem::take(&mut self.newly_suspect).iter())
+            .filter_map(|number| self.by_number.get(number))
+            .filter(|group| group.is_open && group.is_suspect())
+            .map(|group| (group.state.name.clone(), LogIndex(group.state.suspect_index)))
+            .collect()
     }
 
     /// Records a data loss in every group that has not recorded an earlier one.

@@ -1,9 +1,10 @@
 //! Work on old entries: copying them forward, verifying them, and repairing a group whose entries
 //! are corrupt.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use jraft_spi::entity::{GroupId, LogEntry, LogIndex};
+use jraft_spi::entity::{LogEntry, LogIndex};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 use slog::{Logger, error, warn};
 
@@ -28,9 +29,17 @@ pub(super) struct Maintenance {
     /// The group number and the index of the next entry to scrub.
     scrub_position: (u32, u64),
     scrub_budget: i64,
-    /// The corrupt entries of open groups that have not been reported yet, at most one per group.
-    corrupt_entries: Vec<(GroupId, LogIndex)>,
     log: Logger,
+}
+
+/// The result of [`Maintenance::read`].
+#[derive(Default)]
+struct Step {
+    /// The intact entries, up to the first error.
+    entries: Vec<LogEntry>,
+    /// The bytes to deduct from the budget.
+    cost: i64,
+    error: Option<StorageError>,
 }
 
 impl Maintenance {
@@ -44,13 +53,12 @@ impl Maintenance {
             unwritten_copy_bytes: 0,
             scrub_position: (0, 0),
             scrub_budget: 0,
-            corrupt_entries: Vec::new(),
             log,
         }
     }
 
-    /// Copies as many bytes forward as the groups have written. The log has just written
-    /// `written_bytes`, including earlier copies.
+    /// Copies entries forward in proportion to what the groups have written. The log has just
+    /// written `written_bytes`, including earlier copies.
     pub(super) fn copy_after_write(
         &mut self,
         writer: &mut Writer,
@@ -58,7 +66,13 @@ impl Maintenance {
     ) -> Result<(), StorageError> {
         let copied_bytes = self.unwritten_copy_bytes.min(written_bytes);
         self.unwritten_copy_bytes -= copied_bytes;
-        self.copy_forward(writer, written_bytes - copied_bytes)
+        let new_bytes = written_bytes - copied_bytes;
+        if writer.is_copying_urgent() {
+            // The bound on disk use takes precedence over the latency of writes.
+            self.copy_forward(writer, 2 * new_bytes, /* min_read_cost */ 1)
+        } else {
+            self.copy_forward(writer, new_bytes, MIN_READ_COST)
+        }
     }
 
     /// Copies a fixed amount forward, and retries the segments that an earlier pass had to skip.
@@ -66,12 +80,17 @@ impl Maintenance {
         if self.source_groups.is_empty() {
             self.source = 0;
         }
-        self.copy_forward(writer, PERIODIC_COPY_BYTES)
+        self.copy_forward(writer, PERIODIC_COPY_BYTES, MIN_READ_COST)
     }
 
     /// Buffers about `bytes` of copies from the oldest segments if the log is fragmented, so that a
     /// group that does not compact cannot keep these segments from being recycled.
-    fn copy_forward(&mut self, writer: &mut Writer, bytes: u64) -> Result<(), StorageError> {
+    fn copy_forward(
+        &mut self,
+        writer: &mut Writer,
+        bytes: u64,
+        min_read_cost: usize,
+    ) -> Result<(), StorageError> {
         if !writer.is_fragmented() {
             (self.source, self.copy_budget) = (0, 0);
             self.source_groups.clear();
@@ -80,15 +99,22 @@ impl Maintenance {
         self.copy_budget = self.copy_budget.min(0) + bytes.cast_signed();
         while self.copy_budget > 0 {
             let Some(number) = self.next_source_group(writer) else { break };
-            let Some(entries) = self.read_from_source(writer, number) else {
+            let Some((reader, indexes)) = self.first_stretch_in_source(number) else {
                 self.source_groups.pop();
                 continue;
             };
-            let bytes: usize = entries.iter().map(entry_length).sum();
-            self.copy_budget -= bytes as i64;
-            self.unwritten_copy_bytes += bytes as u64;
-            if let Err(error) = writer.copy(number, &entries) {
+            let step = self.read(&reader, indexes, self.copy_budget, min_read_cost);
+            self.copy_budget -= step.cost;
+            self.unwritten_copy_bytes +=
+                step.entries.iter().map(entry_length).sum::<usize>() as u64;
+            if let Err(error) = writer.copy(number, &step.entries) {
                 return ignore_full(Err(error));
+            }
+            if let Some(error) = step.error
+                && !self.repair_if_closed(writer, &reader, error)
+            {
+                // The entry keeps only this segment in use. A later pass tries again.
+                self.source_groups.pop();
             }
         }
         Ok(())
@@ -108,61 +134,80 @@ impl Maintenance {
         self.source_groups.last().copied()
     }
 
-    /// Reads and verifies the group's first entries in `source`. Returns `None` if there are none,
-    /// or if they cannot be read.
-    fn read_from_source(&mut self, writer: &mut Writer, number: u32) -> Option<Vec<LogEntry>> {
+    fn first_stretch_in_source(&self, number: u32) -> Option<(GroupReader, Range<u64>)> {
         let reader = GroupReader::new(&self.shared, number)?;
-        if self.is_closed_and_suspect(number)
-            && let Err(error) = self.repair(writer, &reader)
-        {
+        let index = &self.shared.lock().groups.by_number[&number].index;
+        let stretch = index.stretches().find(|stretch| stretch.segment == self.source)?;
+        Some((reader, stretch.first..stretch.next))
+    }
+
+    /// Removes the corrupt entry that `error` names, unless its group is open. Returns whether it
+    /// did. The group stays suspect, so its other entries are verified when it is opened.
+    fn repair_if_closed(
+        &self,
+        writer: &mut Writer,
+        reader: &GroupReader,
+        error: StorageError,
+    ) -> bool {
+        let is_open = self.shared.lock().groups.by_number[&reader.group].is_open;
+        let Some(corruption) = into_corruption(error).ok().filter(|_| !is_open) else {
+            return false;
+        };
+        let result = self.remove_corrupt_entry(writer, reader, corruption);
+        if let Err(error) = &result {
             warn!(self.log, "cannot repair the log"; "group" => %reader.name, "error" => %error);
         }
-        let (first, count) = {
-            let group = &self.shared.lock().groups.by_number[&number];
-            let stretch = group.index.stretches().find(|s| s.segment == self.source);
-            stretch.filter(|_| !group.is_suspect()).map(|s| (s.first, s.next - s.first))?
-        };
-        self.read(&reader, first, count).filter(|entries| !entries.is_empty())
+        result.is_ok()
     }
 
-    fn is_closed_and_suspect(&self, number: u32) -> bool {
-        let group = &self.shared.lock().groups.by_number[&number];
-        group.is_suspect() && !group.is_open
-    }
-
-    /// Reads up to `count` entries. Logs an error, and remembers a corrupt entry of an open group.
-    fn read(&mut self, reader: &GroupReader, first: u64, count: u64) -> Option<Vec<LogEntry>> {
-        let limit = ReadLimit { entries: STEP.entries.min(count as usize), ..STEP };
-        let mut entries = Vec::new();
-        let Err(error) = reader.read(LogIndex(first), limit, &mut entries) else {
-            return Some(entries);
-        };
-        error!(self.log, "cannot read old log entries"; "group" => %reader.name, "error" => %error);
-        let groups = &self.shared.lock().groups;
-        if let StorageError::Corrupt { index, .. } = error
-            && groups.by_number.get(&reader.group).is_some_and(|group| group.is_open)
-        {
-            self.corrupt_entries.retain(|(name, _)| *name != reader.name);
-            self.corrupt_entries.push((reader.name.clone(), index));
+    /// Reads and verifies a prefix of `indexes` that costs about `budget`, up to one [`STEP`].
+    /// Each disk read costs the size of its entries, but at least `min_read_cost`.
+    fn read(
+        &self,
+        reader: &GroupReader,
+        indexes: Range<u64>,
+        budget: i64,
+        min_read_cost: usize,
+    ) -> Step {
+        let suspect_index = self.shared.lock().groups.by_number[&reader.group].state.suspect_index;
+        let mut step = Step::default();
+        while step.cost < budget.min(STEP.bytes as i64) && step.error.is_none() {
+            let count = step.entries.len();
+            let next = indexes.start + count as u64;
+            let location = self.shared.lock().groups.by_number[&reader.group].index.locate(next);
+            let Some(location) = location.filter(|_| next < indexes.end) else { break };
+            // The entries of one mark take one read.
+            let entries = (location.end_index.min(indexes.end) - next) as usize;
+            let limit = ReadLimit { entries, ..STEP };
+            step.error = reader.read(LogIndex(next), limit, &mut step.entries).err();
+            let bytes: usize = step.entries[count..].iter().map(entry_length).sum();
+            step.cost += bytes.max(min_read_cost) as i64;
         }
-        None
+        let is_known = |error: &StorageError| match error {
+            StorageError::Corrupt { index, .. } => index.0 <= suspect_index,
+            _ => false,
+        };
+        if let Some(error) = step.error.as_ref().filter(|error| !is_known(error)) {
+            error!(self.log, "cannot read old log entries";
+                "group" => %reader.name, "error" => %error);
+        }
+        step
     }
 
     /// Verifies a share of the live entries, such that one call per second verifies all of them in
-    /// a day. Returns the corrupt entries of open groups that were found since the previous call.
-    pub(super) fn scrub(&mut self) -> Vec<(GroupId, LogIndex)> {
+    /// a day. That takes longer if they are small and scattered.
+    pub(super) fn scrub(&mut self) {
         let live_bytes = self.shared.lock().groups.live.total;
         self.scrub_budget = self.scrub_budget.min(0) + live_bytes.div_ceil(SCRUB_CALLS) as i64;
         while self.scrub_budget > 0 {
             let Some((reader, first)) = self.next_scrub_position() else { break };
-            let entries = self.read(&reader, first, u64::MAX).unwrap_or_default();
-            self.scrub_budget -= entries.iter().map(entry_length).sum::<usize>().max(1) as i64;
-            self.scrub_position = match entries.last() {
-                Some(last) => (reader.group, last.id.index.0 + 1),
-                None => (reader.group + 1, 0),
+            let step = self.read(&reader, first..u64::MAX, self.scrub_budget, MIN_READ_COST);
+            self.scrub_budget -= step.cost;
+            self.scrub_position = match step.error {
+                None => (reader.group, first + step.entries.len() as u64),
+                Some(_) => (reader.group + 1, 0),
             };
         }
-        std::mem::take(&mut self.corrupt_entries)
     }
 
     /// Returns the next entry to scrub. After the last one it returns `None`, and starts over.
@@ -171,51 +216,56 @@ impl Maintenance {
         let (number, first) =
             self.shared.lock().groups.by_number.range(current..).find_map(|(&number, group)| {
                 let range = group.index.range();
-                let first =
-                    if number == current { next_index.max(range.start) } else { range.start };
-                (range.contains(&first) && !group.is_suspect()).then_some((number, first))
+                let first = range.start.max(group.state.suspect_index.saturating_add(1));
+                let first = if number == current { next_index.max(first) } else { first };
+                range.contains(&first).then_some((number, first))
             })?;
         Some((GroupReader::new(&self.shared, number)?, first))
     }
 
     /// Verifies all entries of a closed group, and removes the corrupt ones.
-    ///
-    /// Entries that the group's snapshot covers are compacted. Any other corrupt entry is a data
-    /// loss, and the log is truncated before it.
     pub(super) fn repair(
         &self,
         writer: &mut Writer,
         reader: &GroupReader,
+    ) -> Result<(), StorageError> {
+        let first_index = || self.shared.lock().groups.by_number[&reader.group].index.range().start;
+        let mut next = first_index();
+        while let Some((index, reason)) = find_corruption(reader, next)? {
+            self.remove_corrupt_entry(writer, reader, (index, reason))?;
+            next = index.max(first_index());
+        }
+        writer.update_group(reader.group, |state| state.suspect_index = 0)
+    }
+
+    /// Compacts a closed group's log past the corrupt entry `index` if the group's snapshot covers
+    /// it. Otherwise records a data loss, and truncates the log before the entry.
+    fn remove_corrupt_entry(
+        &self,
+        writer: &mut Writer,
+        reader: &GroupReader,
+        (index, reason): (u64, String),
     ) -> Result<(), StorageError> {
         let (number, name) = (reader.group, &reader.name);
         let (range, has_lost_data) = {
             let group = &self.shared.lock().groups.by_number[&number];
             (group.index.range(), group.state.data_loss.is_some())
         };
-        let mut corruption = find_corruption(reader, range.start)?;
         let snapshot_index = self.snapshots.newest_index(number, name)?.0;
         // After a data loss the log may predate the snapshot and conflict with it. It must then not
         // appear to continue the snapshot.
-        if let Some((index, reason)) = &corruption
-            && (*index..range.end).contains(&snapshot_index)
-            && !has_lost_data
-        {
+        if (index..range.end).contains(&snapshot_index) && !has_lost_data {
             warn!(self.log, "removing corrupt log entries that a snapshot covers";
                 "group" => %name, "reason" => reason);
-            writer.truncate(number, Kind::TruncatePrefix, snapshot_index + 1)?;
-            corruption = find_corruption(reader, snapshot_index + 1)?;
+            return writer.truncate(number, Kind::TruncatePrefix, snapshot_index + 1);
         }
-        if let Some((index, reason)) = corruption {
-            error!(self.log, "the log has lost durable entries";
-                "group" => %name, "reason" => &reason);
-            self.preserve_segments(number, index);
-            // The loss must precede the truncation in the log, which removes the evidence.
-            writer.update_group(number, |state| {
-                state.data_loss.get_or_insert(reason);
-            })?;
-            writer.truncate(number, Kind::TruncateSuffix, index - 1)?;
-        }
-        writer.update_group(number, |state| state.suspect_index = 0)
+        error!(self.log, "the log has lost durable entries"; "group" => %name, "reason" => &reason);
+        self.preserve_segments(number, index);
+        // The loss must precede the truncation in the log, which removes the evidence.
+        writer.update_group(number, |state| {
+            state.data_loss.get_or_insert(reason);
+        })?;
+        writer.truncate(number, Kind::TruncateSuffix, index - 1)
     }
 
     /// Keeps the segments with the group's entries from `index` on from being recycled. They may
@@ -238,18 +288,22 @@ fn find_corruption(
         match reader.read(LogIndex(next), STEP, &mut entries) {
             Ok(()) if entries.is_empty() => return Ok(None),
             Ok(()) => next += entries.len() as u64,
-            Err(StorageError::Corrupt { file, index, reason, .. }) => {
-                let text = format!("{} is corrupt at entry {index}: {reason}", file.display());
-                return Ok(Some((index.0, text)));
-            }
-            Err(error) => return Err(error),
+            Err(error) => return into_corruption(error).map(Some),
         }
     }
 }
 
-/// The size of one read. It is small because the log is not written meanwhile, and the entries of a
+/// Returns the index and a description of the corrupt entry that `error` names, or else `error`.
+fn into_corruption(error: StorageError) -> Result<(u64, String), StorageError> {
+    let StorageError::Corrupt { file, index, reason, .. } = error else { return Err(error) };
+    Ok((index.0, format!("{} is corrupt at entry {index}: {reason}", file.display())))
+}
+
+/// The size of one step. It is small because the log is not written meanwhile, and the entries of a
 /// group can be scattered.
 const STEP: ReadLimit = ReadLimit { entries: 512, bytes: 64 << 10 };
+/// The minimum cost of a read, in bytes: the disk reads at least a page, however small the entry.
+const MIN_READ_COST: usize = 4 << 10;
 /// Bytes that one call of [`Maintenance::copy_periodically`] copies.
 const PERIODIC_COPY_BYTES: u64 = 256 << 10;
 /// The number of calls of [`Maintenance::scrub`] in which all entries are verified once.

@@ -59,9 +59,10 @@ pub struct WalOptions {
     /// A segment is larger if an entry needs that, or if the state of all groups would fill more
     /// than a quarter of it. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// Expected size of the log in bytes before compaction. The engine keeps spare segment files
-    /// for reuse only while the total size of all its files is at most this size plus three
-    /// segments. This does not limit the log itself, which can grow larger. Default: 576 MiB.
+    /// Expected size of the log in bytes before compaction. The engine keeps several spare segment
+    /// files only while the total size of all its files is at most this size plus three segments,
+    /// and only while the log has recently been large enough to need them. This does not limit the
+    /// log itself, which can grow larger. Default: 576 MiB.
     pub target_bytes: u64,
 }
 
@@ -72,7 +73,7 @@ impl Default for WalOptions {
 }
 
 impl WalOptions {
-    /// Returns the total size of all files above which no spare segments are kept. It is three
+    /// Returns the total size of all files above which at most one spare is kept. It is three
     /// segments more than the target size, because some segments are only partly filled with live
     /// entries.
     const fn max_total_bytes(&self) -> u64 {

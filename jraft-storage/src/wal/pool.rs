@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::format::SegmentHeader;
-use super::segment::{Segment, set_aside_path};
+use super::segment::{CORRUPT_SUFFIX, Segment, set_aside_path};
 use crate::disk::{Context, Disk, DiskFile};
 
 /// Supplies one log with segments.
@@ -52,6 +52,11 @@ struct ReadySegments {
     segment_file_bytes: u64,
     /// Total size of the spares, as of the last change to them.
     spare_bytes: u64,
+    /// The largest size of the live entries in the current and in the previous period of
+    /// [`PEAK_PERIOD_SECONDS`].
+    peak_live_bytes: [u64; 2],
+    /// Number of calls of [`Pool::tick`].
+    seconds: u64,
     /// Set when the disk was full. Suspends the zero-filling of new files until the writer takes
     /// another segment.
     disk_full: bool,
@@ -98,6 +103,8 @@ impl Pool {
             written_bytes: 0,
             segment_file_bytes: segments.iter().map(|segment| segment.header.file_size).sum(),
             spare_bytes: spares.len() as u64 * options.segment_bytes,
+            peak_live_bytes: [0; 2],
+            seconds: 0,
             disk_full: false,
         };
         let next_number = next_spare_number(&spares);
@@ -153,11 +160,43 @@ impl Pool {
         self.ready.lock().spare_bytes = complete_bytes + partial_bytes;
     }
 
-    /// Records the write offset in the active segment, and the bytes written since the last call.
-    pub(super) fn record_write_progress(&self, offset: u64, new_bytes: u64) {
+    /// Records the write offset in the active segment, the bytes written since the last call, and
+    /// the size of the live entries.
+    pub(super) fn record_write_progress(&self, offset: u64, new_bytes: u64, live_bytes: u64) {
         let mut ready = self.ready.lock();
         ready.active_offset = offset;
         ready.written_bytes += new_bytes;
+        ready.peak_live_bytes[0] = ready.peak_live_bytes[0].max(live_bytes);
+    }
+
+    /// Expires old peaks of the live entries. Must be called about once a second.
+    pub(super) fn tick(&self) {
+        let mut ready = self.ready.lock();
+        ready.seconds += 1;
+        if ready.seconds.is_multiple_of(PEAK_PERIOD_SECONDS) {
+            ready.peak_live_bytes = [0, ready.peak_live_bytes[0]];
+        }
+    }
+
+    /// Returns the total size of files that the live entries justify.
+    ///
+    /// It depends on their recent peak, because a busy log regrows right after each compaction, and
+    /// would have to zero-fill the files that it has just deleted.
+    fn justified_bytes(&self, ready: &ReadySegments) -> u64 {
+        let [current, previous] = ready.peak_live_bytes;
+        2 * current.max(previous) + 4 * self.options.segment_bytes
+    }
+
+    /// Returns the total size of files above which only the file for the next segment is kept.
+    fn max_total_bytes(&self, ready: &ReadySegments) -> u64 {
+        self.justified_bytes(ready).min(self.options.max_total_bytes())
+    }
+
+    /// Returns whether the files exceed [`Self::max_total_bytes`].
+    fn exceeds_limit(&self, ready: &ReadySegments, spare_files: &SpareFiles) -> bool {
+        let spare_count = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
+        ready.segment_file_bytes + spare_count as u64 * self.options.segment_bytes
+            > self.max_total_bytes(ready)
     }
 
     /// Queues a segment for retirement. The record that freed it must be durable.
@@ -223,6 +262,12 @@ impl Pool {
             None => return Ok(false),
             Some(Job::Activate) => self.prepare_next(spare_files, /* min_bytes */ 0)?,
             Some(Job::Retire) => return self.retire_oldest_released(spare_files),
+            Some(Job::Delete) => {
+                let partial = spare_files.partial.take().map(|partial| partial.path);
+                let path = partial.or_else(|| Some(spare_files.spares.pop()?.path));
+                let path = path.expect("there is a file to delete");
+                self.disk.remove(&path).context("remove", &path)?;
+            }
             Some(Job::Fill) => {
                 let filled_bytes =
                     spare_files.partial.as_ref().map_or(0, |partial| partial.filled_bytes);
@@ -247,17 +292,25 @@ impl Pool {
         let size = self.options.segment_bytes;
         let wanted_files =
             (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
-        let is_needed_soon = ready.active_offset > size / 2 || wanted_files > 0;
+        let is_half_full = ready.active_offset > size / 2;
+        let is_needed_soon = is_half_full || wanted_files > 0;
         if is_needed_soon && ready.next.is_none() && !spare_files.spares.is_empty() {
             return Some(Job::Activate);
         }
         if !ready.released_segments.is_empty() {
             return Some(Job::Retire);
         }
-        let total_bytes = ready.segment_file_bytes + spare_files.spares.len() as u64 * size;
-        let is_within_limit = total_bytes + size <= self.options.max_total_bytes();
-        let is_wanted = available_files < wanted_files && is_within_limit
-            || available_files == 0 && is_needed_soon;
+        let unused_files = available_files + usize::from(spare_files.partial.is_some());
+        if unused_files > 1 && self.exceeds_limit(&ready, spare_files) {
+            return Some(Job::Delete);
+        }
+        let new_total = ready.segment_file_bytes + (spare_files.spares.len() as u64 + 1) * size;
+        let is_wanted = if available_files == 0 {
+            // Until the active segment is half full, copying forward may still free a file.
+            is_half_full || wanted_files > 0 && new_total <= self.justified_bytes(&ready)
+        } else {
+            available_files < wanted_files && new_total <= self.max_total_bytes(&ready)
+        };
         (is_wanted && !ready.disk_full).then_some(Job::Fill)
     }
 
@@ -338,17 +391,19 @@ impl Pool {
     }
 
     /// Recycles `segment` as a spare, unless it is preserved. Deletes it instead if its size
-    /// differs from the configured segment size, or if the total size of all files exceeds the
-    /// limit.
+    /// differs from the configured segment size, or if the files exceed their limit and another one
+    /// is available for the next segment.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.file_size;
-        let segment_bytes = self.options.segment_bytes;
-        let spare_count = spare_files.spares.len() + usize::from(spare_files.partial.is_some());
-        let total_bytes = self.ready.lock().segment_file_bytes + spare_count as u64 * segment_bytes;
-        if segment.is_preserved() {
+        let is_wanted = {
+            let ready = self.ready.lock();
+            ready.next.is_none() && spare_files.spares.is_empty()
+                || !self.exceeds_limit(&ready, spare_files)
+        };
+        if segment.is_preserved() && self.set_aside_count()? < MAX_SET_ASIDE {
             let path = set_aside_path(&segment.path);
             retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
-        } else if size == segment_bytes && total_bytes <= self.options.max_total_bytes() {
+        } else if size == self.options.segment_bytes && is_wanted {
             let path = self.new_spare_path(spare_files);
             retire_segment(&self.file_cache, &self.dir, segment, Some(&path))?;
             spare_files.spares.push(Spare { path, zeroed: false });
@@ -357,6 +412,12 @@ impl Pool {
         }
         self.ready.lock().segment_file_bytes -= size;
         Ok(())
+    }
+
+    /// Counts the `*.corrupt` files. The operator may delete them at any time.
+    fn set_aside_count(&self) -> Result<usize, StorageError> {
+        let names = self.disk.list(&self.dir).context("list", &self.dir)?;
+        Ok(names.iter().filter(|name| name.to_string_lossy().ends_with(CORRUPT_SUFFIX)).count())
     }
 
     fn new_spare_path(&self, spare_files: &mut SpareFiles) -> PathBuf {
@@ -389,6 +450,8 @@ enum Job {
     Activate,
     /// Recycle or delete a released segment.
     Retire,
+    /// Delete a spare that exceeds the size limit.
+    Delete,
     /// Zero-fill the next chunk of a new file.
     Fill,
 }
@@ -417,7 +480,7 @@ impl PartialFile {
 
 /// Writes and fsyncs zeros, which allocates the file's blocks in advance. With a sparse file, each
 /// WAL fsync would also have to persist file system metadata.
-fn write_zeros(file: &dyn DiskFile, mut offset: u64, end: u64) -> std::io::Result<()> {
+pub(super) fn write_zeros(file: &dyn DiskFile, mut offset: u64, end: u64) -> std::io::Result<()> {
     while offset < end {
         let chunk = (end - offset).min(ZEROS.len() as u64) as usize;
         file.write_at(offset, &ZEROS[..chunk])?;
@@ -484,4 +547,9 @@ pub(super) const FILL_RATIO: u64 = 2;
 const PREALLOCATION_FACTOR: u64 = 8;
 /// Maximum number of segments to preallocate.
 const MAX_PREALLOCATED: u64 = 4;
+/// Spares outlast a peak of the live entries by one to two such periods. A log that takes longer to
+/// regrow is written so slowly that zero-filling does not delay it.
+const PEAK_PERIOD_SECONDS: u64 = 30;
+/// Number of `*.corrupt` files from which no further retired segment is set aside.
+pub(super) const MAX_SET_ASIDE: usize = 8;
 pub(super) static ZEROS: [u8; 1 << 20] = [0; 1 << 20];

@@ -15,7 +15,7 @@ use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::listing::{Listing, PARTIAL_COPY_NAME};
-use super::pool::{ZEROS, new_spare_path, retire_segment};
+use super::pool::{ZEROS, new_spare_path, retire_segment, write_zeros};
 use super::replay::Replay;
 use super::scan::{SegmentReader, TailScan};
 use super::segment::{Segment, set_aside_path};
@@ -61,7 +61,8 @@ pub(super) fn recover(
         EndState::Missing => (EndRecord::default(), Some(format!("{path} is missing"))),
     };
     let EndRecord { durable, data_loss: earlier_loss } = recorded;
-    let Verdict { replay, tail, data_loss: new_loss } = verify(&listing, durable)?;
+    let Verdict { replay, tail, last_used_segment, data_loss: new_loss } =
+        verify(&listing, durable)?;
     let (is_corrupt, is_resumed) = (new_loss.is_some(), earlier_loss.is_some());
     let data_loss = earlier_loss.or(new_loss).or(end_loss);
     let mut repair = Repair { disk: &*files.disk, files, listing, kept: &replay, log };
@@ -78,11 +79,12 @@ pub(super) fn recover(
         end.store(EndRecord { durable, data_loss: data_loss.clone() })?;
     }
     if is_corrupt {
-        repair.set_aside_newest_segments()?;
+        repair.retire_segments_after(last_used_segment, options.segment_bytes)?;
+        repair.set_aside_newest_segments(options.segment_bytes)?;
     }
     repair.remove_unreadable_segments(data_loss.is_some())?;
     repair.zero_tail(&tail, is_corrupt)?;
-    repair.retire_later_segments(options.segment_bytes)?;
+    repair.retire_segments_after(replay.segment.sequence(), options.segment_bytes)?;
     repair.remove_excess_spares(options)?;
     repair.persist_tail()?;
     let Listing { segments, spares, .. } = repair.listing;
@@ -106,13 +108,29 @@ impl Repair<'_> {
 
     /// Copies the segment in which the intact log ends to `*.corrupt`, and renames the later ones
     /// likewise. They may hold the only copy of some entries.
-    fn set_aside_newest_segments(&mut self) -> Result<(), StorageError> {
+    fn set_aside_newest_segments(&mut self, segment_bytes: u64) -> Result<(), StorageError> {
+        // Recording the loss may need another segment. That takes precedence over the copy.
+        if self.listing.spares.is_empty() && self.kept.offset > segment_bytes / 2 {
+            self.create_spare_unless_full(segment_bytes)?;
+        }
         self.copy_unless_full(&self.kept.segment)?;
-        while let Some(segment) = self.pop_later_segment() {
+        while let Some(segment) = self.pop_segment_after(self.kept.segment.sequence()) {
             segment.mark_retired();
             self.set_aside(segment.sequence())?;
         }
         self.sync_dir()
+    }
+
+    fn create_spare_unless_full(&mut self, bytes: u64) -> Result<(), StorageError> {
+        let path = new_spare_path(&self.listing.dir, &self.listing.spares);
+        let result = self.disk.create(&path).and_then(|file| write_zeros(&*file, 0, bytes));
+        match result.context_or_disk_full("preallocate", &path) {
+            Ok(()) => self.listing.spares.push(path),
+            // The file does not exist if its creation failed.
+            Err(error) if error.is_full() => drop(self.disk.remove(&path)),
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     fn set_aside(&self, sequence: u64) -> Result<(), StorageError> {
@@ -194,16 +212,17 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Removes and returns the newest segment, if it is after the end of the intact log.
-    fn pop_later_segment(&mut self) -> Option<Arc<Segment>> {
-        self.listing.segments.pop_if(|segment| segment.sequence() > self.kept.segment.sequence())
+    /// Removes and returns the newest segment, if it is after both `last` and the intact log.
+    fn pop_segment_after(&mut self, last: u64) -> Option<Arc<Segment>> {
+        let last = last.max(self.kept.segment.sequence());
+        self.listing.segments.pop_if(|segment| segment.sequence() > last)
     }
 
-    /// Retires (removes from the log) the segments after the end of the log. Each of them was
-    /// either prepared in advance and never used, or its first batch is torn. Those of the
-    /// configured size become spares, and the others are deleted.
-    fn retire_later_segments(&mut self, segment_bytes: u64) -> Result<(), StorageError> {
-        while let Some(segment) = self.pop_later_segment() {
+    /// Retires (removes from the log) the segments after `last`. Each of them was either prepared
+    /// in advance and never used, or its first batch is torn. Those of the configured size become
+    /// spares, and the others are deleted.
+    fn retire_segments_after(&mut self, last: u64, segment_bytes: u64) -> Result<(), StorageError> {
+        while let Some(segment) = self.pop_segment_after(last) {
             let Listing { dir, spares, .. } = &mut self.listing;
             let spare = (segment.size()? == segment_bytes).then(|| new_spare_path(dir, spares));
             retire_segment(self.files, dir, &segment, spare.as_deref())?;
@@ -212,13 +231,13 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Removes the spares that exceed the total size limit.
+    /// Removes the spares that exceed the total size limit, except one for the next segment.
     fn remove_excess_spares(&mut self, options: &WalOptions) -> Result<(), StorageError> {
         let Listing { segments, spares, .. } = &mut self.listing;
         let used_bytes: u64 = segments.iter().map(|segment| segment.header.file_size).sum();
         let max_spares =
             options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
-        for spare in spares.drain(spares.len().min(max_spares as usize)..) {
+        for spare in spares.drain(spares.len().min(max_spares.max(1) as usize)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }
         Ok(())

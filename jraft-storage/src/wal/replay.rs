@@ -28,6 +28,9 @@ pub(super) struct Replay {
     pub(super) watermark: Position,
     /// Why there is no valid batch at `offset`.
     pub(super) reason: &'static str,
+    /// The groups that a record after the corruption removes. They are still in `groups`, because
+    /// the repair discards that record, and must write it again.
+    pub(super) salvaged_removals: Vec<u32>,
 }
 
 impl Replay {
@@ -43,6 +46,7 @@ impl Replay {
             chain: segment.checksum_seed,
             watermark: Position::default(),
             reason: NO_BATCH,
+            salvaged_removals: Vec::new(),
         };
         let mut reader = SegmentReader::new(Arc::clone(segment));
         this.reason = loop {
@@ -118,7 +122,7 @@ impl Replay {
         Ok(())
     }
 
-    /// After a data loss, recovers group names and Raft metadata from the valid batches in
+    /// After a data loss, recovers group names, removals and metadata from the valid batches in
     /// `segment` from `offset` on. A group then reports the loss even if it was created after the
     /// corruption, and its node usually knows its term and its cluster ID.
     pub(super) fn salvage(
@@ -146,6 +150,9 @@ impl Replay {
             (Some(group), Some(Ok((state, _)))) => group.state.meta = state.meta,
             (Some(group), None) if header.kind == Kind::Meta => {
                 group.state.meta = Bytes::copy_from_slice(body);
+            }
+            (Some(_), None) if header.kind == Kind::Remove => {
+                self.salvaged_removals.push(header.group);
             }
             _ => {}
         }

@@ -104,11 +104,6 @@ impl Segment {
         self.file()?.size().context("stat", &self.path)
     }
 
-    /// Returns the number of bytes available for batches.
-    pub(super) fn capacity(&self) -> u64 {
-        self.header.file_size - DATA_START
-    }
-
     /// Keeps the file for inspection when the segment is retired.
     pub(super) fn preserve(&self) {
         self.is_preserved.store(true, Ordering::SeqCst);
@@ -153,8 +148,13 @@ impl Segment {
     }
 
     /// Returns the size of the reserve at the end of a segment of `size` bytes.
-    pub(super) fn reserved_bytes(size: u64) -> u64 {
-        (size / 16).min(64 << 10)
+    ///
+    /// 1 KiB per group holds its state with a data loss, and a few compactions. Even in a small
+    /// segment, each group can compact once, in a batch of its own.
+    #[inline]
+    pub(super) fn reserved_bytes(size: u64, groups: usize) -> u64 {
+        let groups = groups as u64;
+        (size / 16).min((64 + groups) << 10).max(128 * groups)
     }
 
     /// Returns the size of a segment that has room for a first batch with `checkpoint_bytes` of
@@ -162,11 +162,13 @@ impl Segment {
     pub(super) fn required_bytes(
         checkpoint_bytes: usize,
         record_bytes: usize,
+        groups: usize,
     ) -> Result<u64, StorageError> {
         let batch_bytes =
             |records: usize| (BATCH_HEADER_BYTES + records).next_multiple_of(8) as u64;
         let used = DATA_START + batch_bytes(checkpoint_bytes) + batch_bytes(record_bytes);
-        let bytes = (used + Self::reserved_bytes(2 * used)).max(4 * batch_bytes(checkpoint_bytes));
+        let reserved = Self::reserved_bytes(2 * used, groups);
+        let bytes = (used + reserved).max(4 * batch_bytes(checkpoint_bytes));
         if bytes > Self::MAX_BYTES {
             return Err(StorageError::Other(format!(
                 "the state of all groups is too large for a log segment: {checkpoint_bytes} bytes"

@@ -83,11 +83,13 @@ impl State {
     #[inline]
     pub(super) fn buffer_entries(&mut self, kind: Kind, group: u32, entries: &[LogEntry]) -> usize {
         let Groups { by_number, live, .. } = &mut self.groups;
+        let group_count = by_number.len();
         let index = &mut by_number.get_mut(&group).expect("the writer's group exists").index;
         let mut rest = entries;
         while self.tail.pending_bytes() < MAX_PENDING_BYTES {
+            let room = self.tail.room(Priority::Normal, group_count);
             let run;
-            (run, rest) = rest.split_at(record::run_length(rest, self.tail.room(Priority::Normal)));
+            (run, rest) = rest.split_at(record::run_length(rest, room));
             let Some(first) = run.first() else { break };
             let (count, a, b) = (to_u32(run.len()), first.id.index.0, first.id.term.0);
             let header = Header { kind, group, count, a, b };
@@ -103,6 +105,16 @@ impl State {
             }
         }
         entries.len() - rest.len()
+    }
+
+    /// Appends a record to the pending batch if it fits in the segment. Returns whether it did.
+    pub(super) fn try_push(&mut self, header: &Header, body: &[u8], priority: Priority) -> bool {
+        let room = self.tail.room(priority, self.groups.by_number.len());
+        let fits = MIN_RECORD_BYTES + body.len() <= room;
+        if fits {
+            self.tail.push(header, body);
+        }
+        fits
     }
 }
 
@@ -134,23 +146,19 @@ impl Tail {
     }
 
     /// Returns the size of the largest record that fits in the segment.
-    pub(super) fn room(&self, priority: Priority) -> usize {
+    fn room(&self, priority: Priority, group_count: usize) -> usize {
         let size = self.segment.header.file_size;
         let reserved_bytes = match priority {
-            Priority::Normal => Segment::reserved_bytes(size),
-            Priority::High => Segment::reserved_bytes(size) / 4,
+            Priority::Normal => Segment::reserved_bytes(size, group_count),
+            Priority::High => Segment::reserved_bytes(size, group_count) / 4,
             Priority::Release => 0,
         };
-        (size - reserved_bytes).saturating_sub(self.end()) as usize
+        size.saturating_sub(reserved_bytes + self.end()) as usize
     }
 
-    /// Appends a record to the pending batch if it fits in the segment. Returns whether it did.
-    pub(super) fn try_push(&mut self, header: &Header, body: &[u8], priority: Priority) -> bool {
-        let fits = MIN_RECORD_BYTES + body.len() <= self.room(priority);
-        if fits {
-            self.push_with(header, |out| out.extend_from_slice(body));
-        }
-        fits
+    /// Appends a record to the pending batch. It must fit in the segment.
+    pub(super) fn push(&mut self, header: &Header, body: &[u8]) {
+        self.push_with(header, |out| out.extend_from_slice(body));
     }
 
     #[inline]

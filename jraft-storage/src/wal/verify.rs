@@ -19,6 +19,8 @@ pub(super) struct Verdict {
     pub(super) replay: Replay,
     /// What follows the intact log in its last segment.
     pub(super) tail: TailScan,
+    /// The newest segment that may have been written. Later ones were only prepared.
+    pub(super) last_used_segment: u64,
     /// Set if durable records after the intact log are lost. Names the file and the problem.
     pub(super) data_loss: Option<String>,
 }
@@ -33,9 +35,14 @@ pub(super) fn verify(listing: &Listing, recorded_end: Position) -> Result<Verdic
     let later_segments = listing.segments_after(replay.segment.sequence());
     let tail = SegmentReader::new(Arc::clone(&replay.segment)).scan_tail(replay.offset)?;
     let mut watermark = tail.durable_watermark;
+    // Without `END`, a segment whose batches are all corrupt looks like an unused one.
+    let mut last_used_segment = Some(recorded_end.segment).filter(|&s| s != 0).unwrap_or(u64::MAX);
     for segment in later_segments {
         let tail = SegmentReader::new(Arc::clone(segment)).scan_tail(DATA_START)?;
         watermark = watermark.max(tail.durable_watermark);
+        if tail.durable_watermark.is_some() {
+            last_used_segment = last_used_segment.max(segment.sequence());
+        }
     }
     let durable = recorded_end.max(replay.watermark).max(watermark.unwrap_or_default());
     let data_loss = corruption_at_end(listing, &replay, durable)?;
@@ -44,7 +51,7 @@ pub(super) fn verify(listing: &Listing, recorded_end: Position) -> Result<Verdic
         later_segments.iter().try_for_each(|segment| replay.salvage(segment, DATA_START))?;
     }
     load_earlier_segments(listing, &mut replay)?;
-    Ok(Verdict { replay, tail, data_loss })
+    Ok(Verdict { replay, tail, last_used_segment, data_loss })
 }
 
 /// Returns the error for a log without a usable segment. Starting with an empty log would silently

@@ -30,7 +30,7 @@ pub(super) struct Writer {
     listed_segments: BTreeSet<u64>,
     /// Whether a segment may have become unnecessary since segments were last released.
     may_release: bool,
-    /// The size of the segments in use, without their header pages.
+    /// The size of the segments in use.
     used_bytes: u64,
     /// Everything before this position has been written to the files.
     written: Position,
@@ -59,7 +59,7 @@ impl Writer {
     ) -> Self {
         let state = shared.lock();
         let active = Arc::clone(&state.tail.segment);
-        let used_bytes = state.segments.values().map(|segment| segment.capacity()).sum();
+        let used_bytes = state.segments.values().map(|segment| segment.header.file_size).sum();
         drop(state);
         Self {
             pool,
@@ -144,7 +144,7 @@ impl Writer {
             loop {
                 let mut state = this.shared.lock();
                 if state.tail.pending_bytes() < MAX_PENDING_BYTES
-                    && state.tail.try_push(header, body, priority)
+                    && state.try_push(header, body, priority)
                 {
                     state.groups.apply(header, body).expect("the writer's records are valid");
                     this.last_modified_segment = this.written.segment;
@@ -214,6 +214,14 @@ impl Writer {
         self.sync()
     }
 
+    /// Removes a group, if it exists.
+    pub(super) fn remove_group(&mut self, number: u32) -> Result<(), StorageError> {
+        if !self.shared.lock().groups.by_number.contains_key(&number) {
+            return Ok(());
+        }
+        self.write_control(&Header::new(Kind::Remove, number, 0), &[], Priority::High)
+    }
+
     /// Durably removes the record of a data loss from `END`. All groups must have recorded it.
     pub(super) fn clear_data_loss_in_end_file(&mut self) -> Result<(), StorageError> {
         self.end_file.store(EndRecord { durable: self.durable, data_loss: None })
@@ -229,15 +237,25 @@ impl Writer {
             self.run_unless_failed(|this| this.release_segments_before(first_kept))?;
         }
         let new_bytes = std::mem::take(&mut self.unreported_bytes);
-        self.pool.record_write_progress(self.written.offset, new_bytes);
+        let live_bytes = self.shared.lock().groups.live.total;
+        self.pool.record_write_progress(self.written.offset, new_bytes, live_bytes);
         Ok(new_bytes)
     }
 
-    /// Returns whether the segments in use exceed twice the live entries plus four segments.
+    /// Returns whether the segments in use exceed twice the live entries plus two segments.
     pub(super) fn is_fragmented(&self) -> bool {
-        let slack = 4 * self.active.capacity();
-        self.used_bytes > slack
-            && self.used_bytes - slack > 2 * self.shared.lock().groups.live.total
+        self.exceeds_live_bytes(/* percent */ 200)
+    }
+
+    /// Returns whether copying forward must speed up, so that the files stay within three times the
+    /// live entries plus four segments.
+    pub(super) fn is_copying_urgent(&self) -> bool {
+        self.exceeds_live_bytes(/* percent */ 225)
+    }
+
+    fn exceeds_live_bytes(&self, percent: u64) -> bool {
+        let excess = self.used_bytes.saturating_sub(2 * self.active.header.file_size);
+        excess > 0 && excess * 100 > percent * self.shared.lock().groups.live.total
     }
 
     /// Returns the newest segment whose entries may be copied forward. Copying a segment that holds
@@ -326,7 +344,7 @@ impl Writer {
             // The record that frees the segment must be durable before its file is reused.
             self.write_and_sync()?;
             let segment = self.shared.lock().segments.remove(sequence).expect("it is in use");
-            self.used_bytes -= segment.capacity();
+            self.used_bytes -= segment.header.file_size;
             debug!(self.log, "released log segment"; "segment" => sequence);
             self.pool.release(segment);
         }
@@ -347,12 +365,16 @@ impl Writer {
     fn start_segment(&mut self, record_bytes: usize) -> Result<(), StorageError> {
         // Recovery scans only the newest segment, so the previous one must be durable first.
         self.write_and_sync()?;
-        let (checkpoint, saved_groups) = {
+        let (checkpoint, saved_groups, group_count) = {
             let groups = &self.shared.lock().groups;
-            (groups.checkpoint(self.written.segment), groups.changed.clone())
+            (
+                groups.checkpoint(self.written.segment),
+                groups.changed.clone(),
+                groups.by_number.len(),
+            )
         };
         let checkpoint_bytes = checkpoint.iter().map(|(_, body)| MIN_RECORD_BYTES + body.len());
-        let min_bytes = Segment::required_bytes(checkpoint_bytes.sum(), record_bytes)?;
+        let min_bytes = Segment::required_bytes(checkpoint_bytes.sum(), record_bytes, group_count)?;
         let next = match self.pool.take_next_segment(min_bytes) {
             Err(error)
                 if error.is_full() && self.release_segments_before(self.written.segment)? =>
@@ -363,16 +385,13 @@ impl Writer {
         };
         debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
         self.written = Position::new(next.sequence(), DATA_START);
-        self.used_bytes += next.capacity();
+        self.used_bytes += next.header.file_size;
         self.active = Arc::clone(&next);
         let mut state = self.shared.lock();
         state.segments.insert(next.sequence(), Arc::clone(&next));
         state.tail.switch_segment(next, DATA_START);
         for (header, body) in &checkpoint {
-            assert!(
-                state.tail.try_push(header, body, Priority::Normal),
-                "the segment is too small"
-            );
+            assert!(state.try_push(header, body, Priority::Normal), "the segment is too small");
         }
         state.groups.changed.retain(|number| !saved_groups.contains(number));
         self.listed_segments = state.groups.live.by_segment.keys().copied().collect();
@@ -388,7 +407,7 @@ fn buffer_changed_groups(state: &mut State) {
     while let Some(&number) = state.groups.changed.first() {
         let group = &state.groups.by_number[&number];
         let (header, body) = group.state.encode(number, &group.index);
-        if !state.tail.try_push(&header, &body, Priority::High) {
+        if !state.try_push(&header, &body, Priority::High) {
             return;
         }
         state.groups.changed.pop_first();
@@ -399,15 +418,16 @@ fn buffer_changed_groups(state: &mut State) {
 /// them from `listed`. Returns whether there may have been any. A segment whose record does not fit
 /// is released by the first batch of the next segment.
 fn buffer_releases(state: &mut State, listed: &mut BTreeSet<u64>) -> bool {
-    let live = &mut state.groups.live;
-    if !std::mem::take(&mut live.has_emptied_segment) {
+    if !std::mem::take(&mut state.groups.live.has_emptied_segment) {
         return false;
     }
-    while let Some(&first) = listed.iter().find(|segment| !live.by_segment.contains_key(segment)) {
-        let next_live = live.by_segment.range(first..).next().map(|(&segment, _)| segment);
+    loop {
+        let live = &state.groups.live.by_segment;
+        let Some(&first) = listed.iter().find(|segment| !live.contains_key(segment)) else { break };
+        let next_live = live.range(first..).next().map(|(&segment, _)| segment);
         let end = next_live.unwrap_or_else(|| state.tail.segment.sequence());
         let header = Header { b: end, ..Header::new(Kind::Release, 0, first) };
-        if !state.tail.try_push(&header, &[], Priority::Release) {
+        if !state.try_push(&header, &[], Priority::Release) {
             break;
         }
         listed.retain(|segment| !(first..end).contains(segment));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::env::Env;
-use jraft_spi::storage::{LogEngine, StorageError};
+use jraft_spi::storage::StorageError;
 use jraft_spi::{Endpoint, GroupId, NodeId, RaftOptions};
 use jraft_storage::{DataDirEngine, Disk, RealDisk, WalOptions};
 use tokio::sync::OwnedMutexGuard;
@@ -110,17 +110,12 @@ impl Directories {
             engine.release().await;
             return groups;
         }
-        // Groups cannot share this engine, because it does not have their options. They wait until
-        // it is closed, even if the caller has dropped this future.
-        let (disk, options) = (Arc::clone(&self.disk), WalOptions::default());
-        let mut engine = DataDirEngine::new(disk, &path.given, options, env.log.clone());
+        // Starting groups wait until the directory is closed again, even if the caller has dropped
+        // this future. The first of them then opens it with its own options.
+        let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
         run_blocking(env, "list groups", move || {
             let _latest = latest;
-            if !engine.dir().exists()? {
-                return Ok(Vec::new());
-            }
-            let groups = engine.groups()?;
-            engine.close().map(|()| groups)
+            DataDirEngine::stored_groups(disk, &path, log)
         })
         .await
     }

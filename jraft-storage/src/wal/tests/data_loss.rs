@@ -170,8 +170,8 @@ fn keeps_only_files_of_last_repair() {
     open(&disk).unwrap().engine.close().unwrap();
     assert_eq!(contents(), damaged);
     flip_entry(&disk, 13);
-    // Segment 3 is now a new, empty one.
-    let damaged = [segment(2), segment(3)].map(|path| disk.bytes(&path));
+    // Segment 3 is now a new, empty one, which is not set aside.
+    let damaged = [disk.bytes(&segment(2))];
     assert_lost_after(&open(&disk).unwrap(), 12);
     assert_eq!(contents(), damaged);
 }

@@ -7,6 +7,9 @@
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use jraft_spi::entity::LogIndex;
+use jraft_spi::storage::OpenedLog;
+
 use super::model::{Call, Crash, Runner};
 use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
@@ -28,7 +31,7 @@ fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
 fn full_disk_blocks_appends_until_space_is_freed() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
-    let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
+    let used_bytes = used_bytes(&disk);
     disk.set_capacity(Some(used_bytes + SMALL_SEGMENT / 2));
     let error = fill_up(&mut log, &mut written);
     assert!(error.is_full(), "{error}");
@@ -58,7 +61,7 @@ fn resumes_partial_append_after_full_disk() {
     for free_bytes in (0..8 * SMALL_SEGMENT).step_by(3000) {
         let disk = new_disk();
         let mut log = open(&disk).unwrap();
-        let used_bytes: u64 = disk.files().iter().map(|(_, length)| length).sum();
+        let used_bytes = used_bytes(&disk);
         disk.set_capacity(Some(used_bytes + free_bytes));
         let sizes = [900, 9000, 9000, 50_000, 10, 9000];
         let batch: Vec<_> =
@@ -73,6 +76,78 @@ fn resumes_partial_append_after_full_disk() {
         log.sync().unwrap();
         assert_eq!(read(&*log.reader, 1, 99), batch);
         assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap().all_entries(), batch);
+    }
+}
+
+/// Gives each of `count` groups an entry, and appends to the first group until the disk is full.
+/// Returns the logs and the last index of the first.
+fn fill_with_groups(
+    disk: &SimDisk,
+    engine: &mut DataDirEngine,
+    count: usize,
+) -> (Vec<OpenedLog>, u64) {
+    let mut logs: Vec<_> =
+        (0..count).map(|number| engine.open(&group(&format!("g{number}"))).unwrap()).collect();
+    logs.iter_mut().for_each(|log| log.storage.append(&[sized_entry(1, 1, 10)]).unwrap());
+    disk.set_capacity(Some(used_bytes(disk)));
+    let mut last = 1;
+    while logs[0].storage.append(&[sized_entry(last + 1, 1, 4000)]).is_ok() {
+        last += 1;
+        if last % 64 == 0 {
+            sync(engine).unwrap();
+        }
+    }
+    sync(engine).unwrap();
+    (logs, last)
+}
+
+fn used_bytes(disk: &SimDisk) -> u64 {
+    disk.files().iter().map(|(_, length)| length).sum()
+}
+
+#[test]
+fn every_group_can_compact_on_full_disk() {
+    let disk = new_disk();
+    let mut engine = engine_at(shared(disk.clone()), &dir(), 1 << 20);
+    for mut log in fill_with_groups(&disk, &mut engine, 2000).0 {
+        log.storage.truncate_prefix(LogIndex(2)).unwrap();
+        engine.flush().unwrap();
+    }
+}
+
+#[test]
+fn records_data_loss_of_many_groups_on_full_disk() {
+    let disk = new_disk();
+    let mut engine = engine_at(shared(disk.clone()), &dir(), 8 << 20);
+    let (mut logs, last) = fill_with_groups(&disk, &mut engine, 1000);
+    logs[0].storage.truncate_suffix(LogIndex(last - 1)).unwrap();
+    engine.close().unwrap();
+    let record = stored_records(&disk).pop().unwrap();
+    disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
+    let log = engine.open(&group("g999")).unwrap();
+    assert!(log.recovered.data_loss.is_some());
+}
+
+/// The loss is at the end of a segment, and the states of the groups do not fit behind it.
+#[test]
+fn repair_prefers_next_segment_to_copy_of_corrupt_one() {
+    const SEGMENT_BYTES: u64 = 256 << 10;
+    for is_prepared in [false, true] {
+        let disk = new_disk();
+        let mut engine = engine_at(shared(disk.clone()), &dir(), SEGMENT_BYTES);
+        let (mut logs, last) = fill_with_groups(&disk, &mut engine, 150);
+        logs[0].storage.truncate_suffix(LogIndex(last - 1)).unwrap();
+        engine.close().unwrap();
+        disk.set_capacity(Some(used_bytes(&disk) + SEGMENT_BYTES + 4096));
+        if is_prepared {
+            engine.groups().unwrap();
+            engine.maintain().unwrap();
+            engine.close().unwrap();
+            assert_eq!(segments(&disk).len(), 2);
+        }
+        let record = stored_records(&disk).pop().unwrap();
+        disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
+        assert!(engine.open(&group("g1")).unwrap().recovered.data_loss.is_some());
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests for many groups in one log: shared fsyncs, metadata, removal and data loss.
 
+use std::io::ErrorKind;
+
 use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{OpenedLog, StoredMeta, SyncCallback};
@@ -7,6 +9,7 @@ use jraft_spi::storage::{OpenedLog, StoredMeta, SyncCallback};
 use super::model::Crash;
 use super::*;
 use crate::Disk;
+use crate::sim_disk::HookAction;
 use crate::testing::{Op, entries, entry, new_disk, sized_entry};
 
 fn open_group(engine: &mut DataDirEngine, name: &str) -> OpenedLog {
@@ -243,7 +246,7 @@ fn lost_groups(disk: &SimDisk) -> Vec<&'static str> {
 
 #[test]
 fn corruption_in_old_segment_affects_only_its_group() {
-    let disk = three_groups(/* later_segments */ 2);
+    let disk = three_groups(/* later_segments */ 1);
     flip_entry_of(&disk, /* group number */ 2, /* index */ 2);
     assert_eq!(lost_groups(&disk), ["b"]);
 }
@@ -295,6 +298,37 @@ fn salvages_groups_and_metadata_after_corruption() {
         assert!(!disk.exists(&snapshot).unwrap());
         assert_eq!(disk.bytes(&dir().join("snapshot/2-destroyed.corrupt/file")), b"state");
     }
+}
+
+#[test]
+fn removal_after_corruption_is_salvaged() {
+    let mut disk = three_groups(/* later_segments */ 0);
+    let mut engine = engine(&disk);
+    drop(open_group(&mut engine, "later"));
+    ["b", "later"].into_iter().for_each(|name| engine.remove(&group(name)).unwrap());
+    engine.close().unwrap();
+    flip_entry_of(&disk, /* group number */ 1, /* index */ 2);
+    for _ in 0..2 {
+        let groups = super::engine(&disk).groups().unwrap();
+        assert!(groups.contains(&group("a")), "{groups:?}");
+        assert!(!groups.contains(&group("b")) && !groups.contains(&group("later")), "{groups:?}");
+        disk = disk.crash(Crash::LoseUnsynced);
+    }
+}
+
+#[test]
+fn opens_although_snapshots_of_removed_group_cannot_be_deleted() {
+    let disk = new_disk();
+    let mut engine = open(&disk).unwrap().engine;
+    sync(&mut engine).unwrap();
+    let snapshot = put_snapshot_file(&disk, &engine, "g");
+    engine.remove(&group("g")).unwrap();
+    disk.set_hook(Some(Arc::new(|op: &Op, _| match op {
+        Op::Remove(path) if path.ends_with("file") => HookAction::Fail(ErrorKind::PermissionDenied),
+        _ => HookAction::Proceed,
+    })));
+    engine.close().unwrap_err();
+    assert!(engine.groups().unwrap().is_empty() && disk.exists(&snapshot).unwrap());
 }
 
 /// `END` has not been updated, so only the later batch shows that the corrupt one was durable.

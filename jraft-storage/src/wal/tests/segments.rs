@@ -137,6 +137,7 @@ fn shrinks_to_target_size_after_compaction() {
     for index in 1..=60 {
         log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
     }
+    log.sync().unwrap();
     log.storage.truncate_prefix(LogIndex(61)).unwrap();
     let mut files = Vec::new();
     for _ in 0..10 {
@@ -411,4 +412,15 @@ fn persists_truncation_from_sync_callback_before_retiring() {
     assert!(!disk.paths().contains(&segment(1)), "maintenance must retire the segment");
     let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
     assert_eq!((log.recovered.first.0, log.recovered.last.0), (8, 8));
+}
+
+#[test]
+fn listing_groups_keeps_spares_of_any_size() {
+    let (disk, mut written) = (new_disk(), Vec::new());
+    let mut log = open(&disk).unwrap();
+    (0..3).for_each(|_| fill_until_next_segment(&disk, &mut log, &mut written));
+    log.engine.close().unwrap();
+    let file_count = log_files(&disk).len();
+    let groups = DataDirEngine::stored_groups(shared(disk.clone()), &dir(), null_logger());
+    assert_eq!((groups.unwrap(), log_files(&disk).len()), (vec![group("g")], file_count));
 }

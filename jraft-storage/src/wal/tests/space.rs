@@ -1,12 +1,13 @@
 //! Tests that groups that never compact do not keep segments in use, and that old entries are
 //! verified.
 
-use jraft_spi::entity::LogIndex;
-use jraft_spi::storage::OpenedLog;
+use jraft_spi::entity::{GroupId, LogIndex};
+use jraft_spi::storage::{OpenedLog, ReadLimit};
 
+use super::super::pool::MAX_SET_ASIDE;
 use super::model::Crash;
 use super::*;
-use crate::testing::{new_disk, sized_entry};
+use crate::testing::{Op, new_disk, sized_entry};
 
 const SEGMENT_BYTES: u64 = 128 << 10;
 const ENTRY_BYTES: usize = 1000;
@@ -20,7 +21,7 @@ struct Workload {
 }
 
 fn new_engine(disk: &SimDisk) -> DataDirEngine {
-    let options = WalOptions { segment_bytes: SEGMENT_BYTES, target_bytes: 0 };
+    let options = WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::default() };
     DataDirEngine::new(shared(disk.clone()), &dir(), options, null_logger())
 }
 
@@ -62,6 +63,17 @@ impl Workload {
         files.filter(|(path, _)| path.starts_with("/data/log")).map(|(_, bytes)| bytes).sum()
     }
 
+    fn maintain(&mut self, seconds: usize) -> Vec<(GroupId, LogIndex)> {
+        (0..seconds).flat_map(|_| self.engine.maintain().unwrap()).collect()
+    }
+
+    /// Asserts that all files take at most three times the live bytes plus four segments.
+    #[track_caller]
+    fn assert_disk_use_is_bounded(&self) {
+        let (used, live) = (self.disk_bytes(), self.live_bytes());
+        assert!(used <= 3 * live + 4 * SEGMENT_BYTES, "{used} bytes for {live} live bytes");
+    }
+
     fn copied_entries(&self) -> u32 {
         let records = stored_records(&self.disk).into_iter().map(|record| record.header);
         records.filter(|header| header.kind == Kind::Copy).map(|header| header.count).sum()
@@ -91,23 +103,20 @@ impl Workload {
     }
 }
 
-/// The bound is three times the live bytes and four segments, plus two files that hold nothing yet:
-/// the segment that was just started, and the prepared one.
 #[test]
 fn disk_use_is_bounded_with_silent_groups() {
-    for large_group_entries in [0, 1500] {
-        let mut workload = Workload::new(100);
-        workload.append(1, large_group_entries);
-        for round in 0..2000 {
-            // Each quiet group writes two entries, in different segments, and then stays silent.
-            if round % 10 == 0 {
-                workload.append(2 + round / 10 % 98, 1);
+    // The number of groups, and the entries that the first quiet group writes at the start.
+    for (groups, entries) in [(3, 0), (3, 40), (3, 75), (3, 170), (100, 0), (100, 300), (100, 1500)]
+    {
+        let mut workload = Workload::new(groups);
+        workload.append(1, entries);
+        for round in 0..1200 {
+            // Each other quiet group writes two entries, in different segments.
+            if round % 5 == 0 && round / 5 < 2 * (groups - 2) {
+                workload.append(2 + round / 5 % (groups - 2), 1);
             }
             workload.run_busy_round();
-            let (used, live) = (workload.disk_bytes(), workload.live_bytes());
-            // In segments this small, the header page and the reserve take a tenth of the space.
-            let bound = 3 * live * 10 / 9 + 6 * SEGMENT_BYTES;
-            assert!(used <= bound, "round {round}: {used} for {live}");
+            workload.assert_disk_use_is_bounded();
         }
         let usage = workload.engine.usage();
         assert_eq!(usage.disk_bytes, workload.disk_bytes());
@@ -115,6 +124,50 @@ fn disk_use_is_bounded_with_silent_groups() {
         assert!((live..live + live / 20).contains(&usage.live_bytes), "{usage:?}, {live}");
         workload.assert_quiet_groups_are_intact();
     }
+}
+
+/// The log grows to 17 segments, and is compacted every 20 seconds.
+#[test]
+fn spares_are_reused_by_busy_log_and_deleted_within_a_minute() {
+    let mut workload = Workload::new(1);
+    let mut created_files = Vec::new();
+    for _ in 0..8 {
+        for _ in 0..20 {
+            workload.append(0, 100);
+            workload.maintain(1);
+        }
+        workload.run_busy_round();
+        let ops = workload.disk.ops();
+        created_files.push(ops.iter().filter(|op| matches!(op, Op::Create(_))).count());
+    }
+    // Depending on its alignment, the log can span one more segment than in the first round.
+    assert!(created_files[7] <= created_files[0] + 1, "{created_files:?}");
+    workload.maintain(65);
+    workload.assert_disk_use_is_bounded();
+}
+
+#[test]
+fn removal_of_group_frees_its_space() {
+    let mut workload = Workload::new(2);
+    workload.append(1, 2000);
+    sync(&mut workload.engine).unwrap();
+    workload.logs.pop();
+    workload.engine.remove(&group("g1")).unwrap();
+    workload.maintain(65);
+    workload.assert_disk_use_is_bounded();
+}
+
+#[test]
+fn idle_copying_limits_number_of_small_reads() {
+    let mut workload = Workload::new(301);
+    for (log, _) in &mut workload.logs[1..] {
+        log.storage.append(&[sized_entry(1, 1, 10)]).unwrap();
+    }
+    workload.append(0, 1000);
+    sync(&mut workload.engine).unwrap();
+    workload.logs[0].0.storage.truncate_prefix(LogIndex(1001)).unwrap();
+    workload.maintain(1);
+    assert_eq!(workload.copied_entries(), 64);
 }
 
 #[test]
@@ -131,10 +184,10 @@ fn copies_nothing_without_quiet_groups() {
 fn idle_log_frees_space_and_then_stops_writing() {
     let mut workload = Workload::fragmented();
     assert!(workload.disk_bytes() >= 12 * SEGMENT_BYTES);
-    (0..10).for_each(|_| drop(workload.engine.maintain().unwrap()));
+    workload.maintain(65);
     assert!(workload.disk_bytes() <= 4 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
     let op_count = workload.disk.ops().len();
-    (0..10).for_each(|_| drop(workload.engine.maintain().unwrap()));
+    workload.maintain(10);
     assert_eq!(workload.disk.ops().len(), op_count);
     workload.assert_quiet_groups_are_intact();
 }
@@ -155,14 +208,14 @@ fn idle_log_does_not_copy_copies() {
 }
 
 #[test]
-fn corrupt_entry_of_open_group_is_reported_and_not_copied() {
+fn corrupt_entry_of_open_group_is_reported_and_pins_only_its_segment() {
     let mut workload = Workload::fragmented();
     flip_entry_of(&workload.disk, /* group number */ 2, /* index */ 3);
-    let mut maintain = || workload.engine.maintain().unwrap();
-    assert_eq!((0..5).flat_map(|_| maintain()).collect::<Vec<_>>(), [(group("g1"), LogIndex(3))]);
-    assert_eq!(workload.copied_entries(), 2);
+    assert_eq!(workload.maintain(65), [(group("g1"), LogIndex(3))]);
+    // That segment, its index, the two newest segments and the next one.
+    assert!(workload.disk_bytes() <= 5 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
     workload.logs[1].0.storage.truncate_prefix(LogIndex(4)).unwrap();
-    (0..10).for_each(|_| assert_eq!(workload.engine.maintain().unwrap(), []));
+    assert_eq!(workload.maintain(10), []);
     assert!(workload.disk_bytes() <= 4 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
     workload.engine.close().unwrap();
     let (log, entries) = open_and_read(&mut new_engine(&workload.disk), "g1").unwrap();
@@ -170,12 +223,26 @@ fn corrupt_entry_of_open_group_is_reported_and_not_copied() {
 }
 
 #[test]
+fn corrupt_entry_found_by_reader_is_reported_once() {
+    let mut workload = Workload::new(1);
+    (0..200).for_each(|_| workload.append(0, 1));
+    sync(&mut workload.engine).unwrap();
+    flip_entry_of(&workload.disk, /* group number */ 1, /* index */ 100);
+    let limit = ReadLimit { entries: 1, bytes: 0 };
+    workload.logs[0].0.reader.read(LogIndex(100), limit, &mut Vec::new()).unwrap_err();
+    assert_eq!(workload.maintain(3), [(group("g0"), LogIndex(100))]);
+}
+
+#[test]
 fn corrupt_entry_of_closed_group_is_data_loss() {
     let mut workload = Workload::fragmented();
     workload.logs.pop();
     flip_entry_of(&workload.disk, /* group number */ 2, /* index */ 3);
-    (0..10).for_each(|_| assert_eq!(workload.engine.maintain().unwrap(), []));
+    assert_eq!(workload.maintain(10), []);
     assert!(segments(&workload.disk).len() <= 4, "{:?}", workload.disk.paths());
+    let mut set_aside = workload.disk.paths();
+    set_aside.retain(|path| path.extension().is_some_and(|kind| kind == "corrupt"));
+    assert_eq!(set_aside.len(), MAX_SET_ASIDE, "ten segments held truncated entries");
     let log = new_engine(&workload.disk.crash(Crash::LoseUnsynced)).open(&group("g1")).unwrap();
     assert!(log.recovered.data_loss.is_some() && log.recovered.last.0 == 2, "{:?}", log.recovered);
 }
@@ -221,10 +288,11 @@ fn compaction_and_removal_free_space_on_full_disk() {
 #[test]
 fn keeps_segment_with_index_of_live_segment() {
     let mut workload = Workload::new(2);
-    workload.append(1, 1);
+    // These entries are in the segments 1 to 3, and are too many to be copied forward.
+    workload.append(1, 330);
     (0..70).for_each(|_| workload.run_busy_round());
     let segments = segments(&workload.disk);
-    assert!(segments[..2] == [segment(1), segment(2)] && segments[2] > segment(3), "{segments:?}");
+    assert!(segments[..4] == [1, 2, 3, 4].map(segment) && segments[4] > segment(5), "{segments:?}");
 }
 
 /// With `sync = false`, the compaction is only flushed.
