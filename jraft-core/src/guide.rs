@@ -8,16 +8,17 @@
 //! 6. [`clients`]: calling a group from a program that is not a member
 //! 7. [`effects`]: side effects that only the leader performs
 //! 8. [`snapshots`]: snapshots, log compaction and disk space
-//! 9. [`members`]: membership changes and election priorities
-//! 10. [`upgrades`]: adding fields and commands
-//! 11. [`testing`]: simulation testing with fault injection
-//! 12. [`operating`]: metrics, health checks, TLS and logging
-//! 13. [`options`]: setting options
-//! 14. [`threads`]: the threading model, blocking and cancellation
-//! 15. [`groups`]: many groups in one process
-//! 16. [`extending`]: custom requests, storage and transports
-//! 17. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
-//! 18. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
+//! 9. [`on_disk`]: keeping the state in a database
+//! 10. [`members`]: membership changes and election priorities
+//! 11. [`upgrades`]: adding fields and commands
+//! 12. [`testing`]: simulation testing with fault injection
+//! 13. [`operating`]: metrics, health checks, TLS and logging
+//! 14. [`options`]: setting options
+//! 15. [`threads`]: the threading model, blocking and cancellation
+//! 16. [`groups`]: many groups in one process
+//! 17. [`extending`]: custom requests, storage and transports
+//! 18. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
+//! 19. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -27,6 +28,6 @@ macro_rules! pages {
 }
 
 pages! {
-    first_node commands state time reading clients effects snapshots members upgrades
-    testing operating options threads groups extending from_sofajraft guarantees
+    first_node commands state time reading clients effects snapshots on_disk members
+    upgrades testing operating options threads groups extending from_sofajraft guarantees
 }

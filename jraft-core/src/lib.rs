@@ -128,7 +128,8 @@ pub use forwarding::RequestId;
 #[doc(hidden)]
 pub use forwarding::fuzz::fuzz_forwarding;
 pub use fsm::{
-    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, StateMachine,
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
+    StateMachine, SyncState,
 };
 #[doc(inline)]
 pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};

@@ -78,6 +78,7 @@ fn every_public_future_runs_without_tokio() {
     drive! { driver,
         RawProposal::with_index(raw.handle().propose(""));
         RawHandle::read_barrier(raw.handle());
+        RawHandle::read(raw.handle(), || ());
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
         Runtime::listen_in_memory(&runtime, "f:1", &network);
         // This address is reserved for documentation, so it cannot be bound.
@@ -144,6 +145,7 @@ fn drive_node(driver: &mut Driver, node: &Node) {
     drop(driver.run("ReadIndex", node.read_index()));
     drive! { driver,
         Node::wait_for_leader(node, SHORT_TIMEOUT);
+        Node::read(node, || ());
         Node::add_peer(node, me.clone());
         Node::remove_peer(node, non_member.clone());
         Node::change_peers(node, vec![me.clone()]);

@@ -317,5 +317,8 @@ fn crash_points_match_source() {
     named.retain(|point| !point.ends_with(" abandoned"));
     // Only plans with several groups reach this point.
     assert!(named.remove("group removed"));
+    // Only state machines on disk reach these points.
+    named
+        .retain(|point| !point.ends_with("database sync") && !point.ends_with("snapshots cleared"));
     assert_eq!(listed, named);
 }

@@ -27,7 +27,7 @@ use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
 use crate::fsm::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
-    SaveSnapshot, Slot, SnapshotReader, StateMachine,
+    HostedMachine, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine, SyncState,
 };
 use crate::node_status::LeaderChange;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
@@ -48,6 +48,9 @@ pub(super) struct EnvelopeMachine {
     envelopes: Vec<Envelope>,
     /// Describes each command in that batch.
     infos: Vec<CommandInfo>,
+    /// Whether the current entries are already in the application's database, so that they update
+    /// only the library's state.
+    is_replaying: bool,
 }
 
 impl EnvelopeMachine {
@@ -66,6 +69,7 @@ impl EnvelopeMachine {
             applied: Applied::default(),
             envelopes: Vec::new(),
             infos: Vec::new(),
+            is_replaying: false,
         }
     }
 
@@ -98,7 +102,7 @@ impl EnvelopeMachine {
             self.forwarding.hashes.put(index, StateHash::Unavailable(reason.to_owned()));
         };
         // These reasons appear in the hash check report, where "it" is this member.
-        if !self.forwarding.is_recent(self.time) {
+        if self.is_replaying || !self.forwarding.is_recent(self.time) {
             return mark_unavailable("it applied the entry too late");
         }
         let encode = || self.inner.on_snapshot_save();
@@ -155,18 +159,49 @@ impl EnvelopeMachine {
         let first = &remaining[0];
         let envelope = Envelope::decode(&first.data)
             .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
+        let has_called_on_time = envelope.time > Some(self.time) && !self.is_replaying;
         if let Some(time) = envelope.time {
             catch_panic("the time callback", || self.advance_time(time, first.id))?;
         }
-        if !matches!(envelope.content, Content::Command(_)) {
-            self.apply_internal(first.id.index, envelope.content)?;
-        } else if let Some(result) = self.gather_batch(remaining) {
-            self.deliver_result(&envelope, &mut entries.slots()[0], result);
-        } else {
-            return self.apply_batch(remaining, entries);
+        if matches!(envelope.content, Content::Command(_)) {
+            match self.gather_batch(remaining) {
+                Some(result) => self.deliver_result(&envelope, &mut entries.slots()[0], result),
+                None if self.is_replaying => return self.replay_batch(remaining, entries),
+                None => return self.apply_batch(remaining, entries),
+            }
         }
-        entries.skip(1);
+        if has_called_on_time && entries.is_on_disk() {
+            // A database stores the changes of `on_time` with the next batch.
+            apply_all(&mut *self.inner, &mut entries.empty_batch())?;
+        }
+        self.apply_internal(first.id.index, envelope.content)?;
+        entries.skip_applied(1);
         Ok(())
+    }
+
+    /// Restores the replies of the gathered batch, which the database already holds.
+    fn replay_batch(
+        &mut self,
+        remaining: &[LogEntry],
+        entries: &mut Entries<'_>,
+    ) -> Result<(), ApplyError> {
+        for (i, entry) in remaining.iter().enumerate().take(self.envelopes.len()) {
+            if let Some(key) = self.envelopes[i].key
+                && let Some(reply) =
+                    catch_panic("stored_reply", || self.inner.stored_reply(entry.id.index))?
+            {
+                self.store_reply(key, &reply);
+            }
+            entries.skip_applied(1);
+        }
+        Ok(())
+    }
+
+    fn store_reply(&mut self, key: RequestKey, reply: &[u8]) {
+        match key {
+            RequestKey::Id(id) => self.dedup.store_reply(id, reply),
+            RequestKey::Call(call) => self.sessions.store_reply(call, reply),
+        }
     }
 
     /// Passes the gathered batch to `inner`.
@@ -177,16 +212,13 @@ impl EnvelopeMachine {
     ) -> Result<(), ApplyError> {
         let commands = Commands { infos: &self.infos, time: self.time, version: self.version };
         let mut unwrapped = entries.without_envelopes(commands);
-        let result = catch_panic("on_apply", || self.inner.on_apply(&mut unwrapped))
-            .and_then(|result| result)
-            // The dedup table already lists the whole batch, so a second call would treat the
-            // remaining commands as duplicates.
-            .and_then(|()| unwrapped.check_consumed());
+        let result = apply_all(&mut *self.inner, &mut unwrapped);
         let consumed = self.infos.len() - unwrapped.len();
-        let rolled_back = result.as_ref().err().map_or(0, ApplyError::rolled_back);
+        let rolled_back = result.as_ref().err().map_or(0, |error| unwrapped.rolled_back(error));
+        let result = result.map_err(|error| ApplyError::new(unwrapped.describe(&error)));
         let applied = consumed.saturating_sub(rolled_back);
         self.complete_commands(&remaining[..applied], entries.slots());
-        entries.skip(applied);
+        entries.skip_applied(applied);
         result
     }
 
@@ -202,10 +234,8 @@ impl EnvelopeMachine {
             }
             let result = match take_reply(slot) {
                 Ok(reply) => {
-                    match envelope.key {
-                        Some(RequestKey::Id(id)) => self.dedup.store_reply(id, &reply),
-                        Some(RequestKey::Call(call)) => self.sessions.store_reply(call, &reply),
-                        None => {}
+                    if let Some(key) = envelope.key {
+                        self.store_reply(key, &reply);
                     }
                     CommandResult::Committed(entry.id.index, reply)
                 }
@@ -254,7 +284,9 @@ impl EnvelopeMachine {
         if time > self.time {
             self.time = time;
             self.dedup.advance_time(time);
-            self.inner.on_time(&ApplyContext::new(id, time, self.version));
+            if !self.is_replaying {
+                self.inner.on_time(&ApplyContext::new(id, time, self.version));
+            }
         }
     }
 
@@ -288,6 +320,26 @@ impl EnvelopeMachine {
         Ok(())
     }
 
+    /// Restores the library's state from `snapshot`. Calls `load_application` once the versions are
+    /// known to be supported.
+    fn load(
+        &mut self,
+        snapshot: &SnapshotReader,
+        load_application: impl FnOnce(&mut dyn ForwardingStateMachine) -> Result<(), ApplyError>,
+    ) -> Result<(), ApplyError> {
+        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot)?;
+        self.raise_version(versions)?;
+        load_application(&mut *self.inner)?;
+        (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
+        if time != GroupTime(0) {
+            self.forwarding.clock.mark_protocol_version_recorded();
+        }
+        self.forwarding.tracker.on_snapshot_loaded();
+        self.charge_replies();
+        self.set_alarm();
+        Ok(())
+    }
+
     fn charge_replies(&mut self) {
         self.reply_charge.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
     }
@@ -300,7 +352,41 @@ impl EnvelopeMachine {
     }
 }
 
+impl HostedMachine for EnvelopeMachine {
+    fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        self.is_replaying = true;
+        let result = self.on_apply(entries);
+        self.is_replaying = false;
+        result
+    }
+
+    fn save_library_state(&self) -> Option<SaveSnapshot> {
+        if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
+            return None;
+        }
+        let versions = self.forwarding.recorded_versions();
+        let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write(metadata::FILE, &bytes)?)))
+    }
+
+    fn load_library_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.load(snapshot, |_| Ok(()))
+    }
+
+    fn evict_replies(&mut self) {
+        self.reply_charge.shrink_to_share(&mut self.dedup, &mut self.sessions);
+    }
+}
+
 impl StateMachine for EnvelopeMachine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.inner.on_open()
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        self.inner.on_sync(checkpoint)
+    }
+
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         while let remaining @ [_, ..] = entries.remaining() {
             if let Err(error) = self.apply_next(remaining, entries) {
@@ -357,29 +443,15 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         let save = self.forwarding.measure_snapshot_encoding(|| self.inner.on_snapshot_save())?;
-        if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
-            return Some(save);
-        }
-        let versions = self.forwarding.recorded_versions();
-        let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
+        let library_state = self.save_library_state();
         Some(SaveSnapshot::new(move |writer| {
             save.run(writer)?;
-            Ok(writer.write(metadata::FILE, &bytes)?)
+            library_state.map_or(Ok(()), |library_state| library_state.run(writer))
         }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot)?;
-        self.raise_version(versions)?;
-        self.inner.on_snapshot_load(snapshot)?;
-        (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
-        if time != GroupTime(0) {
-            self.forwarding.clock.mark_protocol_version_recorded();
-        }
-        self.forwarding.tracker.on_snapshot_loaded();
-        self.charge_replies();
-        self.set_alarm();
-        Ok(())
+        self.load(snapshot, |inner| inner.on_snapshot_load(snapshot))
     }
 
     fn on_error(&mut self, reason: &Status) {
@@ -391,10 +463,16 @@ impl StateMachine for EnvelopeMachine {
     fn on_shutdown(&mut self) {
         self.inner.on_shutdown();
     }
+}
 
-    fn evict_replies(&mut self) {
-        self.reply_charge.shrink_to_share(&mut self.dedup, &mut self.sessions);
-    }
+/// Passes `entries` to the application, which must take all of them. The dedup table already lists
+/// the whole batch, so a second call would treat the remaining commands as duplicates.
+fn apply_all(
+    machine: &mut dyn ForwardingStateMachine,
+    entries: &mut Entries<'_>,
+) -> Result<(), ApplyError> {
+    catch_panic("on_apply", || machine.on_apply(entries))??;
+    entries.check_consumed()
 }
 
 /// Turns a panic in `method` of the application into an error.

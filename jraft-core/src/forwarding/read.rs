@@ -12,6 +12,28 @@ use crate::closure::Rejection;
 use crate::node::Node;
 
 impl RawHandle {
+    /// Runs `f` as a linearizable read on any member, between two calls of the state machine.
+    ///
+    /// Like [`read_barrier`](Self::read_barrier), but `f` cannot observe a half-loaded snapshot, so
+    /// use this for a state machine [on disk](crate::guide::on_disk). No entries are applied while
+    /// `f` runs. For a long read, return a read transaction from `f`.
+    ///
+    /// # Errors
+    /// Returns the same [`Rejection`]s as `read_barrier`, or [`Rejection::Timeout`] if the state
+    /// machine is busy for 2 s.
+    ///
+    /// # Panics
+    /// A panic in `f` is propagated to the caller.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, although `f` may still run.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        f: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Rejection> {
+        self.node().inner().read_at(self.read_barrier().await?, f).await
+    }
+
     /// Waits until this member has applied everything that was committed before the call.
     ///
     /// A read of this member's state machine that starts afterwards is linearizable, even if the

@@ -10,8 +10,8 @@ use super::hash_check::local_hashes::compute_hash;
 use super::member::AppInfo;
 use crate::cli::StateHash;
 use crate::fsm::{
-    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Slot,
-    StateMachine,
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Positions,
+    Slot, StateMachine,
 };
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
@@ -32,9 +32,16 @@ pub fn apply_standalone(
     let infos = [CommandInfo { start: 0, needs_reply: true, is_local: false }];
     let commands = Commands { infos: &infos, time: context.time, version: context.version };
     let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
+    let positions = Positions::default();
     machine.on_apply(
-        &mut Entries::new(&entry, &mut slots, &mut on_commit, &is_past_shutdown_deadline)
-            .without_envelopes(commands),
+        &mut Entries::new(
+            &entry,
+            &mut slots,
+            &positions,
+            &mut on_commit,
+            &is_past_shutdown_deadline,
+        )
+        .without_envelopes(commands),
     )?;
     Ok(take_reply(&mut slots[0])?)
 }

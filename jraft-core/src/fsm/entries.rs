@@ -10,6 +10,7 @@ use bytes::Bytes;
 use jraft_spi::{LogEntry, LogId, LogIndex};
 
 use super::error::ApplyError;
+use super::position::{Position, Positions};
 use super::time::{ApplyContext, GroupTime};
 use crate::closure::AcceptedTask;
 
@@ -31,6 +32,12 @@ pub struct Entries<'a> {
     entries: &'a [LogEntry],
     slots: &'a mut [Slot],
     last_yielded: Option<LogId>,
+    /// The entry whose position a state machine on disk must store. Unlike `last_yielded`, it does
+    /// not advance past the entries that the library handles.
+    position_id: Option<LogId>,
+    /// The number of entries yielded since the last [`Self::commit`].
+    uncommitted: usize,
+    positions: &'a Positions,
     /// Called by [`Self::commit`] with the index of the last entry yielded.
     on_commit: &'a mut dyn FnMut(LogIndex),
     is_past_shutdown_deadline: &'a dyn Fn() -> bool,
@@ -64,6 +71,7 @@ impl<'a> Entries<'a> {
     pub(crate) fn new(
         entries: &'a [LogEntry],
         slots: &'a mut [Slot],
+        positions: &'a Positions,
         on_commit: &'a mut dyn FnMut(LogIndex),
         is_past_shutdown_deadline: &'a dyn Fn() -> bool,
     ) -> Self {
@@ -71,6 +79,9 @@ impl<'a> Entries<'a> {
             entries,
             slots,
             last_yielded: None,
+            position_id: None,
+            uncommitted: 0,
+            positions,
             on_commit,
             is_past_shutdown_deadline,
             commands: None,
@@ -81,10 +92,42 @@ impl<'a> Entries<'a> {
     /// shows progress during a long batch. Named as in SOFAJRaft; the commit index is unaffected.
     ///
     /// These entries can no longer be [rolled back](crate::ApplyError::roll_back). Completion
-    /// callbacks and waiting reads still run after the whole batch.
+    /// callbacks and waiting reads still run after the whole batch. A state machine on disk may
+    /// call this only after it has stored these entries and their [position](Self::position).
     pub fn commit(&mut self) {
+        self.uncommitted = 0;
         if let Some(id) = self.last_yielded {
             (self.on_commit)(id.index);
+        }
+    }
+
+    /// Returns the position of the last entry yielded, which a state machine
+    /// [on disk](crate::guide::on_disk) stores together with its changes.
+    ///
+    /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
+    /// In an empty batch, this is the position of the entry that advanced the group time.
+    pub fn position(&self) -> Position {
+        if let Some(id) = self.position_id {
+            self.positions.stored.set(self.positions.of_entry(id));
+        }
+        self.positions.stored.get()
+    }
+
+    pub(crate) const fn is_on_disk(&self) -> bool {
+        self.positions.is_on_disk
+    }
+
+    /// Returns how many of the yielded entries are not applied after `error`.
+    pub(crate) const fn rolled_back(&self, error: &ApplyError) -> usize {
+        if self.is_on_disk() { self.uncommitted } else { error.rolled_back() }
+    }
+
+    /// Describes `error`. If it aborts a transaction of several entries, also names the last one,
+    /// which is the likely cause.
+    pub(crate) fn describe(&self, error: &ApplyError) -> String {
+        match self.last_yielded.filter(|_| self.is_on_disk() && self.uncommitted > 1) {
+            Some(last) => format!("{error} (after taking the entries up to {})", last.index),
+            None => error.to_string(),
         }
     }
 
@@ -97,37 +140,49 @@ impl<'a> Entries<'a> {
         if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
     }
 
-    /// Fails if the state machine returned without consuming all available entries.
+    /// Fails if the state machine returned without consuming all available entries, or is on disk
+    /// and cannot have stored their position.
     pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
-        if self.entries.is_empty() || (self.is_past_shutdown_deadline)() {
-            return Ok(());
+        if !self.entries.is_empty() && !(self.is_past_shutdown_deadline)() {
+            let message = format!("on_apply returned with {} entries left", self.entries.len());
+            return Err(ApplyError::new(message).roll_back(0));
         }
-        let message = format!("on_apply returned with {} entries left", self.entries.len());
-        Err(ApplyError::new(message).roll_back(0))
+        let stored = self.positions.stored.get().id();
+        if self.is_on_disk() && self.position_id.is_some_and(|id| id != stored) {
+            let message = "on_apply did not call `entries.position()` after taking the last entry";
+            return Err(ApplyError::new(message));
+        }
+        Ok(())
     }
 
     /// Returns an iterator over the next commands, without their envelopes. Does not advance
     /// `self`.
     pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
         let count = commands.infos.len();
-        Entries {
-            entries: &self.entries[..count],
-            slots: &mut self.slots[..count],
-            last_yielded: None,
-            on_commit: &mut *self.on_commit,
-            is_past_shutdown_deadline: self.is_past_shutdown_deadline,
-            commands: Some(commands),
-        }
+        // After `on_time`, a database has no valid position to store until it has taken a command.
+        let is_past_deadline: &dyn Fn() -> bool =
+            if self.is_on_disk() { &|| false } else { self.is_past_shutdown_deadline };
+        let (entries, slots) = (&self.entries[..count], &mut self.slots[..count]);
+        let batch =
+            Entries::new(entries, slots, self.positions, &mut *self.on_commit, is_past_deadline);
+        Entries { commands: Some(commands), ..batch }
+    }
+
+    /// Returns an empty batch with the position of the next entry. Does not advance `self`.
+    pub(crate) fn empty_batch(&mut self) -> Entries<'_> {
+        let position_id = self.entries.first().map(|entry| entry.id);
+        let batch = Entries::new(&[], &mut [], self.positions, &mut *self.on_commit, &|| false);
+        Entries { position_id, ..batch }
     }
 
     /// Returns the slots of the remaining entries. A caller that handles entries through their
-    /// slots must then call [`Self::skip`] to advance past them.
+    /// slots must then call [`Self::skip_applied`] to advance past them.
     pub(crate) fn slots(&mut self) -> &mut [Slot] {
         self.slots
     }
 
-    /// Advances past `count` entries as if they had been yielded.
-    pub(crate) fn skip(&mut self, count: usize) {
+    /// Advances past `count` entries that have been applied.
+    pub(crate) fn skip_applied(&mut self, count: usize) {
         let (skipped, rest) = self.entries.split_at(count);
         self.entries = rest;
         self.slots = &mut mem::take(&mut self.slots)[count..];
@@ -143,7 +198,8 @@ impl<'a> Iterator for Entries<'a> {
         let (slot, slots) = mem::take(&mut self.slots).split_first_mut()?;
         self.entries = rest;
         self.slots = slots;
-        self.last_yielded = Some(entry.id);
+        (self.last_yielded, self.position_id) = (Some(entry.id), Some(entry.id));
+        self.uncommitted += 1;
         let Some(commands) = &mut self.commands else {
             // Outside a forwarding group, the group time is always 0 and the application version 1.
             let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);

@@ -1,9 +1,11 @@
 //! The traits that an application implements so that its state can be replicated.
 
-use jraft_spi::{Configuration, LogId, Status, Term};
+use bytes::Bytes;
+use jraft_spi::{Configuration, LogId, LogIndex, Status, Term};
 
 use super::entries::Entries;
 use super::error::ApplyError;
+use super::position::{Position, SyncState};
 use super::snapshot::{SaveSnapshot, SnapshotReader};
 use super::time::{ApplyContext, GroupTime};
 use crate::node_status::LeaderChange;
@@ -14,10 +16,10 @@ use crate::node_status::LeaderChange;
 /// typed interface with automatic snapshots, see [`App`](crate::App). Corresponds to SOFAJRaft's
 /// `StateMachine`.
 ///
-/// **The state must be empty when the node starts.** The node loads its latest snapshot, if it has
-/// one, and applies all later entries again. A state machine that keeps its state in a file or a
-/// database must therefore clear it before each start; see
-/// [state on disk](crate::guide::snapshots#state-on-disk).
+/// **By default, the state must be empty when the node starts.** The node loads its latest
+/// snapshot, if it has one, and applies all later entries again. A state machine that keeps its
+/// state in a database implements [`on_open`](Self::on_open) and [`on_sync`](Self::on_sync)
+/// instead; see [state on disk](crate::guide::on_disk).
 ///
 /// The leadership callbacks run at different points on each member, so they must not change the
 /// replicated state.
@@ -57,11 +59,42 @@ use crate::node_status::LeaderChange;
 /// }
 /// ```
 pub trait StateMachine: Send + 'static {
+    /// Returns the position that the database holds, or `None` if the state is in memory.
+    ///
+    /// This is the first call. The default returns `None`. A state machine
+    /// [on disk](crate::guide::on_disk) returns the position that it stored last, and the node
+    /// resumes after that entry. If no position is stored, it must delete any rows that an
+    /// interrupted [`on_snapshot_load`](Self::on_snapshot_load) has left, and return
+    /// [`Position::NONE`].
+    ///
+    /// # Errors
+    /// Return an [`ApplyError`] if the database cannot be read. The node then fails to start.
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        Ok(None)
+    }
+
+    /// Returns a closure that makes everything applied so far durable.
+    ///
+    /// Called only for a state machine [on disk](crate::guide::on_disk), which must implement it:
+    /// once at startup, and before each checkpoint. The log is compacted only after the closure has
+    /// succeeded. If the closure fails, the node stops.
+    ///
+    /// `checkpoint` is the last index of the previous checkpoint. The replies that are stored for
+    /// [`ForwardingStateMachine::stored_reply`] are no longer needed up to that index.
+    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+        let text = "`on_open` returns a position, so `on_sync` must be implemented too";
+        SyncState::new(move || Err(ApplyError::new(text)))
+    }
+
     /// Applies a batch of committed entries, in log order.
     ///
     /// While the node runs, each entry is passed to this method only once. After a restart, the
     /// entries after the latest snapshot are passed again. The method must take all entries from
     /// `entries`. If it returns `Ok` earlier, the state machine halts.
+    ///
+    /// A state machine [on disk](crate::guide::on_disk) is not passed the entries that its database
+    /// holds. It must store its changes and [`Entries::position`] in one transaction, even if the
+    /// batch is empty or changes nothing. The transaction need not be fsynced.
     ///
     /// # Examples
     /// If a command fails for an ordinary reason, which is the same on all replicas, report the
@@ -87,6 +120,8 @@ pub trait StateMachine: Send + 'static {
     /// Return an [`ApplyError`] only if this replica cannot continue. The last entry taken from
     /// `entries` then counts as not applied (see [`ApplyError::roll_back`]), and the state machine
     /// [halts](crate::status::NodeStatus::halted) until the node restarts. A panic also halts it.
+    /// If the state is on disk, all entries since the last [`Entries::commit`] count as not
+    /// applied.
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError>;
 
     /// Called when this node has become the leader and has applied all entries of earlier terms.
@@ -117,6 +152,9 @@ pub trait StateMachine: Send + 'static {
     /// The default returns `None`, which disables snapshots: the log is never compacted, and a
     /// restarted node replays all of it.
     ///
+    /// A state machine [on disk](crate::guide::on_disk) must implement this method. It is called
+    /// only for another member, a backup or a hash check, and typically opens a read transaction.
+    ///
     /// # Examples
     /// ```
     /// # use jraft_core::{ApplyError, Entries, StateMachine, snapshot::SaveSnapshot};
@@ -143,6 +181,10 @@ pub trait StateMachine: Send + 'static {
     /// Replaces the entire state with that of a snapshot.
     ///
     /// Called at startup, and when this node needs entries that the leader has already compacted.
+    ///
+    /// A state machine [on disk](crate::guide::on_disk) must delete its position first and store
+    /// [`SnapshotReader::position`] last, or replace its database atomically. At startup, it is
+    /// asked to load a snapshot only if its database is behind that snapshot.
     ///
     /// # Examples
     /// ```
@@ -176,15 +218,18 @@ pub trait StateMachine: Send + 'static {
 
     /// Called when the node shuts down. This is the last call.
     fn on_shutdown(&mut self) {}
-
-    /// Evicts the replies that a forwarding group stores beyond its share of the runtime's budget.
-    /// Only the library implements this method.
-    #[doc(hidden)]
-    fn evict_replies(&mut self) {}
 }
 
 // Forward every method: a missing one would silently use the default.
 impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        (**self).on_open()
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        (**self).on_sync(checkpoint)
+    }
+
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         (**self).on_apply(entries)
     }
@@ -224,10 +269,6 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
     fn on_shutdown(&mut self) {
         (**self).on_shutdown();
     }
-
-    fn evict_replies(&mut self) {
-        (**self).evict_replies();
-    }
 }
 
 /// A state machine for [`start_forwarding`](crate::RaftGroupBuilder::start_forwarding), with hooks
@@ -237,7 +278,7 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 /// with [`start`](crate::RaftGroupBuilder::start) does not forward them, and therefore never calls
 /// these hooks. If the state does not depend on time, an empty `impl` is enough.
 ///
-/// The state machine must [reply](crate::Entry::reply) with [`Bytes`](bytes::Bytes), or not at all.
+/// The state machine must [reply](crate::Entry::reply) with [`Bytes`], or not at all.
 ///
 /// # Examples
 /// A lock that expires 30 seconds after the last command:
@@ -276,6 +317,10 @@ pub trait ForwardingStateMachine: StateMachine {
     ///
     /// Every member calls this method at the same log position, so it may change the replicated
     /// state. A panic halts the state machine.
+    ///
+    /// A state machine [on disk](crate::guide::on_disk) must store these changes in the transaction
+    /// of the next [`on_apply`](StateMachine::on_apply), which follows immediately. That batch is
+    /// empty if the entry has no command to apply.
     fn on_time(&mut self, _now: &ApplyContext) {}
 
     /// Returns the next time at which the state changes without a command, such as a lock expiry.
@@ -284,6 +329,16 @@ pub trait ForwardingStateMachine: StateMachine {
     /// leader appends an entry for that purpose, which triggers [`on_time`](Self::on_time). The
     /// default is `None`.
     fn wake_at(&self) -> Option<GroupTime> {
+        None
+    }
+
+    /// Returns the reply to the command at `index`, if the database has stored it.
+    ///
+    /// Called only for a state machine [on disk](crate::guide::on_disk), after a restart, for the
+    /// commands with a request ID that it applied since the last checkpoint. The default returns
+    /// `None`. A retry of such a command is still not applied again, but on this member it fails
+    /// with [`ReplyEvicted`](crate::ProposeError::ReplyEvicted).
+    fn stored_reply(&mut self, _index: LogIndex) -> Option<Bytes> {
         None
     }
 }
@@ -295,5 +350,9 @@ impl<S: ForwardingStateMachine + ?Sized> ForwardingStateMachine for Box<S> {
 
     fn wake_at(&self) -> Option<GroupTime> {
         (**self).wake_at()
+    }
+
+    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
+        (**self).stored_reply(index)
     }
 }

@@ -4,13 +4,18 @@
 
 mod entries;
 mod error;
+mod hosted;
 mod machine;
+mod position;
 mod snapshot;
 mod time;
 
 pub(crate) use entries::{CommandInfo, Commands, Slot};
 pub use entries::{Entries, Entry};
 pub use error::ApplyError;
+pub(crate) use hosted::{HostedMachine, hosted};
 pub use machine::{ForwardingStateMachine, StateMachine};
+pub(crate) use position::Positions;
+pub use position::{Position, SyncState};
 pub use snapshot::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
 pub use time::{ApplyContext, GroupTime};

@@ -6,11 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jraft_spi::snapshot::{
-    FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotTable, check_names,
+    CHECKPOINT_FILE, FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotTable,
+    check_names,
 };
 use jraft_spi::{ConfigurationEntry, LogId};
 
 use super::error::ApplyError;
+use super::position::Position;
+use crate::sync::atomic::{AtomicBool, Ordering};
 
 type SaveFn = dyn FnOnce(&mut SnapshotWriter<'_>) -> Result<(), ApplyError> + Send;
 
@@ -98,7 +101,16 @@ impl<'a> SnapshotWriter<'a> {
     /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
     /// Also fails if the name is already used or the file cannot be created.
     pub fn create(&mut self, name: &str) -> io::Result<FileWriter<'_>> {
-        check_names([name].into_iter()).map_err(invalid_input)?;
+        check_application_file(name)?;
+        self.create_unchecked(name)
+    }
+
+    /// Makes this snapshot a checkpoint of a database that has persisted `position`.
+    pub(crate) fn write_checkpoint_file(&mut self, position: Position) -> io::Result<()> {
+        self.create_unchecked(CHECKPOINT_FILE)?.write_all(&position.to_bytes())
+    }
+
+    fn create_unchecked(&mut self, name: &str) -> io::Result<FileWriter<'_>> {
         let file = ChecksumWriter {
             file: self.draft.create(name)?,
             on_write: self.on_write,
@@ -132,7 +144,7 @@ impl<'a> SnapshotWriter<'a> {
     /// Returns [`io::ErrorKind::InvalidInput`] if `name` is not a valid path inside the snapshot.
     /// Also fails if the file does not exist or cannot be read.
     pub fn add(&mut self, name: &str) -> io::Result<()> {
-        check_names([name].into_iter()).map_err(invalid_input)?;
+        check_application_file(name)?;
         let size_and_crc = Some(FileChecksum::from_reader(self.draft.read(name)?)?);
         self.files.push(SnapshotFile {
             name: name.to_owned(),
@@ -150,6 +162,13 @@ impl<'a> SnapshotWriter<'a> {
         check_names(self.files.iter().map(|file| file.name.as_str())).map_err(invalid_input)?;
         Ok(self.files)
     }
+}
+
+fn check_application_file(name: &str) -> io::Result<()> {
+    if name == CHECKPOINT_FILE {
+        return Err(invalid_input(format!("the name {name:?} is reserved for checkpoints")));
+    }
+    check_names([name].into_iter()).map_err(invalid_input)
 }
 
 fn invalid_input(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
@@ -208,11 +227,24 @@ impl Drop for FileWriter<'_> {
 /// A snapshot to load. The checksums of its files have already been verified.
 pub struct SnapshotReader {
     files: Arc<dyn SnapshotFiles>,
+    position: Position,
+    was_position_read: AtomicBool,
 }
 
 impl SnapshotReader {
-    pub(crate) fn new(files: Arc<dyn SnapshotFiles>) -> Self {
-        Self { files }
+    pub(crate) fn new(files: Arc<dyn SnapshotFiles>, position: Position) -> Self {
+        Self { files, position, was_position_read: AtomicBool::new(false) }
+    }
+
+    /// Returns the position that a state machine [on disk](crate::guide::on_disk) stores once it
+    /// has loaded the snapshot.
+    pub fn position(&self) -> Position {
+        self.was_position_read.store(true, Ordering::Relaxed);
+        self.position
+    }
+
+    pub(crate) fn was_position_read(&self) -> bool {
+        self.was_position_read.load(Ordering::Relaxed)
     }
 
     /// Returns the snapshot's metadata: its list of files, and `last`, which holds the ID of the

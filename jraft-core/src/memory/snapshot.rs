@@ -64,15 +64,18 @@ impl SnapshotStorage for MemorySnapshotStorage {
         let table = table.ok_or_else(|| StorageError::Other("the draft is not sealed".into()))?;
         let index = table.last.id.index;
         let mut published = self.published.lock();
+        let snapshot = Arc::new(Snapshot { files, table });
         if let Some(newest) = &published.newest
-            && index <= newest.table.last.id.index
+            && !snapshot.table.supersedes(&newest.table)
         {
             let latest_index = newest.table.last.id.index;
+            if index == latest_index && newest.table.supersedes(&snapshot.table) {
+                return Ok(snapshot);
+            }
             return Err(StorageError::Other(format!(
                 "the new snapshot ends at entry {index}, but the current one ends at entry {latest_index}"
             )));
         }
-        let snapshot = Arc::new(Snapshot { files, table });
         *published =
             Published { newest: Some(Arc::clone(&snapshot)), is_install_pending: is_from_leader };
         Ok(snapshot)
@@ -80,6 +83,11 @@ impl SnapshotStorage for MemorySnapshotStorage {
 
     fn finish_install(&mut self) -> Result<(), StorageError> {
         self.published.lock().is_install_pending = false;
+        Ok(())
+    }
+
+    fn clear(&mut self) -> Result<(), StorageError> {
+        *self.published.lock() = Published::default();
         Ok(())
     }
 

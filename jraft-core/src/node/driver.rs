@@ -245,8 +245,8 @@ impl NodeDriver {
             Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
                 self.send_snapshot(&to, timeout, sent, cluster_id);
             }
-            Effect::SaveSnapshot(job_id) => {
-                self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id));
+            Effect::SaveSnapshot(job_id, kind) => {
+                self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id, kind));
             }
             Effect::LoadSnapshot(job_id) => self.send_to_fsm(FsmCommand::LoadSnapshot(job_id)),
             Effect::Snapshot(job_id, work) => self.start_snapshot_work(job_id, work),

@@ -7,21 +7,23 @@ use std::time::Duration;
 use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{LogReader, StorageError};
+use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
 use jraft_spi::{
     ApplyMode, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
 };
 use tokio::sync::oneshot;
 
+use super::database::{OpenedMachine, open_machine};
 use super::driver::NodeDriver;
 use super::event_loop::{EventLoop, stable_hash};
 use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
-use super::recovery::recover_meta;
+use super::recovery::{Stored, recover_meta};
 use super::view::StatusWatch;
 use crate::closure::Rejection;
-use crate::fsm::StateMachine;
+use crate::fsm::{HostedMachine, Positions};
 use crate::node_status::{NodeStatus, Role};
+use crate::raft::state::checkpoints::DatabaseState;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::LogBudget;
@@ -35,7 +37,7 @@ use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
 use crate::worker::log::reader::ReadThread;
-use crate::worker::log::{LogThread, MetaLocation, OpenGroup};
+use crate::worker::log::{LogThread, MetaLocation, OpenGroup, OpenedGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
 
 /// The inputs of [`NodeImpl::open`].
@@ -58,7 +60,7 @@ pub(crate) struct NodeParts {
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
     /// Serves snapshot files to followers.
     pub(crate) files: Arc<FileService>,
-    pub(crate) machine: Box<dyn StateMachine>,
+    pub(crate) machine: Box<dyn HostedMachine>,
 }
 
 impl NodeImpl {
@@ -71,28 +73,18 @@ impl NodeImpl {
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, storage);
         let snapshots = parts.snapshots.map(start_worker);
-        let snapshot = match &snapshots {
-            Some(snapshots) => snapshots.open().await.map(OpenedSnapshot::from),
-            None => Ok(OpenedSnapshot::default()),
-        };
-        let checked = async {
-            let mut snapshot = snapshot?;
-            // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can
-            // then leave a log that ends before the snapshot's last entry. Treat this case as an
-            // interrupted snapshot install, for which recovery keeps the log only if it contains
-            // the snapshot's last entry or starts right after it.
-            let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
-            snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
-            Ok((recover_meta(&id, &env, &log, &opened, &snapshot).await?, snapshot))
-        };
-        let (meta, snapshot) = match checked.await {
-            Ok(meta_and_snapshot) => meta_and_snapshot,
+        let node = (&id, &options, &env);
+        let checked = check_storage(node, (&log, &opened), snapshots.as_deref(), parts.machine);
+        let (meta, snapshot, machine) = match checked.await {
+            Ok(checked) => checked,
             Err(error) => {
                 snapshots.iter().for_each(|snapshots| snapshots.close());
                 log.close_group(opened.slot).await;
                 return Err(error);
             }
         };
+        let restore = restore_command(&snapshot);
+        let positions = Positions::new(&id.group, machine.position);
         let options = Arc::new(options);
         let mut env = env;
         env.log = env.log.new(slog::o!("node" => id.to_string()));
@@ -109,7 +101,6 @@ impl NodeImpl {
             snapshots,
             file_service: parts.files,
         };
-        let has_snapshot = snapshot.last.id.index > LogIndex::ZERO;
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let app_version = parts.app_version;
         let has_group_time = parts.extract_command.is_some();
@@ -121,8 +112,10 @@ impl NodeImpl {
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
-        node.start_fsm(parts.machine, reader);
-        if has_snapshot && let Err(status) = node.load_initial_snapshot().await {
+        node.start_fsm((machine.machine, positions), reader);
+        if let Some(command) = restore
+            && let Err(status) = node.restore(command).await
+        {
             node.shutdown().await;
             return Err(StorageError::Other(status.message().to_owned()));
         }
@@ -145,9 +138,9 @@ impl NodeImpl {
         }
     }
 
-    /// Loads the latest snapshot into the state machine. This must precede applying entries.
-    async fn load_initial_snapshot(self: &Arc<Self>) -> Result<(), Status> {
-        self.fsm.push(FsmCommand::LoadSnapshot(JobId::default()));
+    /// Runs the result of [`restore_command`]. This must precede applying entries.
+    async fn restore(self: &Arc<Self>, command: FsmCommand) -> Result<(), Status> {
+        self.fsm.push(command);
         let (sender, receiver) = oneshot::channel();
         // The receiver is dropped if the start is cancelled.
         let notify = move |result| drop(sender.send(result));
@@ -159,7 +152,11 @@ impl NodeImpl {
         receiver.await.unwrap_or_else(stopped_error)
     }
 
-    fn start_fsm(self: &Arc<Self>, machine: Box<dyn StateMachine>, reader: Arc<dyn LogReader>) {
+    fn start_fsm(
+        self: &Arc<Self>,
+        machine: (Box<dyn HostedMachine>, Positions),
+        reader: Arc<dyn LogReader>,
+    ) {
         let host = Arc::clone(self) as Arc<dyn FsmHost>;
         let snapshots = self.storage.snapshots.clone();
         let inbox = Arc::clone(&self.inbox);
@@ -275,6 +272,42 @@ impl NodeImpl {
     /// Returns a watch that wakes when this node's role changes, or when the leader changes.
     pub(super) fn watch_leader(&self) -> StatusWatch {
         StatusWatch::for_leadership(Arc::clone(&self.view))
+    }
+}
+
+/// Opens the snapshots and the state machine, and checks that they are consistent with the log.
+async fn check_storage(
+    (id, options, env): (&NodeId, &NodeOptions, &Env),
+    (log, opened): (&LogThread, &OpenedGroup),
+    snapshots: Option<&SnapshotThread>,
+    machine: Box<dyn HostedMachine>,
+) -> Result<(RaftMeta, OpenedSnapshot, OpenedMachine), StorageError> {
+    let mut snapshot = match snapshots {
+        Some(snapshots) => snapshots.open().await?.into(),
+        None => OpenedSnapshot::default(),
+    };
+    // Snapshots are always fsynced, but with `sync` off the log is not. A power loss can then leave
+    // a log that ends before the snapshot's last entry. Treat this case as an interrupted snapshot
+    // install, for which recovery keeps the log only if it contains the snapshot's last entry or
+    // starts right after it.
+    let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
+    snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
+    let machine = open_machine(env, machine, snapshots.and_then(SnapshotThread::newest)).await?;
+    let stored = Stored { meta: opened.meta.as_ref(), log: &opened.recovered, snapshot: &snapshot };
+    let meta = recover_meta(id, env, log, opened, &stored).await?;
+    snapshot.database = machine.check(id, options, &stored, &meta)?;
+    Ok((meta, snapshot, machine))
+}
+
+/// Returns the command that brings the state machine to the end of the latest snapshot, if any.
+fn restore_command(snapshot: &OpenedSnapshot) -> Option<FsmCommand> {
+    match snapshot.database.as_ref().map(|database| &database.state) {
+        _ if snapshot.last.id.index == LogIndex::ZERO => None,
+        None | Some(DatabaseState::BehindSnapshot) => {
+            Some(FsmCommand::LoadSnapshot(JobId::default()))
+        }
+        Some(DatabaseState::Current) => Some(FsmCommand::Resume),
+        Some(DatabaseState::Lost(_)) => None,
     }
 }
 

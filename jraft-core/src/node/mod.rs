@@ -10,6 +10,7 @@ mod applied;
 mod batches;
 mod batching;
 mod callback_watchdog;
+mod database;
 mod driver;
 mod event_loop;
 mod file_service;

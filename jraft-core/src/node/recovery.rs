@@ -23,9 +23,8 @@ pub(super) async fn recover_meta(
     env: &Env,
     log: &LogThread,
     opened: &OpenedGroup,
-    snapshot: &OpenedSnapshot,
+    stored: &Stored<'_>,
 ) -> Result<RaftMeta, StorageError> {
-    let stored = Stored { meta: opened.meta.as_ref(), log: &opened.recovered, snapshot };
     let Some(loss) = stored.data_loss() else { return Ok(opened.meta.clone().unwrap_or_default()) };
     // The incarnation is not derived from stored state, because a second loss could revert that
     // state, and the same number would then be derived again. The time distinguishes restarts that
@@ -43,11 +42,11 @@ pub(super) async fn recover_meta(
 }
 
 /// What the storage of a node contains at startup.
-struct Stored<'a> {
+pub(super) struct Stored<'a> {
     /// `None` if the metadata is missing or corrupt.
-    meta: Option<&'a RaftMeta>,
-    log: &'a Recovered,
-    snapshot: &'a OpenedSnapshot,
+    pub(super) meta: Option<&'a RaftMeta>,
+    pub(super) log: &'a Recovered,
+    pub(super) snapshot: &'a OpenedSnapshot,
 }
 
 impl Stored<'_> {
@@ -56,17 +55,10 @@ impl Stored<'_> {
         self.log.data_loss.clone().or_else(|| self.gap()).or_else(|| self.meta_loss())
     }
 
-    /// Returns the metadata with which the node `me` starts after the loss `loss`.
-    ///
-    /// Fails if nothing shows that the group's leaders record the node's incarnation. Such leaders,
-    /// for example SOFAJRaft nodes, would count the node toward the quorum although it may have
-    /// forgotten its term, and would never readmit it.
-    fn meta_after_loss(
-        &self,
-        me: &PeerId,
-        loss: &str,
-        new_incarnation: u64,
-    ) -> Result<RaftMeta, StorageError> {
+    /// Fails if nothing shows that the group's leaders record the incarnation of `me`, which has
+    /// suffered `loss`. Such leaders, for example SOFAJRaft nodes, would count the node toward the
+    /// quorum although it may have forgotten its term, and would never readmit it.
+    pub(super) fn check_repairable(&self, me: &PeerId, loss: &str) -> Result<(), StorageError> {
         let conf = self.latest_conf();
         let has_cluster_id = self.meta.is_some_and(|meta| meta.cluster_id != ClusterId::UNKNOWN);
         let may_be_voter = conf.contains(me) || conf.id == LogId::NONE;
@@ -77,12 +69,23 @@ impl Stored<'_> {
                  {DATA_LOSS_REMEDY}"
             )));
         }
+        Ok(())
+    }
+
+    /// Returns the metadata with which the node `me` starts after the loss `loss`.
+    fn meta_after_loss(
+        &self,
+        me: &PeerId,
+        loss: &str,
+        new_incarnation: u64,
+    ) -> Result<RaftMeta, StorageError> {
+        self.check_repairable(me, loss)?;
         let mut meta = self.meta.cloned().unwrap_or_default();
         if meta.term < self.last_term() {
             (meta.term, meta.voted_for) = (self.last_term(), None);
         }
         if self.meta.is_none() {
-            meta.cluster_id = conf.cluster_id;
+            meta.cluster_id = self.latest_conf().cluster_id;
         }
         // The operator forced that configuration on the data as it was before the loss.
         meta.forced_conf = None;
@@ -131,10 +134,15 @@ impl Stored<'_> {
     }
 
     /// Returns the latest configuration in the log or the snapshot.
-    fn latest_conf(&self) -> ConfigurationEntry {
+    pub(super) fn latest_conf(&self) -> ConfigurationEntry {
+        self.conf_at(LogIndex(u64::MAX))
+    }
+
+    /// Returns the configuration that is in effect at `index`, or at the snapshot if that is later.
+    pub(super) fn conf_at(&self, index: LogIndex) -> ConfigurationEntry {
         let mut latest = self.snapshot.last.clone();
         for conf in &self.log.configurations {
-            if conf.id.index > latest.id.index {
+            if conf.id.index > latest.id.index && conf.id.index <= index {
                 let previous = std::mem::replace(&mut latest, conf.clone());
                 latest.inherit_missing(&previous);
             }

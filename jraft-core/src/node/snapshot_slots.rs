@@ -23,6 +23,7 @@ use tokio::sync::mpsc;
 
 use super::limits::Slots;
 use super::node_impl::NodeImpl;
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
@@ -67,8 +68,12 @@ pub(super) async fn hold_while_progressing<T, P: PartialEq>(
 impl NodeImpl {
     /// Starts to save a snapshot once a slot is free. The slot also covers capturing the state,
     /// which may copy all of it.
-    pub(super) fn save_snapshot_in_slot(self: &Arc<Self>, job_id: JobId) -> JobGuard {
-        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id));
+    pub(super) fn save_snapshot_in_slot(
+        self: &Arc<Self>,
+        job_id: JobId,
+        kind: SnapshotKind,
+    ) -> JobGuard {
+        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id, kind));
         self.start_job_in_slot(job_id, |node| &node.event_loop.limits.saves, None, start)
     }
 

@@ -17,6 +17,7 @@ use super::node_impl::NodeImpl;
 use super::served_snapshot::ServedSnapshot;
 use super::snapshot_slots::hold_while_progressing;
 use crate::closure::NODE_SHUT_DOWN;
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
@@ -24,23 +25,36 @@ use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
     /// Saves a snapshot of the applied state. See `Node::snapshot`.
-    pub(super) async fn snapshot(&self) -> Result<LogId, Status> {
+    pub(super) async fn snapshot(&self, kind: SnapshotKind) -> Result<LogId, Status> {
         let (sender, receiver) = oneshot::channel();
         let applied = self.view.applied();
-        self.inbox.send(Event::SaveSnapshot(SnapshotResponder(sender), applied));
+        self.inbox.send(Event::SaveSnapshot(kind, SnapshotResponder(sender), applied));
         let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
         receiver.await.unwrap_or_else(shutdown_error)
     }
 
-    /// Saves a snapshot before shutdown if `snapshot_at_shutdown` is set, to speed up the next
-    /// start. Skips the snapshot if the state machine is blocked in a long call.
+    /// Speeds up the next start: saves a checkpoint if the state machine is on disk, or else a
+    /// snapshot if `snapshot_at_shutdown` is set. Does nothing if the state machine is blocked in a
+    /// long call.
     pub(super) async fn save_final_snapshot(&self) {
         let is_blocked =
             self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
-        if !self.options.raft.snapshot_at_shutdown || !self.view.role().is_active() || is_blocked {
+        if !self.view.role().is_active() || is_blocked {
             return;
         }
-        if let Err(reason) = self.snapshot().await {
+        let result = if self.with_state(|state| state.is_state_on_disk()) {
+            let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
+            tokio::select! {
+                biased;
+                result = self.snapshot(SnapshotKind::Checkpoint) => result,
+                () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
+            }
+        } else if self.options.raft.snapshot_at_shutdown {
+            self.snapshot(SnapshotKind::Full).await
+        } else {
+            return;
+        };
+        if let Err(reason) = result {
             slog::warn!(self.env.log, "failed to save a snapshot before shutdown"; "reason" => %reason);
         }
     }
@@ -77,7 +91,8 @@ async fn send_newest(
     timeout: Duration,
     slot: impl Send,
 ) -> Result<RaftResponse, RpcError> {
-    let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest()) else {
+    let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest_full())
+    else {
         return Err(RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot")));
     };
     // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that the

@@ -20,7 +20,7 @@ use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use super::storages::Storages;
-use crate::fsm::StateMachine;
+use crate::fsm::{HostedMachine, StateMachine, hosted};
 use crate::memory::Network;
 use crate::node::{ExtractCommand, Node};
 use crate::worker::log::MetaLocation;
@@ -345,13 +345,13 @@ impl RaftGroupBuilder {
     /// If the future is dropped, the start completes in the background and the node is then shut
     /// down.
     pub async fn start(self, machine: impl StateMachine) -> Result<RaftGroupService, StartError> {
-        self.start_boxed(Box::new(machine)).await
+        self.start_boxed(hosted(machine)).await
     }
 
     /// Starts the node in a task on the event loop, so cancellation cannot leave it half started.
     pub(crate) async fn start_boxed(
         self,
-        machine: Box<dyn StateMachine>,
+        machine: Box<dyn HostedMachine>,
     ) -> Result<RaftGroupService, StartError> {
         let runtime = match &self.runtime {
             Some(runtime) => runtime.clone(),

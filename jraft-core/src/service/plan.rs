@@ -12,7 +12,7 @@ use super::group_service::Member;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use super::storages::Storages;
-use crate::fsm::StateMachine;
+use crate::fsm::HostedMachine;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::sync::Mutex;
 
@@ -84,7 +84,7 @@ impl StartPlan {
     /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
     pub(super) async fn execute(
         mut self,
-        machine: Box<dyn StateMachine>,
+        machine: Box<dyn HostedMachine>,
     ) -> Result<Arc<Member>, StartError> {
         let client = self.client();
         let engine = self.take_engine().await?;

@@ -10,7 +10,7 @@ use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::storage::StorageError;
 use slog::{Logger, warn};
 
-use super::root::{PUBLISHED_PREFIX, SnapshotRoot};
+use super::root::SnapshotRoot;
 use crate::disk::{Context, Disk};
 
 /// The directory `snapshot/` of a data directory.
@@ -37,7 +37,7 @@ impl SnapshotDirs {
         if !root.exists()? || root.has_install_marker()? {
             return Ok(LogIndex::ZERO);
         }
-        Ok(root.indexes_newest_first(PUBLISHED_PREFIX)?.first().copied().unwrap_or_default())
+        Ok(root.published()?.first().map_or(LogIndex::ZERO, |key| key.index))
     }
 
     /// Removes the directory of a group durably, if it exists.

@@ -1,11 +1,12 @@
 //! Stores each snapshot as a directory. Corresponds to SOFAJRaft's `LocalSnapshotStorage`.
 //!
 //! ```text
-//! snapshot_<index>/  a published snapshot: its files, listed in __raft_snapshot_meta
-//! temp/              the draft that is being written
-//! fetched/           a resumable download from the leader
-//! installing         marks a snapshot from the leader until the log is truncated to match it
-//! damaged_<index>/   a quarantined corrupt snapshot
+//! snapshot_<index>/    a published snapshot: its files, listed in __raft_snapshot_meta
+//! checkpoint_<index>/  the same without the application's files, for a state machine on disk
+//! temp/                the draft that is being written
+//! fetched/             a resumable download from the leader
+//! installing           marks a snapshot from the leader until the log is truncated to match it
+//! damaged_<index>/     a quarantined corrupt snapshot
 //! ```
 //!
 //! A draft is a snapshot that is not published yet. Once complete, it is *sealed* (fsynced with its
@@ -38,7 +39,7 @@ pub(crate) use dirs::SnapshotDirs;
 use draft::FileDraft;
 pub(crate) use published::FileSnapshot;
 use recover::find_newest_intact;
-use root::{PUBLISHED_PREFIX, SnapshotRoot};
+use root::{SnapshotKey, SnapshotRoot};
 
 /// Directory for dumps of the flight recorder (the node's history of recent events), next to the
 /// snapshot directory.
@@ -58,10 +59,10 @@ pub struct FileSnapshotStorage {
     recorder_dir: PathBuf,
     max_snapshots: usize,
     log: Logger,
-    /// Last index of the newest published snapshot, or 0 if there is none.
-    newest: LogIndex,
+    /// The newest published snapshot. Its index is 0 if there is none.
+    newest: SnapshotKey,
     /// Published snapshots that may have readers. A snapshot is not removed while it has a reader.
-    readers: BTreeMap<LogIndex, Weak<FileSnapshot>>,
+    readers: BTreeMap<SnapshotKey, Weak<FileSnapshot>>,
     /// Directory of the current draft.
     draft_dir: PathBuf,
     /// The metadata and file list of the current draft. The draft stores them here when it is
@@ -71,6 +72,7 @@ pub struct FileSnapshotStorage {
 
 impl FileSnapshotStorage {
     /// Creates a store in `root` that retains the newest `max_snapshots` snapshots (at least one).
+    /// If the newest is a checkpoint, no older one is retained.
     ///
     /// Performs no I/O; [`SnapshotStorage::open`] creates the directory.
     pub fn new(
@@ -85,7 +87,7 @@ impl FileSnapshotStorage {
             recorder_dir: parent_dir(root.path()).join(RECORDER),
             max_snapshots: max_snapshots.max(1),
             log,
-            newest: LogIndex::ZERO,
+            newest: SnapshotKey::default(),
             readers: BTreeMap::new(),
             draft_dir: root.draft_dir(),
             sealed_table: Arc::default(),
@@ -121,11 +123,11 @@ impl FileSnapshotStorage {
         Ok(true)
     }
 
-    /// Records `snapshot` as the newest and removes snapshots beyond the retention limit.
-    fn set_newest(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
+    /// Records a published snapshot, and removes snapshots beyond the retention limit.
+    fn add(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
-        self.newest = snapshot.index();
-        self.readers.insert(self.newest, Arc::downgrade(&snapshot));
+        self.newest = self.newest.max(snapshot.key());
+        self.readers.insert(snapshot.key(), Arc::downgrade(&snapshot));
         let no_throttling = |_freed_bytes: usize| Ok(());
         if let Err(error) = self.prune(&no_throttling) {
             warn!(self.log, "failed to remove old snapshot"; "error" => %error);
@@ -164,16 +166,16 @@ impl SnapshotStorage for FileSnapshotStorage {
         // An installation is pending if the newest snapshot came from the leader and
         // `finish_install` has not been called for it.
         let is_install_pending = match (&newest, self.root.read_install_marker()?) {
-            (Some(newest), Some(marker_index)) => newest.index() == marker_index,
+            (Some(newest), Some(marker_index)) => newest.key().index == marker_index,
             _ => false,
         };
         if !is_install_pending {
             self.root.clear_install_marker()?;
         }
         let mut opened_snapshot =
-            OpenedSnapshot::new(newest.map(|newest| self.set_newest(newest)), is_install_pending);
-        opened_snapshot.older = self.root.indexes_newest_first(PUBLISHED_PREFIX)?;
-        opened_snapshot.older.retain(|index| *index < self.newest);
+            OpenedSnapshot::new(newest.map(|newest| self.add(newest)), is_install_pending);
+        opened_snapshot.older = self.root.published()?.iter().map(|key| key.index).collect();
+        opened_snapshot.older.retain(|index| *index < self.newest.index);
         Ok(opened_snapshot)
     }
 
@@ -197,22 +199,26 @@ impl SnapshotStorage for FileSnapshotStorage {
         let Some(table) = self.sealed_table.get().cloned() else {
             return Err(StorageError::Other("cannot publish an unsealed snapshot draft".into()));
         };
-        let index = table.last.id.index;
-        let newest = self.newest;
-        if index <= newest {
+        let key = SnapshotKey::of(&table);
+        let (index, newest) = (key.index, self.newest.index);
+        if index < newest || key == self.newest {
             return Err(StorageError::Other(format!(
                 "cannot publish a snapshot that ends at entry {index}: the newest ends at {newest}"
             )));
         }
-        self.update_install_marker(index, is_from_leader)?;
+        // At the index of the newest snapshot, a marker belongs to that snapshot.
+        if index > newest {
+            self.update_install_marker(index, is_from_leader)?;
+        }
         let from = &self.draft_dir;
-        let to = self.root.dir(PUBLISHED_PREFIX, index);
-        // The target exists if an earlier call failed after its rename.
+        let to = self.root.published_dir(key);
+        // The target exists if an earlier call failed after its rename, or if it is a released full
+        // snapshot that a peer still reads.
         self.root.remove(&to)?;
         self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
         self.root.sync()?;
         drop(draft);
-        Ok(self.set_newest(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
+        Ok(self.add(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
     }
 
     /// Saves a dump of the flight recorder.
@@ -224,16 +230,27 @@ impl SnapshotStorage for FileSnapshotStorage {
         if self.locate.is_some() { Ok(()) } else { self.root.clear_install_marker() }
     }
 
+    fn clear(&mut self) -> Result<(), StorageError> {
+        if self.locate.is_none() {
+            for key in self.root.published()?.into_iter().rev() {
+                self.root.remove(&self.root.published_dir(key))?;
+            }
+        }
+        self.newest = SnapshotKey::default();
+        self.finish_install()
+    }
+
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         if self.locate.is_some() {
             return Ok(());
         }
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
-        // The indexes are in descending order, so `skip` retains the newest snapshots.
-        let published = self.root.indexes_newest_first(PUBLISHED_PREFIX)?.into_iter();
-        for index in published.filter(|index| *index <= self.newest).skip(self.max_snapshots) {
-            if !self.readers.contains_key(&index) {
-                self.root.remove_throttled(&self.root.dir(PUBLISHED_PREFIX, index), on_freed)?;
+        let retained = if self.newest.is_checkpoint { 1 } else { self.max_snapshots };
+        // The keys are in descending order, so `skip` retains the newest snapshots.
+        let published = self.root.published()?.into_iter();
+        for key in published.filter(|key| *key <= self.newest).skip(retained) {
+            if !self.readers.contains_key(&key) {
+                self.root.remove_throttled(&self.root.published_dir(key), on_freed)?;
             }
         }
         Ok(())

@@ -6,10 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotFiles, SnapshotTable, TABLE_NAME};
 use jraft_spi::storage::StorageError;
 
+use super::root::SnapshotKey;
 use super::stream::FileStream;
 use super::table;
 use crate::disk::{Disk, DiskFile};
@@ -36,17 +36,21 @@ impl FileSnapshot {
         Self { disk, dir, table }
     }
 
-    /// Opens the snapshot in `dir`, checks that it ends at `index`, and verifies all its files.
+    /// Opens the snapshot in `dir`, checks that it matches `key`, and verifies all its files.
     pub(super) fn load(
         disk: &Arc<dyn Disk>,
         dir: PathBuf,
-        index: LogIndex,
+        key: SnapshotKey,
     ) -> Result<Self, LoadError> {
         let table = read_table(disk, &dir)?;
-        let actual = table.last.id.index;
+        let (index, actual) = (key.index, table.last.id.index);
         if actual != index {
             let reason = format!("expected snapshot index {index}, found {actual}");
             return Err(corruption_error(&dir.join(TABLE_NAME), &reason));
+        }
+        if table.is_checkpoint() != key.is_checkpoint {
+            let reason = "the name of the directory does not match the kind of snapshot";
+            return Err(corruption_error(&dir.join(TABLE_NAME), reason));
         }
         Self::verify(disk, dir, table)
     }
@@ -55,6 +59,13 @@ impl FileSnapshot {
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, StorageError> {
         reject_nested_snapshots(&**disk, dir)?;
         let table = read_table(disk, dir);
+        if table.as_ref().is_ok_and(SnapshotTable::is_checkpoint) {
+            return Err(StorageError::Other(format!(
+                "{} is a checkpoint, which does not contain the state. A backup is a directory \
+                 `snapshot_N`, which `jraft-admin snapshot` creates",
+                dir.display()
+            )));
+        }
         let result = table.and_then(|table| Self::verify(disk, dir.to_path_buf(), table));
         result.map_err(|error| match error {
             LoadError::Corrupt(reason) => {
@@ -74,9 +85,8 @@ impl FileSnapshot {
         Ok(Self::new(Arc::clone(disk), dir, table))
     }
 
-    /// Returns the index of the last entry that the snapshot includes.
-    pub(super) fn index(&self) -> LogIndex {
-        self.table.last.id.index
+    pub(super) fn key(&self) -> SnapshotKey {
+        SnapshotKey::of(&self.table)
     }
 }
 

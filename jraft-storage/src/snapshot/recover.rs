@@ -1,15 +1,14 @@
 //! Finds the newest intact snapshot at startup, and quarantines the corrupt ones after it.
 
-use jraft_spi::entity::LogIndex;
 use jraft_spi::storage::StorageError;
 use slog::{Logger, warn};
 
 use super::published::{FileSnapshot, LoadError};
-use super::root::{CORRUPT_PREFIX, PUBLISHED_PREFIX, SnapshotRoot};
+use super::root::{CORRUPT_PREFIX, SnapshotKey, SnapshotRoot};
 use crate::disk::Context;
 
 struct CorruptSnapshot {
-    index: LogIndex,
+    key: SnapshotKey,
     reason: String,
 }
 
@@ -20,8 +19,8 @@ pub(super) fn find_newest_intact(
     log: &Logger,
 ) -> Result<Option<FileSnapshot>, StorageError> {
     let mut corrupt_snapshots = Vec::new();
-    for index in root.indexes_newest_first(PUBLISHED_PREFIX)? {
-        let load = || FileSnapshot::load(&root.disk, root.dir(PUBLISHED_PREFIX, index), index);
+    for key in root.published()? {
+        let load = || FileSnapshot::load(&root.disk, root.published_dir(key), key);
         // A read error counts as corruption. Try twice, so that a transient error does not discard
         // the snapshot and exclude the node from voting.
         match load().or_else(|_| load()) {
@@ -30,7 +29,7 @@ pub(super) fn find_newest_intact(
                 return Ok(Some(snapshot));
             }
             Err(LoadError::Corrupt(reason)) => {
-                corrupt_snapshots.push(CorruptSnapshot { index, reason })
+                corrupt_snapshots.push(CorruptSnapshot { key, reason })
             }
             Err(LoadError::Inaccessible(error)) => return Err(error),
         }
@@ -51,10 +50,10 @@ fn quarantine(
         root.remove(&root.dir(CORRUPT_PREFIX, index))?;
     }
     for snapshot in others {
-        root.remove(&root.dir(PUBLISHED_PREFIX, snapshot.index))?;
+        root.remove(&root.published_dir(snapshot.key))?;
     }
-    let from = root.dir(PUBLISHED_PREFIX, newest.index);
-    let to = root.dir(CORRUPT_PREFIX, newest.index);
+    let from = root.published_dir(newest.key);
+    let to = root.dir(CORRUPT_PREFIX, newest.key.index);
     root.disk.rename(&from, &to).context("rename", &from)?;
     warn!(log, "newest snapshot is corrupt, falling back to an older one or to none";
         "reason" => &newest.reason, "moved_to" => %to.display());

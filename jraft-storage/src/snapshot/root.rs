@@ -9,9 +9,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jraft_spi::entity::LogIndex;
+use jraft_spi::snapshot::SnapshotTable;
 use jraft_spi::storage::StorageError;
 
 use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
+
+/// Identifies a published snapshot. A greater key is a newer snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SnapshotKey {
+    pub(super) index: LogIndex,
+    pub(super) is_checkpoint: bool,
+}
+
+impl SnapshotKey {
+    pub(super) fn of(table: &SnapshotTable) -> Self {
+        Self { index: table.last.id.index, is_checkpoint: table.is_checkpoint() }
+    }
+}
 
 #[derive(Clone)]
 pub(super) struct SnapshotRoot {
@@ -28,7 +42,22 @@ impl SnapshotRoot {
         &self.path
     }
 
-    /// Returns the directory of a snapshot. `prefix` is `PUBLISHED_PREFIX` or `CORRUPT_PREFIX`.
+    pub(super) fn published_dir(&self, key: SnapshotKey) -> PathBuf {
+        self.dir(if key.is_checkpoint { CHECKPOINT_PREFIX } else { PUBLISHED_PREFIX }, key.index)
+    }
+
+    /// Returns the published snapshots and checkpoints, newest first.
+    pub(super) fn published(&self) -> Result<Vec<SnapshotKey>, StorageError> {
+        let mut keys = Vec::new();
+        for (prefix, is_checkpoint) in [(PUBLISHED_PREFIX, false), (CHECKPOINT_PREFIX, true)] {
+            let indexes = self.indexes_newest_first(prefix)?.into_iter();
+            keys.extend(indexes.map(|index| SnapshotKey { index, is_checkpoint }));
+        }
+        keys.sort_by(|a, b| b.cmp(a));
+        Ok(keys)
+    }
+
+    /// Returns the directory that is named by `prefix` and `index`.
     pub(super) fn dir(&self, prefix: &str, index: LogIndex) -> PathBuf {
         self.path.join(format!("{prefix}{index}"))
     }
@@ -159,7 +188,9 @@ fn remove_file(disk: &dyn Disk, path: &Path, on_freed: OnFreed<'_>) -> io::Resul
 const TRUNCATE_STEP_BYTES: u64 = 16 << 20;
 
 /// Name prefix of a published snapshot, followed by its index.
-pub(super) const PUBLISHED_PREFIX: &str = "snapshot_";
+const PUBLISHED_PREFIX: &str = "snapshot_";
+/// Name prefix of a checkpoint. It differs so that a backup of `snapshot_*` cannot copy one.
+const CHECKPOINT_PREFIX: &str = "checkpoint_";
 /// Name prefix of a snapshot that was set aside because it is corrupt, followed by its index.
 pub(super) const CORRUPT_PREFIX: &str = "damaged_";
 const DRAFT_DIR: &str = "temp";

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use error::InvalidSnapshot;
-pub use names::{MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
+pub use names::{CHECKPOINT_FILE, MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
 pub use table::{
     FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
     snapshot_meta,
@@ -67,9 +67,13 @@ pub trait SnapshotStorage: Send + 'static {
     /// [`OpenedSnapshot::is_install_pending`] until [`finish_install`](Self::finish_install) is
     /// called.
     ///
+    /// For a state machine on disk, a checkpoint and a full snapshot may end at the same index, and
+    /// be published in either order. The checkpoint is then the newest
+    /// ([`SnapshotTable::supersedes`]).
+    ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Other`] if the draft is not sealed or not newer than the newest
+    /// Returns [`StorageError::Other`] if the draft is not sealed or is older than the newest
     /// snapshot, [`StorageError::Full`] if the disk is full, and [`StorageError::Io`] for other I/O
     /// failures.
     fn publish(
@@ -85,6 +89,17 @@ pub trait SnapshotStorage: Send + 'static {
     ///
     /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
+
+    /// Deletes all snapshots durably. Called only for a state machine on disk whose database is
+    /// lost, before the leader repairs the node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Io`] if a deletion fails. The default implementation always returns
+    /// [`StorageError::Other`]. Any error stops the node.
+    fn clear(&mut self) -> Result<(), StorageError> {
+        Err(StorageError::Other("the snapshot storage does not implement `clear`".into()))
+    }
 
     /// Saves a dump of the node's flight recorder (its recent protocol events) as a small text
     /// file.

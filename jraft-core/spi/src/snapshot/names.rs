@@ -8,6 +8,10 @@ use super::InvalidSnapshot;
 /// snapshot's metadata and the list of its files.
 pub const TABLE_NAME: &str = "__raft_snapshot_meta";
 
+/// The file that makes a snapshot a *checkpoint*: a snapshot without the application's files, for a
+/// state machine on disk. The file holds the position that the database has persisted.
+pub const CHECKPOINT_FILE: &str = "jraft.checkpoint";
+
 /// The maximum number of files in a snapshot.
 pub const MAX_FILES: usize = 65_536;
 

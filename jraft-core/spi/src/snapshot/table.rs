@@ -11,7 +11,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 
 use super::InvalidSnapshot;
-use super::names::{MAX_FILES, check_names};
+use super::names::{CHECKPOINT_FILE, MAX_FILES, check_names};
 use crate::conf::{Configuration, ConfigurationEntry};
 use crate::entity::{LogId, LogIndex, PeerId, Term};
 use crate::pb;
@@ -78,6 +78,17 @@ impl SnapshotTable {
     /// Returns the file called `name`, if any.
     pub fn find(&self, name: &str) -> Option<&SnapshotFile> {
         self.files.iter().find(|file| file.name == name)
+    }
+
+    /// Returns whether this is a checkpoint (see [`CHECKPOINT_FILE`]) and not a full snapshot.
+    pub fn is_checkpoint(&self) -> bool {
+        self.find(CHECKPOINT_FILE).is_some()
+    }
+
+    /// Returns whether this snapshot replaces `other` as the newest: it ends at a later index, or
+    /// it is a checkpoint and `other` is a full snapshot that ends at the same index.
+    pub fn supersedes(&self, other: &Self) -> bool {
+        (self.last.id.index, self.is_checkpoint()) > (other.last.id.index, other.is_checkpoint())
     }
 
     /// Returns the total size in bytes of the files whose size is known.

@@ -25,6 +25,7 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::handler::snapshot::job::validate_install_snapshot;
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 
@@ -234,6 +235,9 @@ impl Node {
     /// waits for that snapshot. If nothing was applied since the latest snapshot, the call returns
     /// the ID of that snapshot's last entry.
     ///
+    /// If the state machine is [on disk](crate::guide::on_disk), this is a full snapshot and not a
+    /// checkpoint. It is deleted after an hour, or at the next start.
+    ///
     /// # Examples
     /// ```
     /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::AdminError> {
@@ -253,7 +257,7 @@ impl Node {
     /// Dropping the future does not cancel a snapshot that has been requested.
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
-        let result = self.inner.snapshot().await;
+        let result = self.inner.snapshot(SnapshotKind::Full).await;
         result.map_err(|status| AdminError::from_submitted_request(self.inner.rejection(status)))
     }
 
@@ -305,6 +309,28 @@ impl Node {
     /// The read is queued when this method returns. Dropping the future has no side effects.
     pub fn read_index(&self) -> ReadIndex {
         self.read_index_with(self.inner.options.raft.read_only_options)
+    }
+
+    /// Runs `f` as a linearizable read, between two calls of the state machine.
+    ///
+    /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-loaded snapshot, so use
+    /// this for a state machine [on disk](crate::guide::on_disk). No entries are applied while `f`
+    /// runs. For a long read, return a read transaction from `f`.
+    ///
+    /// # Errors
+    /// Returns the same [`Rejection`]s as `read_index`, including [`Rejection::Timeout`] if the
+    /// state machine is busy for 2 s.
+    ///
+    /// # Panics
+    /// A panic in `f` is propagated to the caller.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, although `f` may still run.
+    pub async fn read<R: Send + 'static>(
+        &self,
+        f: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Rejection> {
+        self.inner.read_at(self.read_index().await?, f).await
     }
 
     /// Like [`read_index`](Self::read_index), but `option` selects how the leader confirms that it

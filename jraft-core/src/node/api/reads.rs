@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -145,13 +146,34 @@ impl NodeImpl {
         }
     }
 
+    /// Runs `f` on the FSM worker once `index` is applied. A panic in `f` continues in the caller.
+    pub(crate) async fn read_at<R: Send + 'static>(
+        self: &Arc<Self>,
+        index: LogIndex,
+        f: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Rejection> {
+        let (sender, receiver) = oneshot::channel();
+        let on_applied = move |result: Result<(), Status>| {
+            if !sender.is_closed() {
+                drop(sender.send(result.map(|()| catch_unwind(AssertUnwindSafe(f)))));
+            }
+        };
+        self.when_applied(index, self.apply_deadline(), Box::new(on_applied));
+        let shutdown_error = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
+        let result = receiver.await.unwrap_or_else(shutdown_error);
+        Ok(result.map_err(|status| self.rejection(status))?.unwrap_or_else(|e| resume_unwind(e)))
+    }
+
+    fn apply_deadline(&self) -> Limit {
+        let timed_out = |index, applied| Reason::ApplyTimedOut(index, applied).status();
+        Limit::Deadline(self.env.clock.now() + APPLY_TIMEOUT, timed_out)
+    }
+
     /// Parks `readers` until `index` is applied or [`APPLY_TIMEOUT`] has passed.
     fn park(self: &Arc<Self>, index: LogIndex, readers: Vec<Reader>) {
-        let timed_out = |index, applied| Reason::ApplyTimedOut(index, applied).status();
-        let limit = Limit::Deadline(self.env.clock.now() + APPLY_TIMEOUT, timed_out);
         let on_applied =
             move |result: Result<(), Status>| complete_all(readers, &result.map(|()| index));
-        self.when_applied(index, limit, Box::new(on_applied));
+        self.when_applied(index, self.apply_deadline(), Box::new(on_applied));
     }
 }
 

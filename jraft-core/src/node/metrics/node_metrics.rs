@@ -244,7 +244,9 @@ impl IterationMetrics {
             {
                 *self.step_downs.lock().entry(reason.cause().as_str()).or_default() += 1;
             }
-            LogEvent::SnapshotSaved(_) | LogEvent::SnapshotInstalled(_) => self.snapshots.add(1),
+            LogEvent::SnapshotSaved(_)
+            | LogEvent::CheckpointSaved(_)
+            | LogEvent::SnapshotInstalled(_) => self.snapshots.add(1),
             LogEvent::SnapshotFailed(_) => self.snapshots_failed.add(1),
             _ => {}
         }

@@ -55,7 +55,7 @@ impl NodeState {
         self.finish_interrupted_install(step);
         // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
         // this node had committed.
-        if self.report_if_log_diverged(step) {
+        if self.report_if_log_diverged(step) || self.report_if_database_lost(step) {
             return;
         }
         if self.conf.conf.is_empty() {

@@ -13,6 +13,7 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
+use super::checkpoints::SnapshotKind;
 use super::ids::{JobId, Version, WriteId};
 use super::log_event::LogEvent;
 use super::reason::Reason;
@@ -74,7 +75,7 @@ pub(crate) enum Effect {
     /// Sends InstallSnapshot for the latest snapshot. Completes with `Event::Response`.
     SendSnapshot { to: PeerId, timeout: Duration, sent: SentRequest, cluster_id: ClusterId },
     /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
-    SaveSnapshot(JobId),
+    SaveSnapshot(JobId, SnapshotKind),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
@@ -135,7 +136,7 @@ impl Effect {
             Self::ReadLog { .. } => ("before read log", "after read log"),
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
-            Self::SaveSnapshot(_)
+            Self::SaveSnapshot(..)
             | Self::LoadSnapshot(_)
             | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
@@ -238,6 +239,10 @@ pub(crate) enum SnapshotWork {
     Discard,
     /// Removes the install marker, because the log on disk now continues from the snapshot.
     ClearInstallMarker,
+    /// Stops keeping the full snapshot that ends at this index beside the checkpoints.
+    Release(LogIndex),
+    /// Deletes all checkpoints and snapshots.
+    Clear,
 }
 
 /// The progress or the outcome of a snapshot job.

@@ -84,6 +84,11 @@ pub(crate) enum LogEvent {
          is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
+    #[error(
+        "a leader has the state that this node's database lacks; discarding the log and the \
+         checkpoints so that the leader can repair this node"
+    )]
+    RepairingDatabase,
     #[error("this node is repaired after its data loss, and votes again")]
     Readmitted,
     /// The leader could not read the entries that `peer` needs next.
@@ -132,6 +137,8 @@ pub(crate) enum LogEvent {
     DiskSpaceAvailable,
     #[error("saved snapshot; last={0}")]
     SnapshotSaved(LogId),
+    #[error("saved checkpoint; last={0}")]
+    CheckpointSaved(LogId),
     #[error("fetching snapshot; last={last} from={from}")]
     SnapshotFetching { last: LogId, from: PeerId },
     #[error("installed snapshot; last={0}")]
@@ -196,6 +203,7 @@ impl LogEvent {
             | Self::Readmitted
             | Self::DiskSpaceAvailable
             | Self::SnapshotSaved(_)
+            | Self::CheckpointSaved(_)
             | Self::SnapshotFetching { .. }
             | Self::SnapshotInstalled(_)
             | Self::SnapshotSent { .. } => Level::Info,

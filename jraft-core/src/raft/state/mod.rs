@@ -8,6 +8,7 @@
 //! changes, rejections and failures as data, and `log_event` does the same for diagnostic log
 //! messages.
 
+pub(crate) mod checkpoints;
 pub(crate) mod effect;
 pub(super) mod election;
 pub(crate) mod event;

@@ -67,14 +67,15 @@ pub(crate) struct NodeState {
 impl NodeState {
     /// Creates a node that has not started yet.
     pub(crate) fn new(setup: Setup, recovered_state: RecoveredState, now: MonoTime) -> Self {
-        let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
+        let RecoveredState { meta, mut recovered, initial_conf, mut snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
+        let lost_database = snapshot.forget_if_database_lost(&recovered);
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
         let mut persist = PersistState::default();
-        if !recovered.continues(snapshot.last.id) {
-            // The log neither contains the snapshot's last entry nor starts right after it.
+        if !recovered.continues(snapshot.last.id) || lost_database.is_some() {
+            // The log does not follow the snapshot, or the state that it follows is lost.
             recovered = Recovered::empty_after(snapshot.last.id.index);
             match &mut interrupted_install {
                 Some(install) => *install = InterruptedInstall::LogNeedsReset,
@@ -87,7 +88,7 @@ impl NodeState {
         Self {
             election: ElectionState::new(&setup, &conf, now),
             persist,
-            membership: MembershipState::new(&meta, directory_id, initial_conf),
+            membership: MembershipState::new(&meta, directory_id, initial_conf, lost_database),
             read: ReadState::new(meta.longest_lease_ms, now),
             snapshots: Snapshots::new(snapshot, retention, interrupted_install, now),
             health: HealthState::default(),
@@ -135,7 +136,7 @@ impl NodeState {
         }
     }
 
-    fn reload_conf(&mut self, step: &mut Step) {
+    pub(in crate::raft) fn reload_conf(&mut self, step: &mut Step) {
         let conf = Self::active_conf(
             &self.log,
             &self.membership.initial_conf,
@@ -228,6 +229,19 @@ impl NodeState {
     /// Returns the last entry of the latest snapshot.
     pub(crate) const fn last_snapshot_id(&self) -> LogId {
         self.snapshots.last
+    }
+
+    /// Returns whether the state machine keeps its state in a database.
+    pub(crate) const fn is_state_on_disk(&self) -> bool {
+        self.snapshots.checkpoints.is_some()
+    }
+
+    /// Returns how far this node may commit if the group has committed up to `index`.
+    ///
+    /// A database must never be ahead of the durable log. Otherwise a crash would leave it with
+    /// entries that the log lacks, which could not be distinguished from a lost log.
+    pub(in crate::raft) fn committable(&self, index: LogIndex) -> LogIndex {
+        if self.is_state_on_disk() { index.min(self.log.durable()) } else { index }
     }
 
     pub(crate) const fn error(&self) -> Option<&Status> {

@@ -164,8 +164,15 @@ pub(crate) enum Reason {
     ClusterIdMismatch(NodeId, HistoryMismatch),
     /// The incarnation is the ID of the data directory. The node generates a new one, so that the
     /// leader treats the node as a member that has lost data.
-    #[error("the data directory is a stale copy; the node is renewing its incarnation")]
+    #[error("the node has lost data, and is renewing its incarnation")]
     RenewingIncarnation,
+    #[error(
+        "{0}. This member does not vote or serve reads until a leader has repaired it. See \"Lost \
+         and swapped databases\" in docs/operations.md"
+    )]
+    DatabaseLost(String),
+    #[error("the database is ahead of the applied index, because the node has just started")]
+    Replaying,
 
     /// The state machine has halted.
     #[error("{0}")]
@@ -245,8 +252,7 @@ impl Reason {
             Self::ReadTimedOut | Self::ApplyTimedOut(..) | Self::LeaderUnreachable(_) => {
                 RaftError::ETIMEDOUT
             }
-            Self::NotConfirmed => RaftError::EAGAIN,
-            Self::LeaderRejected(_) => RaftError::EBADNODE,
+            Self::NotConfirmed | Self::Replaying => RaftError::EAGAIN,
             Self::ReadLagExceeded | Self::NoSuccessor => RaftError::UNKNOWN,
             Self::DiskStalled { .. } => RaftError::EIO,
             Self::TransferringTo(..) => RaftError::ETRANSFERLEADERSHIP,
@@ -260,6 +266,7 @@ impl Reason {
             Self::Removed => RaftError::ELEADERREMOVED,
             Self::ResetPeers => RaftError::ESETPEER,
             Self::Failed(_) | Self::SnapshotFailed(_) | Self::Halted(_) => RaftError::EBADNODE,
+            Self::LeaderRejected(_) | Self::DatabaseLost(_) => RaftError::EBADNODE,
             Self::InvariantViolated(_) => RaftError::EINTERNAL,
             Self::Shutdown => RaftError::ESHUTDOWN,
             Self::ShuttingDown(_) => RaftError::ENODESHUTDOWN,

@@ -6,8 +6,12 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::snapshot::SnapshotTable;
+use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
+use super::checkpoints::{
+    Checkpoints, Database, DatabaseState, FullSnapshot, LostDatabase, SnapshotKind,
+};
 use super::effect::{ReplyTo, SnapshotResponder};
 use super::ids::JobId;
 use super::log::{LogShare, Retention};
@@ -29,6 +33,8 @@ pub(crate) struct OpenedSnapshot {
     /// Whether the latest snapshot is still marked as being installed, which means that a crash
     /// interrupted the install, possibly before the log was adjusted to the snapshot.
     pub(crate) is_install_interrupted: bool,
+    /// `Some` if the state machine is on disk.
+    pub(crate) database: Option<Database>,
 }
 
 impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
@@ -42,14 +48,28 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             // storage's `finish_install` has not been called for it.
             is_install_interrupted: opened.is_install_pending,
             older_indexes: opened.older,
+            database: None,
         }
+    }
+}
+
+impl OpenedSnapshot {
+    /// If the database is lost, forgets the checkpoint, which is useless without it.
+    pub(crate) fn forget_if_database_lost(&mut self, log: &Recovered) -> Option<LostDatabase> {
+        let DatabaseState::Lost(description) = self.database.as_ref()?.state.clone() else {
+            return None;
+        };
+        let last_in_log = log.terms.last().map(|&(_, term)| LogId::new(log.last, term));
+        let last_log = self.last.id.max(last_in_log.unwrap_or_default());
+        *self = Self { supported: true, database: self.database.take(), ..Self::default() };
+        Some(LostDatabase { description, last_log })
     }
 }
 
 /// The snapshot state of a node.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
-    /// The last entry of the latest published snapshot.
+    /// The last entry of the latest published snapshot, which may be a checkpoint.
     pub(crate) last: LogId,
     /// The size of that snapshot.
     pub(crate) bytes: u64,
@@ -59,10 +79,12 @@ pub(crate) struct Snapshots {
     older_indexes: Vec<LogIndex>,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
+    /// `Some` if the state machine is on disk.
+    pub(crate) checkpoints: Option<Checkpoints>,
     pub(crate) job: Option<Job>,
     job_count: u64,
     /// Callers that requested a snapshot and are waiting for the result.
-    pub(crate) responders: Vec<SnapshotResponder>,
+    pub(crate) responders: Vec<(SnapshotKind, SnapshotResponder)>,
     /// No automatic snapshot is saved before this time.
     pub(crate) no_save_before: MonoTime,
     /// When the last snapshot was saved or installed, or the node started.
@@ -100,6 +122,7 @@ pub(crate) struct Job {
     pub(crate) job_id: JobId,
     pub(crate) started_at: MonoTime,
     pub(crate) stage: Stage,
+    pub(crate) kind: SnapshotKind,
     /// `None` for a save.
     pub(crate) install: Option<Install>,
 }
@@ -129,7 +152,9 @@ impl Snapshots {
         interrupted_install: Option<InterruptedInstall>,
         now: MonoTime,
     ) -> Self {
+        let checkpoints = |database| Checkpoints::new(database, opened.last.id, opened.bytes, now);
         Self {
+            checkpoints: opened.database.as_ref().map(checkpoints),
             last: opened.last.id,
             bytes: opened.bytes,
             is_corrupt: false,
@@ -152,6 +177,19 @@ impl Snapshots {
 
     /// Adds a new latest snapshot, and retains at most `max_snapshots` in total.
     pub(crate) fn push(&mut self, last: LogId, bytes: u64, max_snapshots: usize) {
+        if let Some(checkpoints) = &mut self.checkpoints {
+            assert!(last.index >= self.last.index, "a snapshot must not precede the previous one");
+            let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+            if is_full {
+                let keep_until = checkpoints.full.map_or(MonoTime::ZERO, |full| full.keep_until);
+                checkpoints.full = Some(FullSnapshot { last, bytes, keep_until });
+            }
+            // At the same index, the checkpoint counts as the latest.
+            if !is_full || last.index > self.last.index {
+                (self.last, self.bytes, checkpoints.is_due) = (last, bytes, is_full);
+            }
+            return self.older_indexes.clear();
+        }
         assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
         if self.last.index > LogIndex::ZERO {
             self.older_indexes.insert(0, self.last.index);
@@ -175,10 +213,29 @@ impl Snapshots {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
     }
 
-    pub(crate) fn start_job(&mut self, install: Option<Install>, now: MonoTime) -> JobId {
+    /// Returns the last entry of the latest full snapshot that the node still has.
+    pub(crate) fn last_full(&self) -> LogId {
+        let Some(checkpoints) = &self.checkpoints else { return self.last };
+        checkpoints.full.map_or(LogId::NONE, |full| full.last)
+    }
+
+    /// Returns whether the state at `applied` can be captured. A database can be ahead of the
+    /// applied index after a restart, and behind the latest snapshot during an install.
+    pub(crate) fn can_capture(&self, applied: LogIndex) -> bool {
+        self.checkpoints.as_ref().is_none_or(|checkpoints| {
+            applied >= checkpoints.replay_until && applied >= self.last.index
+        })
+    }
+
+    pub(crate) fn start_job(
+        &mut self,
+        kind: SnapshotKind,
+        install: Option<Install>,
+        now: MonoTime,
+    ) -> JobId {
         self.job_count += 1;
         let job_id = JobId(self.job_count);
-        self.job = Some(Job { job_id, started_at: now, stage: Stage::WritingFiles, install });
+        self.job = Some(Job { job_id, started_at: now, stage: Stage::WritingFiles, kind, install });
         job_id
     }
 

@@ -498,7 +498,7 @@ fn stale_directory_copy_does_not_count_until_readmitted() {
             .expect("a response must have been sent")
             .unwrap_err()
             .message()
-            .contains("stale copy")
+            .contains("lost data")
     );
     group.resume_disk(2);
     group.isolate(1);

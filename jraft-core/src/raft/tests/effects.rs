@@ -71,7 +71,7 @@ impl Group {
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) => {}
             Effect::SendSnapshot { .. }
-            | Effect::SaveSnapshot(_)
+            | Effect::SaveSnapshot(..)
             | Effect::LoadSnapshot(_)
             | Effect::CancelSnapshot(_)
             | Effect::Snapshot(..)

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{
     Effect, LogChange, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
@@ -154,7 +155,7 @@ fn responses(effects: &mut Vec<Effect>) -> Vec<Result<bool, i32>> {
 /// removes the on-disk marker of an unfinished install.
 fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
     let actions = effects.iter().filter_map(|effect| match effect {
-        Effect::SaveSnapshot(_) => Some("save".to_owned()),
+        Effect::SaveSnapshot(..) => Some("save".to_owned()),
         Effect::LoadSnapshot(_) => Some("load".to_owned()),
         Effect::CancelSnapshot(_) => Some("interrupt".to_owned()),
         Effect::Snapshot(_, SnapshotWork::Fetch { last, .. }) => {
@@ -172,7 +173,7 @@ fn snapshot_actions(effects: &[Effect]) -> Vec<String> {
 
 fn job_id(effects: &[Effect]) -> JobId {
     let job_id = effects.iter().find_map(|effect| match effect {
-        Effect::SaveSnapshot(job_id) | Effect::Snapshot(job_id, _) => Some(*job_id),
+        Effect::SaveSnapshot(job_id, _) | Effect::Snapshot(job_id, _) => Some(*job_id),
         _ => None,
     });
     job_id.expect("a snapshot job must have started")
@@ -187,7 +188,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     }
     let (sender, mut response) = oneshot::channel();
     let effects = node.step(|state, step| {
-        state.on_snapshot_request(SnapshotResponder(sender), LogIndex(4), step);
+        state.on_snapshot_request(SnapshotKind::Full, SnapshotResponder(sender), LogIndex(4), step);
     });
     assert_eq!(snapshot_actions(&effects), ["save"]);
     let job_id = job_id(&effects);
@@ -220,7 +221,7 @@ fn log_is_compacted_only_up_to_snapshot() {
     let mut node = SingleNode::with_log(&[1, 3, 3]);
     node.step(NodeState::on_start);
     node.step(|state, step| state.commit_as_follower(LogIndex(3), step));
-    let save = node.step(|state, step| state.save_snapshot(step));
+    let save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
     node.on_event(job_id(&save), SnapshotEvent::Written(LogIndex(2)));
     node.on_event(job_id(&save), SnapshotEvent::Published { last: snapshot_meta(2, 3), bytes: 9 });
     node.now = node.now + Duration::from_secs(1);
@@ -338,7 +339,7 @@ fn concurrent_install_requests_are_arbitrated() {
 fn install_is_rejected_while_saving_or_if_unsupported() {
     let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
-    let save = node.step(|state, step| state.save_snapshot(step));
+    let save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EBUSY.number())]);
     node.on_event(job_id(&save), SnapshotEvent::NotSupported);
     assert_eq!(responses(&mut node.install(5).0), [Err(RaftError::EINVAL.number())]);
@@ -432,7 +433,12 @@ fn dropped_snapshot_requests_do_not_accumulate() {
     let mut request = || {
         let (sender, response) = oneshot::channel();
         node.step(|state, step| {
-            state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
+            state.on_snapshot_request(
+                SnapshotKind::Full,
+                SnapshotResponder(sender),
+                LogIndex(2),
+                step,
+            );
         });
         response
     };
@@ -448,7 +454,7 @@ fn failed_save_does_not_block_later_saves() {
     node.step(NodeState::on_start);
     let (sender, _response) = oneshot::channel();
     let save = node.step(|state, step| {
-        state.on_snapshot_request(SnapshotResponder(sender), LogIndex(2), step);
+        state.on_snapshot_request(SnapshotKind::Full, SnapshotResponder(sender), LogIndex(2), step);
     });
     let disk_full = || Status::new(RaftError::EIO, "no space left");
     let effects = node.on_event(job_id(&save), SnapshotEvent::Failed(disk_full()));
@@ -457,7 +463,7 @@ fn failed_save_does_not_block_later_saves() {
         _ => false,
     };
     assert!(effects.iter().any(is_failure), "{effects:?}");
-    let second_save = node.step(|state, step| state.save_snapshot(step));
+    let second_save = node.step(|state, step| state.save_snapshot(SnapshotKind::Full, step));
     assert_eq!(snapshot_actions(&second_save), ["save"]);
     assert_ne!(job_id(&second_save), job_id(&save));
 }

@@ -8,7 +8,7 @@ use jraft_spi::storage::ReadLimit;
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
-use super::{FsmWorker, halted_at_entry, replaced_by_snapshot_status, shutdown_status};
+use super::{FsmWorker, replaced_by_snapshot_status, shutdown_status, watched_call};
 use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
@@ -90,8 +90,25 @@ impl FsmWorker {
         }
     }
 
-    /// Applies consecutive data entries as one batch, and all other entries one by one.
+    /// Replays the entries that the application's database already holds, and applies the others.
     fn apply_entries(
+        &mut self,
+        entries: &[LogEntry],
+        tasks: &mut PendingTasks,
+    ) -> Result<(), Status> {
+        let replay_until = self.replay_until.id().index;
+        let (replayed, new) =
+            entries.split_at(entries.partition_point(|entry| entry.id.index <= replay_until));
+        if let Some(last) = replayed.last() {
+            self.check_replay(last.id)?;
+            self.apply_in_batches(replayed, tasks)?;
+            self.check_replay(last.id)?;
+        }
+        self.apply_in_batches(new, tasks)
+    }
+
+    /// Applies consecutive data entries as one batch, and all other entries one by one.
+    fn apply_in_batches(
         &mut self,
         entries: &[LogEntry],
         tasks: &mut PendingTasks,
@@ -135,6 +152,7 @@ impl FsmWorker {
                 .call(method, |machine| machine.on_configuration_committed(&conf.conf, conf.id));
             self.log_if_panicked(result, method);
         }
+        self.positions.set_conf(&conf);
         self.applied_conf = conf;
     }
 
@@ -159,9 +177,15 @@ impl FsmWorker {
             host.set_applied(index);
         };
         let is_past_shutdown_deadline = || host.is_past_shutdown_deadline();
-        let mut entries = Entries::new(batch, &mut slots, &mut publish, &is_past_shutdown_deadline);
+        let (is_replaying, positions) = (self.is_replaying(), &self.positions);
+        let mut entries =
+            Entries::new(batch, &mut slots, positions, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
-        let result = self.call("on_apply", |machine| machine.on_apply(&mut entries));
+        let machine = &mut self.machine;
+        let result = watched_call(&*host, "on_apply", || match is_replaying {
+            true => machine.replay(&mut entries),
+            false => machine.on_apply(&mut entries),
+        });
         sim_point!("after apply batch");
         // The state machine has consumed the entries up to index `yielded`. If it fails, its error
         // reports how many of the consumed entries it rolled back.
@@ -171,13 +195,13 @@ impl FsmWorker {
         let result =
             result.unwrap_or_else(|panic| Err(ApplyError::from_panic("on_apply", &*panic)));
         let error = result.and_then(|()| entries.check_consumed()).err();
-        let failure = error.map(|error| (error.rolled_back(), error.to_string()));
+        let failure = error.map(|error| (entries.rolled_back(&error), entries.describe(&error)));
         let applied = failure.as_ref().map_or(yielded, |(rolled_back, _)| {
             LogIndex(yielded.0.saturating_sub(*rolled_back as u64)).max(published)
         });
         self.publish_applied(applied);
         let is_interrupted = remaining > 0 && failure.is_none();
-        let failure = failure.map(|(_, cause)| halted_at_entry(applied.next(), &cause));
+        let failure = failure.map(|(_, cause)| self.halted_at_entry(applied.next(), &cause));
         let status = failure.as_ref().map(|halted| halted.reason.clone());
         let status = status.or_else(|| is_interrupted.then(shutdown_status));
         self.run_task_closures(|worker| {

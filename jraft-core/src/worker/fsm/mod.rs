@@ -23,7 +23,7 @@ use super::fsm::queue::{FsmCommand, FsmThread};
 use super::snapshot::SnapshotThread;
 use super::thread::Worker;
 use crate::closure::{Context, Done, Outcome, Rejection};
-use crate::fsm::StateMachine;
+use crate::fsm::{ApplyError, HostedMachine, Position, Positions};
 use crate::node_status::{Halted, LeaderChange};
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::event::Event;
@@ -57,7 +57,10 @@ pub(crate) trait FsmHost: Send + Sync {
 
 /// The worker that calls the state machine and completes tasks.
 pub(crate) struct FsmWorker {
-    pub(super) machine: Box<dyn StateMachine>,
+    pub(super) machine: Box<dyn HostedMachine>,
+    pub(super) positions: Positions,
+    /// What the database held at startup. The application is not passed the entries up to here.
+    pub(super) replay_until: Position,
     pub(super) host: Arc<dyn FsmHost>,
     /// The queue of the node's event loop, to which this worker sends events.
     pub(super) inbox: Arc<Inbox>,
@@ -120,7 +123,8 @@ impl Worker for FsmWorker {
                 self.handle.is_eviction_queued.store(false, Ordering::SeqCst);
                 self.machine.evict_replies();
             }
-            FsmCommand::SaveSnapshot(job_id) => self.save_snapshot(job_id),
+            FsmCommand::SaveSnapshot(job_id, kind) => self.save_snapshot(job_id, kind),
+            FsmCommand::Resume => self.resume(),
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
                 self.shut_down();
@@ -142,7 +146,7 @@ impl Worker for FsmWorker {
 
 impl FsmWorker {
     pub(crate) fn new(
-        machine: Box<dyn StateMachine>,
+        (machine, positions): (Box<dyn HostedMachine>, Positions),
         host: Arc<dyn FsmHost>,
         inbox: Arc<Inbox>,
         handle: Arc<FsmThread>,
@@ -151,6 +155,8 @@ impl FsmWorker {
     ) -> Self {
         Self {
             machine,
+            replay_until: positions.stored.get(),
+            positions,
             host,
             inbox,
             handle,
@@ -186,12 +192,18 @@ impl FsmWorker {
     pub(super) fn call<R>(
         &mut self,
         method: &'static str,
-        call: impl FnOnce(&mut dyn StateMachine) -> R,
+        call: impl FnOnce(&mut dyn HostedMachine) -> R,
     ) -> std::thread::Result<R> {
-        self.host.set_running_fsm_call(Some(method));
-        let result = catch_unwind(AssertUnwindSafe(|| call(&mut *self.machine)));
-        self.host.set_running_fsm_call(None);
-        result
+        watched_call(&*self.host, method, || call(&mut *self.machine))
+    }
+
+    /// Like [`Self::call`], but turns a panic into an error.
+    pub(super) fn try_call<R>(
+        &mut self,
+        method: &'static str,
+        call: impl FnOnce(&mut dyn HostedMachine) -> Result<R, ApplyError>,
+    ) -> Result<R, ApplyError> {
+        self.call(method, call).unwrap_or_else(|panic| Err(ApplyError::from_panic(method, &*panic)))
     }
 
     /// Calls `run`, which invokes task closures. The whole of `run` is reported to the watchdog as
@@ -267,6 +279,17 @@ impl FsmWorker {
         self.error = Some(status);
     }
 
+    /// Describes a halt at `index`, with the ways to recover from it.
+    pub(super) fn halted_at_entry(&self, index: LogIndex, cause: &str) -> Halted {
+        let replaced = if self.positions.is_on_disk { "database" } else { "data directory" };
+        let text = format!(
+            "the state machine has halted at entry {index}: {cause}. Restart this member with a \
+             fixed binary. If the leader runs the same binary as this member, has applied the \
+             entry and has not halted, you can instead restart this member with an empty {replaced}"
+        );
+        Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
+    }
+
     /// Halts the state machine until the node restarts. It receives `on_error` now, and then no
     /// callback other than `on_shutdown`. The node keeps replicating and voting.
     pub(super) fn halt(&mut self, halted: Halted) {
@@ -323,14 +346,16 @@ impl FsmWorker {
     }
 }
 
-pub(super) fn halted_at_entry(index: LogIndex, cause: &str) -> Halted {
-    let text = format!(
-        "the state machine has halted at entry {index}: {cause}. Restart this member with a fixed \
-         binary. If the leader runs the same binary as this member, has \
-         applied the entry and has not halted, you can instead restart this member \
-         with an empty data directory"
-    );
-    Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
+/// Runs `call`, which calls `method` of the state machine. See [`FsmWorker::call`].
+fn watched_call<R>(
+    host: &dyn FsmHost,
+    method: &'static str,
+    call: impl FnOnce() -> R,
+) -> std::thread::Result<R> {
+    host.set_running_fsm_call(Some(method));
+    let result = catch_unwind(AssertUnwindSafe(call));
+    host.set_running_fsm_call(None);
+    result
 }
 
 pub(crate) fn shutdown_status() -> Status {
@@ -344,6 +369,7 @@ pub(crate) fn replaced_by_snapshot_status() -> Status {
 }
 
 pub(crate) mod apply;
+mod on_disk;
 pub(crate) mod orphans;
 pub(crate) mod queue;
 pub(crate) mod snapshot;

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 
 use super::waiters::Waiters;
 use crate::closure::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::FsmNotice;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
@@ -48,7 +49,9 @@ pub(crate) enum FsmCommand {
     /// Evict the stored replies that exceed this group's share of the runtime's budget.
     EvictReplies,
     /// Capture the state for a snapshot.
-    SaveSnapshot(JobId),
+    SaveSnapshot(JobId, SnapshotKind),
+    /// Continue from the latest checkpoint or snapshot, which the database already holds.
+    Resume,
     /// Load the latest snapshot.
     LoadSnapshot(JobId),
     Shutdown(oneshot::Sender<()>),
@@ -77,7 +80,8 @@ impl Work for FsmCommand {
             | Self::Notice(_)
             | Self::RunWaiters
             | Self::EvictReplies
-            | Self::SaveSnapshot(_)
+            | Self::SaveSnapshot(..)
+            | Self::Resume
             | Self::LoadSnapshot(_)
             | Self::Shutdown(_) => {}
         };

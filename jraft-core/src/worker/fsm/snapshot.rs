@@ -6,12 +6,11 @@
 //! loaded snapshot covers an orphan's log index, the node cannot determine which entry was
 //! committed at that index, so the orphan's outcome is unknown.
 
-use std::sync::Arc;
-
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
-use super::{FsmWorker, halted_at_entry, replaced_by_snapshot_status};
-use crate::fsm::SnapshotReader;
+use super::{FsmWorker, replaced_by_snapshot_status};
+use crate::fsm::{Position, SnapshotReader};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::SnapshotEvent;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
@@ -21,26 +20,35 @@ use crate::worker::snapshot::SnapshotCommand;
 impl FsmWorker {
     /// Captures the state at the applied index, and passes it to the snapshot worker, which writes
     /// it.
-    pub(super) fn save_snapshot(&mut self, job_id: JobId) {
+    pub(super) fn save_snapshot(&mut self, job_id: JobId, kind: SnapshotKind) {
         // Do not save after a halt or failure: the state may contain a partially applied entry.
         if let Some(status) = self.stop_reason() {
             return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Failed(status)));
         }
+        assert!(!self.is_replaying(), "the database must not be ahead of the applied index");
         // The snapshot's metadata: the ID of the last applied entry, and the configuration.
         let last = ConfigurationEntry {
             id: LogId::new(self.applied, self.term),
             ..self.applied_conf.clone()
         };
         sim_point!("before snapshot capture");
-        let result = self.call("on_snapshot_save", |machine| machine.on_snapshot_save());
+        let result = match kind {
+            SnapshotKind::Full => {
+                self.call("on_snapshot_save", |machine| machine.on_snapshot_save())
+            }
+            SnapshotKind::Checkpoint => Ok(Some(self.capture_checkpoint())),
+        };
+        let failed = |text| SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text));
         let event = match (result, &self.snapshots) {
             (Ok(Some(save)), Some(handle)) => {
                 return handle.thread.push(SnapshotCommand::Save(job_id, last, save));
             }
+            (Ok(None), _) if self.positions.is_on_disk => {
+                failed("a state machine on disk must implement `on_snapshot_save`".to_owned())
+            }
             (Ok(_), _) => SnapshotEvent::NotSupported,
             (Err(panic), _) => {
-                let text = format!("on_snapshot_save panicked: {}", panic_text(&*panic));
-                SnapshotEvent::Failed(Status::new(RaftError::ESTATEMACHINE, text))
+                failed(format!("on_snapshot_save panicked: {}", panic_text(&*panic)))
             }
         };
         self.inbox.send(Event::Snapshot(job_id, event));
@@ -62,14 +70,18 @@ impl FsmWorker {
             return self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
         }
         let snapshot = snapshot.expect("a snapshot must be published before it is loaded");
-        let reader = SnapshotReader::new(Arc::clone(&snapshot));
         // `table()` is the snapshot's metadata. Its `last` field holds the ID of the last included
         // entry, and the configuration at that entry.
         let last = snapshot.table().last.clone();
         assert!(last.id.index > self.applied, "the snapshot must be newer than the applied state");
+        let position = self.positions.of_snapshot(&last);
+        let reader = SnapshotReader::new(snapshot, position);
         sim_point!("before snapshot load");
         let result = self.call("on_snapshot_load", |machine| machine.on_snapshot_load(&reader));
         let failure = match result {
+            Ok(Ok(())) if self.positions.is_on_disk && !reader.was_position_read() => {
+                Some("on_snapshot_load did not call `snapshot.position()`".to_owned())
+            }
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
             Err(panic) => Some(format!("panicked: {}", panic_text(&*panic))),
@@ -83,22 +95,29 @@ impl FsmWorker {
             } else {
                 // The snapshot came from the leader and is already stored. The state machine halts,
                 // but the node keeps replicating the entries that follow the snapshot.
-                self.halt(halted_at_entry(last.id.index, &cause));
+                self.halt(self.halted_at_entry(last.id.index, &cause));
                 self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
             }
             return self.resolve_orphans_and_applied_callbacks();
         }
         // Complete the orphans that the snapshot covers, with an unknown outcome.
         self.abandon_orphans(&replaced_by_snapshot_status(), |id| id.index <= last.id.index);
+        self.positions.stored.set(position);
+        self.replay_until = Position::NONE;
+        self.continue_after(last);
+        sim_point!("after snapshot load");
+        self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
+        self.resolve_orphans_and_applied_callbacks();
+    }
+
+    /// Marks everything up to the end of a snapshot as applied.
+    pub(super) fn continue_after(&mut self, last: ConfigurationEntry) {
         self.term = last.id.term;
         let id = last.id;
         self.set_configuration(last);
         // The running hash of the applied entries starts again after the snapshot.
         self.hasher.restart(id.index);
         self.publish_applied(id.index);
-        sim_point!("after snapshot load");
-        self.inbox.send(Event::Snapshot(job_id, SnapshotEvent::Loaded));
-        self.resolve_orphans_and_applied_callbacks();
     }
 
     /// Returns whether the latest snapshot covers the next entry to apply, according to the last

@@ -86,6 +86,9 @@ impl Download<'_> {
         if table.last.id != last.id {
             return Err(invalid_table(format!("ends at {}, expected {}", table.last.id, last.id)));
         }
+        if table.is_checkpoint() {
+            return Err(invalid_table("it is a checkpoint, which has no data".to_owned()));
+        }
         Ok(table)
     }
 

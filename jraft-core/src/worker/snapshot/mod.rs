@@ -64,6 +64,8 @@ impl Work for SnapshotCommand {}
 pub(crate) struct SnapshotThread {
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
+    /// Differs from `newest` only if that is a checkpoint. Holding it keeps it on disk.
+    newest_full: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// The job of the most recently cancelled download.
     cancelled_download: Mutex<Option<JobId>>,
     /// Notified when a download is cancelled or the worker is closed.
@@ -98,7 +100,22 @@ impl SnapshotThread {
         self.stop_download.notify_one();
     }
 
-    /// Returns the latest snapshot. It stays on disk while the caller holds it.
+    /// Returns the latest full snapshot, unless it has been released.
+    pub(crate) fn newest_full(&self) -> Option<Arc<dyn SnapshotFiles>> {
+        self.newest_full.lock().clone()
+    }
+
+    /// Records a published snapshot. The ones that it replaces are pruned unless they have readers.
+    fn add(&self, files: Arc<dyn SnapshotFiles>) {
+        if !files.table().is_checkpoint() {
+            let _old = self.newest_full.lock().replace(Arc::clone(&files));
+        }
+        if self.newest().is_none_or(|newest| files.table().supersedes(newest.table())) {
+            let _old = self.newest.lock().replace(files);
+        }
+    }
+
+    /// Returns the latest snapshot or checkpoint. It stays on disk while the caller holds it.
     pub(crate) fn newest(&self) -> Option<Arc<dyn SnapshotFiles>> {
         self.newest.lock().clone()
     }
@@ -217,13 +234,29 @@ impl SnapshotWorker {
             SnapshotWork::ClearInstallMarker => {
                 self.warn_on_error(|storage| storage.finish_install())
             }
+            SnapshotWork::Release(index) => {
+                let mut full = self.handle.newest_full.lock();
+                let released = full.take_if(|files| files.table().last.id.index == index);
+                drop((full, released));
+                self.prune();
+            }
+            SnapshotWork::Clear => self.clear(),
         }
     }
 
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.storage.open()?;
-        self.handle.newest.lock().clone_from(&opened.newest);
+        opened.newest.iter().for_each(|files| self.handle.add(Arc::clone(files)));
         Ok(opened)
+    }
+
+    fn clear(&mut self) {
+        sim_point!("before snapshots cleared");
+        let _old = self.handle.newest.lock().take();
+        if let (Err(error), Some((inbox, _))) = (self.storage.clear(), &self.attached) {
+            inbox.send(Event::Failed(storage_error_status(&error)));
+        }
+        sim_point!("after snapshots cleared");
     }
 
     fn notify(&self, job_id: JobId, event: SnapshotEvent) {
@@ -323,9 +356,7 @@ impl SnapshotWorker {
         sim_point!("before snapshot publish");
         let event = match self.storage.publish(draft, is_from_leader) {
             Ok(files) => {
-                // Release the previous snapshot, so that it is pruned unless a peer is reading it.
-                let old = self.handle.newest.lock().replace(files);
-                drop(old);
+                self.handle.add(files);
                 SnapshotEvent::Published { bytes: table.bytes(), last: table.last }
             }
             Err(error) => SnapshotEvent::Failed(storage_error_status(&error)),

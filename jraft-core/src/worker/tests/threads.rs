@@ -9,7 +9,7 @@ use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
 use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Rejection};
-use crate::fsm::{ApplyError, Entries, StateMachine};
+use crate::fsm::{ApplyError, Entries, Positions, StateMachine, hosted};
 use crate::memory::MemoryLogEngine;
 use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};
 use crate::sync::thread;
@@ -45,7 +45,7 @@ impl FsmHost for NoopMachine {
 fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
-        Box::new(NoopMachine),
+        (hosted(NoopMachine), Positions::default()),
         Arc::new(NoopMachine),
         /* inbox */ Arc::default(),
         Arc::clone(queue),

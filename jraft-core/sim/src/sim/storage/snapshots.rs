@@ -140,6 +140,10 @@ impl SnapshotStorage for SimSnapshots {
         self.inner.finish_install()
     }
 
+    fn clear(&mut self) -> Result<(), StorageError> {
+        self.inner.clear()
+    }
+
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.inner.prune(on_freed)
     }

@@ -10,7 +10,7 @@ use shuttle::future::block_on;
 
 use super::{id, unreachable_client};
 use crate::closure::Task;
-use crate::fsm::{ApplyError, Entries, StateMachine};
+use crate::fsm::{ApplyError, Entries, StateMachine, hosted};
 use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
 use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
 use crate::node_status::Role;
@@ -66,7 +66,7 @@ impl Fixture {
             reader: Arc::clone(&read_thread),
             file_reader: Arc::clone(&read_thread),
             meta: crate::worker::log::MetaLocation::Separate(Box::new(MemoryMetaStorage::new())),
-            machine: Box::new(Machine { shutdowns: shutdowns.clone() }),
+            machine: hosted(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
             files: Arc::default(),
         };

@@ -118,6 +118,7 @@ impl NodeState {
         // snapshot can repair that. Otherwise zero.
         let state_diverged_at = self.repairable_divergence_index();
         let can_save_snapshot = self.can_save_snapshot(step.now);
+        let snapshot_index = self.sendable_snapshot();
         if let Some(leadership) = &mut self.leadership {
             leadership.outbound.state_diverged_at = state_diverged_at;
             leadership.outbound.can_save_snapshot = can_save_snapshot;
@@ -130,7 +131,9 @@ impl NodeState {
                     leadership.outbound.fill_window(replicator, &mut self.log, step);
                 }
             }
-            leadership.send_snapshots(self.snapshots.last.index, step);
+            if let Some(snapshot_index) = snapshot_index {
+                leadership.send_snapshots(snapshot_index, step);
+            }
             leadership.schedule_commit_broadcast(&self.log, step);
         }
         self.advance_reads(step);

@@ -161,6 +161,7 @@ impl NodeState {
     /// - The stall has lasted [`MAX_STALLED_TIMEOUTS`] election timeouts, and a follower has the
     ///   whole log. The other followers may need entries that this leader cannot read from its
     ///   disk, and can get them from that follower once it is the leader.
+    /// - The state machine is on disk, and only this disk keeps an entry from being committed.
     fn is_disk_stalled(&self, now: MonoTime) -> bool {
         let timeout = self.timing().election_timeout;
         let stalled_for = self.health.disk.stall_duration(now);
@@ -170,6 +171,10 @@ impl NodeState {
         let last = self.log.last().index;
         if self.committed() == last {
             return self.is_log_full() || self.health.disk.time_group_kept_committing() >= timeout;
+        }
+        let quorum_index = self.leadership.as_ref().map(|leader| leader.ballot_box.committed());
+        if quorum_index > Some(self.committed()) {
+            return true;
         }
         let successor_has_all =
             self.best_successor(now).is_some_and(|successor| successor.matched() == last);

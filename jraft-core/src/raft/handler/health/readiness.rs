@@ -60,6 +60,9 @@ impl NodeState {
     }
 
     fn member_problem(&self) -> Option<String> {
+        if let Some(reason) = self.lost_database_reason() {
+            return Some(reason.to_string());
+        }
         let (conf, me) = (&self.conf, self.me());
         let problem = match () {
             () if !self.role.is_active() => return Some(format!("node is in state {}", self.role)),

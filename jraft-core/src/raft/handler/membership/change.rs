@@ -361,6 +361,7 @@ impl NodeState {
         if !self.role.is_active() {
             return Err(Reason::NotActive(self.id().clone(), self.role));
         }
+        self.lost_database_reason().map_or(Ok(()), Err)?;
         self.leadership
             .as_ref()
             .map_or(Ok(()), |leadership| leadership.check_no_membership_change())?;

@@ -90,11 +90,10 @@ impl NodeState {
     /// Generates a new incarnation, so that the leader treats this node as having lost its data: it
     /// excludes the node from quorums, and later readmits it. This node rejects requests until the
     /// incarnation is persisted.
-    pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &mut Step) {
+    pub(in crate::raft::handler) fn renew_incarnation(&mut self, step: &Step) {
         self.mark_meta_changed();
         self.membership.incarnation = self.generate_id(step.now);
         self.membership.lost_data = true;
         self.membership.incarnation_write_id = self.persist.writes.meta_write_id();
-        step.record(LogEvent::StaleDirectory);
     }
 }

@@ -6,6 +6,7 @@
 //! | `cluster_id` | distinguishing groups with the same name |
 //! | `data_loss` | excluding and readmitting voters that lost their data |
 //! | `incarnation` | a node that has lost data, or whose directory belongs to another member |
+//! | `lost_database` | a node whose state machine is on disk, and has lost its database |
 //! | `divergence` | a leader whose log conflicts with an entry that is committed on this node |
 //! | `version` | the versions that all members support |
 //! | `group_time` | the clock that the members of a forwarding group share |
@@ -16,4 +17,5 @@ mod data_loss;
 mod divergence;
 mod group_time;
 mod incarnation;
+mod lost_database;
 mod version;

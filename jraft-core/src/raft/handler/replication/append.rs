@@ -69,6 +69,7 @@ impl NodeState {
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
+        let Some(reply) = self.start_repair_if_database_lost(reply, step) else { return };
         if request.kind == AppendKind::Heartbeat {
             self.record_health_from_heartbeat(request, step.now);
             self.record_announced_cluster_version(request);
@@ -79,6 +80,7 @@ impl NodeState {
             // directory). When the leader sees the new ID, it excludes this node from quorums until
             // the node is readmitted.
             self.renew_incarnation(step);
+            step.record(LogEvent::StaleDirectory);
             return step.reject(reply, Reason::RenewingIncarnation);
         }
         if !self.log.matches(request.prev) {
@@ -274,7 +276,7 @@ impl NodeState {
 
     /// Advances the commit index to `index`, up to which the log is known to match the leader's.
     pub(in crate::raft) fn commit_as_follower(&mut self, index: LogIndex, step: &mut Step) {
-        let index = index.min(self.log.last().index);
+        let index = self.committable(index.min(self.log.last().index));
         if index > self.committed() {
             self.commit(index, step);
         }

@@ -343,10 +343,12 @@ impl NodeState {
             self.health.disk.record_peer_ahead_of_own_disk(step.now);
         }
         // `commit_at` records the acknowledgement, and returns the commit index if it advanced.
-        if let Some(committed) = leadership.ballot_box.commit_at(last, peer) {
-            if committed > self.log.durable() {
-                self.health.disk.record_commit_without_own_disk(step.now);
-            }
+        if leadership.ballot_box.commit_at(last, peer) > Some(self.log.durable()) {
+            self.health.disk.record_commit_without_own_disk(step.now);
+        }
+        let quorum_index = leadership.ballot_box.committed();
+        let committed = self.committable(quorum_index);
+        if committed > self.committed() {
             self.commit(committed, step);
         }
     }

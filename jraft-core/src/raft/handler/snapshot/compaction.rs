@@ -5,6 +5,7 @@ use std::time::Duration;
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{Effect, Step};
 use crate::raft::state::log::{LogShare, RetentionLimit};
 use crate::raft::state::log_event::LogEvent;
@@ -25,19 +26,38 @@ impl NodeState {
         let last = self.log.last().index;
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
-        if self.can_start_saving_now(applied, step)
-            && (self.snapshots.is_corrupt
-                || (self.snapshots.last.index.next()..=applied)
-                    .contains(&self.snapshots.corrupt_entry)
-                || self.peer_awaits_snapshot(applied, step)
-                || self.is_snapshot_due(applied, step))
-        {
-            self.save_snapshot(step);
+        if let Some(kind) = self.snapshot_to_save(applied, step) {
+            self.save_snapshot(kind, step);
         }
+        self.release_unused_snapshot(step);
         if self.snapshots.supported {
             self.compact(applied, step);
         }
         self.enforce_log_share(step);
+    }
+
+    /// Returns the kind of snapshot that should be saved now, if any.
+    fn snapshot_to_save(&self, applied: LogIndex, step: &Step) -> Option<SnapshotKind> {
+        let snapshots = &self.snapshots;
+        if !(snapshots.is_idle()
+            && snapshots.can_capture(applied)
+            && self.can_save_snapshot(step.now))
+        {
+            return None;
+        }
+        if snapshots.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.is_due) {
+            return Some(SnapshotKind::Checkpoint);
+        }
+        if applied > snapshots.last_full().index
+            && (snapshots.is_corrupt || self.peer_awaits_snapshot(applied, step))
+        {
+            return Some(SnapshotKind::Full);
+        }
+        let is_due = applied > snapshots.last.index
+            && ((snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
+                || self.is_snapshot_due(applied, step));
+        let is_on_disk = self.is_state_on_disk();
+        is_due.then_some(if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full })
     }
 
     /// Handles a corrupt entry that the log engine has found before anyone needed it. Once the
@@ -62,16 +82,15 @@ impl NodeState {
     ///
     /// In some cases, such as after data loss, a peer must receive the entries up to a certain
     /// index as a snapshot instead of replaying them (see `Sender::min_snapshot_index_for`). The
-    /// peer waits if the leader has applied that index but has no snapshot that covers it.
+    /// peer waits if the leader has applied that index but has no snapshot that covers it. It also
+    /// waits if the leader has only a checkpoint.
     fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
-        let waiting_peers = leadership
-            .replicators
-            .values()
-            .filter(|replicator| replicator.wants_snapshot(step.now));
+        let waiting_peers = leadership.peers_needing_snapshot(step.now);
         let mut required_snapshot_indexes =
             waiting_peers.map(|replicator| leadership.outbound.min_snapshot_index_for(replicator));
-        required_snapshot_indexes.any(|upto| self.snapshots.last.index < upto && upto <= applied)
+        required_snapshot_indexes
+            .any(|upto| self.sendable_snapshot() < Some(upto) && upto <= applied)
     }
 
     /// Returns the index at which the members' states diverged, if this node can repair that by
@@ -94,13 +113,6 @@ impl NodeState {
             && now >= self.snapshots.no_save_before
     }
 
-    /// Returns whether saving can start now: there are new entries, and no snapshot job is running.
-    fn can_start_saving_now(&self, applied: LogIndex, step: &Step) -> bool {
-        applied > self.snapshots.last.index
-            && self.snapshots.is_idle()
-            && self.can_save_snapshot(step.now)
-    }
-
     fn is_snapshot_due(&self, applied: LogIndex, step: &Step) -> bool {
         let options = &self.setup.options;
         let snapshots = &self.snapshots;
@@ -112,7 +124,9 @@ impl NodeState {
         let interval = Duration::from_secs(interval) * percent / 100;
         let is_due_by_time =
             interval > Duration::ZERO && step.now.since(snapshots.last_completed_at) >= interval;
-        let configured_bytes = match (options.raft.snapshot_log_bytes, snapshots.log_share) {
+        let max_bytes = if self.is_state_on_disk() { CHECKPOINT_LOG_BYTES } else { u64::MAX };
+        let log_bytes = options.raft.snapshot_log_bytes.min(max_bytes);
+        let configured_bytes = match (log_bytes, snapshots.log_share) {
             (bytes, None) => bytes,
             (0, Some(share)) => share.snapshot_log_bytes(),
             (bytes, Some(share)) => bytes.min(share.snapshot_log_bytes()),
@@ -143,7 +157,7 @@ impl NodeState {
     /// Three kinds of entries are kept even if that snapshot covers them:
     /// - recent entries, up to the configured retention size and age;
     /// - entries that a lagging peer still needs, unless they exceed
-    ///   `log_retention_for_peer_bytes`;
+    ///   `log_retention_for_peer_bytes` and the size of a database's full snapshot;
     /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
     ///   entries.
     ///
@@ -162,7 +176,9 @@ impl NodeState {
         {
             let share = self.snapshots.log_share.filter(|share| share.limits_peers);
             let max_bytes = share.map_or(u64::MAX, |share| share.bytes);
-            let limit = self.setup.options.raft.log_retention_for_peer_bytes.min(max_bytes);
+            let full = self.snapshots.checkpoints.as_ref().and_then(|checkpoints| checkpoints.full);
+            let limit = self.setup.options.raft.log_retention_for_peer_bytes;
+            let limit = limit.max(full.map_or(0, |full| full.bytes)).min(max_bytes);
             if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {
                 upto = max_compaction_index_for_peers;
             }
@@ -182,6 +198,10 @@ impl NodeState {
         }
     }
 }
+
+/// The log growth after which a checkpoint is due, unless `snapshot_log_bytes` is lower. It bounds
+/// what a restart must replay.
+const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 
 /// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);

@@ -9,6 +9,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term};
 
+use super::checkpoint::{KEEP_FOR_BACKUP, KEEP_FOR_PEERS};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{
     Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
@@ -35,9 +37,11 @@ pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Res
 }
 
 impl NodeState {
-    /// Handles a request to snapshot the applied state.
+    /// Handles a request to snapshot the applied state. A checkpoint is requested only at shutdown,
+    /// and is skipped if it cannot start at once.
     pub(in crate::raft) fn on_snapshot_request(
         &mut self,
+        kind: SnapshotKind,
         responder: SnapshotResponder,
         applied: LogIndex,
         step: &mut Step,
@@ -45,19 +49,31 @@ impl NodeState {
         if let Some(reason) = self.halt_reason() {
             return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
         }
-        let last = self.snapshots.last;
+        let is_full = kind == SnapshotKind::Full;
+        let last = if is_full { self.snapshots.last_full() } else { self.snapshots.last };
         let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
+        let can_capture = self.snapshots.can_capture(applied);
+        if is_full && let Some(reason) = self.lost_database_reason() {
+            return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
+        }
         let result = match () {
             () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
             () if !self.snapshots.supported => Err(Reason::SnapshotsUnsupported),
+            () if !is_full && !(can_capture && self.snapshots.is_idle()) => Ok(last),
             () if is_installing => Err(Reason::InstallingSnapshot),
-            () if applied <= last.index && self.snapshots.is_idle() => Ok(last),
+            () if !can_capture => Err(Reason::Replaying),
+            () if applied <= last.index && self.snapshots.is_idle() => {
+                if is_full {
+                    self.keep_full_snapshot(KEEP_FOR_BACKUP, step);
+                }
+                Ok(last)
+            }
             () => {
                 // A save can take long, so forget the callers that have stopped waiting for it.
-                self.snapshots.responders.retain(|responder| !responder.0.is_closed());
-                self.snapshots.responders.push(responder);
+                self.snapshots.responders.retain(|(_, responder)| !responder.0.is_closed());
+                self.snapshots.responders.push((kind, responder));
                 if self.snapshots.is_idle() {
-                    self.save_snapshot(step);
+                    self.save_snapshot(kind, step);
                 }
                 return;
             }
@@ -65,9 +81,38 @@ impl NodeState {
         step.push(Effect::RespondSnapshot { responder, result });
     }
 
-    pub(in crate::raft) fn save_snapshot(&mut self, step: &mut Step) {
-        let job_id = self.snapshots.start_job(/* install */ None, step.now);
-        step.push(Effect::SaveSnapshot(job_id));
+    pub(in crate::raft) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
+        let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
+        step.push(Effect::SaveSnapshot(job_id, kind));
+    }
+
+    fn keep_full_snapshot(&mut self, duration: Duration, step: &Step) {
+        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+            checkpoints.keep_full_until(step.now + duration);
+        }
+    }
+
+    fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
+        self.snapshots.finish_job(step.now);
+        let responders = std::mem::take(&mut self.snapshots.responders);
+        if kind == SnapshotKind::Full {
+            step.record(LogEvent::SnapshotSaved(last));
+            let is_requested = !responders.is_empty();
+            self.keep_full_snapshot(
+                if is_requested { KEEP_FOR_BACKUP } else { KEEP_FOR_PEERS },
+                step,
+            );
+        } else {
+            step.record(LogEvent::CheckpointSaved(last));
+        }
+        for (requested_kind, responder) in responders {
+            if requested_kind == kind {
+                step.push(Effect::RespondSnapshot { responder, result: Ok(last) });
+            } else {
+                // The request arrived while a checkpoint was being saved.
+                self.on_snapshot_request(requested_kind, responder, last.index, step);
+            }
+        }
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
@@ -122,9 +167,8 @@ impl NodeState {
         (self.snapshots.last_completed_at, self.snapshots.no_save_before) = (step.now, step.now);
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {
-            self.snapshots.finish_job(step.now);
-            step.record(LogEvent::SnapshotSaved(id));
-            return self.respond_to_snapshot_requests(&Ok(id), step);
+            let kind = job.kind;
+            return self.complete_save(kind, id, step);
         }
         let job_id = job.job_id;
         job.stage = Stage::Loading;
@@ -138,6 +182,10 @@ impl NodeState {
             step,
         );
         if needs_loading {
+            // The snapshot replaces the database, even one that is further ahead.
+            if let Some(checkpoints) = &mut self.snapshots.checkpoints {
+                checkpoints.replay_until = LogIndex::ZERO;
+            }
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);
@@ -167,13 +215,13 @@ impl NodeState {
         self.snapshots.no_save_before = step.now + SNAPSHOT_RETRY_DELAY;
         match self.snapshots.job.take().and_then(|job| job.install) {
             Some(install) => step.reject(install.reply, reason),
-            None => self.respond_to_snapshot_requests(&Err(reason), step),
+            None => self.reject_snapshot_requests(&reason, step),
         }
     }
 
-    fn respond_to_snapshot_requests(&mut self, result: &Result<LogId, Reason>, step: &mut Step) {
-        for responder in std::mem::take(&mut self.snapshots.responders) {
-            step.push(Effect::RespondSnapshot { responder, result: result.clone() });
+    fn reject_snapshot_requests(&mut self, reason: &Reason, step: &mut Step) {
+        for (_, responder) in std::mem::take(&mut self.snapshots.responders) {
+            step.push(Effect::RespondSnapshot { responder, result: Err(reason.clone()) });
         }
     }
 
@@ -196,6 +244,7 @@ impl NodeState {
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
+        let Some(reply) = self.start_repair_if_database_lost(reply, step) else { return };
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
@@ -211,7 +260,8 @@ impl NodeState {
         }
         if let Some(reply) = self.admit_install_request(last, reply, step) {
             step.record(LogEvent::SnapshotFetching { last, from: request.server });
-            let job_id = self.snapshots.start_job(Some(Install { last, reply }), step.now);
+            let install = Some(Install { last, reply });
+            let job_id = self.snapshots.start_job(SnapshotKind::Full, install, step.now);
             let work = SnapshotWork::Fetch { last: request.last, uri: request.uri };
             step.push(Effect::Snapshot(job_id, work));
         }
@@ -292,7 +342,7 @@ impl NodeState {
         if let Some(install) = self.snapshots.job.take().and_then(|job| job.install) {
             step.reject(install.reply, Reason::Stopped);
         }
-        self.respond_to_snapshot_requests(&Err(Reason::Stopped), step);
+        self.reject_snapshot_requests(&Reason::Stopped, step);
     }
 }
 

@@ -27,7 +27,18 @@
 //! followers. It also retains the entries needed by a peer that is catching up or installing a
 //! snapshot, so the peer does not need a second snapshot right after the first. On a full disk,
 //! compaction runs ahead of earlier log writes, because those writes need the space that it frees.
+//!
+//! # State machines on disk
+//!
+//! A database needs no copy to survive a restart, so its log is compacted after a *checkpoint*: a
+//! snapshot without the application's files, which is written after the database has been fsynced.
+//! It takes the same path as any other saved snapshot, but is never sent.
+//!
+//! A full snapshot is saved only for a peer or on request. Whether it was saved or installed, a
+//! checkpoint follows at once, and the full snapshot is then kept only as long as it is needed
+//! (module `checkpoint`). After a crash before that checkpoint, the node loads the snapshot again.
 
+mod checkpoint;
 mod compaction;
 pub(crate) mod job;
 mod send;

@@ -24,11 +24,8 @@ impl Leadership {
         snapshot_index: LogIndex,
         step: &mut Step,
     ) {
-        let is_responsive = self.responsive_filter(step.now);
-        let recipients = self.replicators.values().filter(|replicator| {
-            replicator.wants_snapshot(step.now)
-                && is_responsive(replicator)
-                && snapshot_index >= self.outbound.min_snapshot_index_for(replicator)
+        let recipients = self.peers_needing_snapshot(step.now).filter(|replicator| {
+            snapshot_index >= self.outbound.min_snapshot_index_for(replicator)
         });
         for peer in recipients.map(|replicator| replicator.peer.clone()).collect::<Vec<_>>() {
             let version = self.next_replicator_version();
@@ -42,6 +39,24 @@ impl Leadership {
                 self.send_snapshot(peer, version, snapshot_index, step);
             }
         }
+    }
+
+    /// Returns the responsive peers that are waiting for a snapshot.
+    pub(super) fn peers_needing_snapshot(
+        &self,
+        now: MonoTime,
+    ) -> impl Iterator<Item = &Replicator> {
+        let is_responsive = self.responsive_filter(now);
+        self.replicators
+            .values()
+            .filter(move |peer| peer.wants_snapshot(now) && is_responsive(peer))
+    }
+
+    pub(super) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
+        let is_responsive = self.responsive_filter(now);
+        let is_installing =
+            |peer: &Replicator| peer.is_installing_snapshot_older_than(LogIndex(u64::MAX));
+        self.replicators.values().any(|peer| is_installing(peer) && is_responsive(peer))
     }
 
     fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {
@@ -127,8 +142,10 @@ impl NodeState {
         reason: String,
         step: &mut Step,
     ) {
-        if index == self.snapshots.last.index && !self.snapshots.is_corrupt {
-            self.snapshots.is_corrupt = true;
+        if index == self.snapshots.last_full().index && !self.snapshots.is_corrupt {
+            // A state machine on disk needs another full snapshot only if a peer still needs one.
+            self.snapshots.is_corrupt = !self.is_state_on_disk();
+            self.release_full_snapshot(step);
             step.record(LogEvent::SnapshotCorrupt(reason));
         }
     }

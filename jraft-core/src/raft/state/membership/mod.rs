@@ -15,6 +15,7 @@ use std::sync::Arc;
 use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
 use jraft_spi::{ClusterId, Configuration};
 
+use super::checkpoints::LostDatabase;
 use super::ids::WriteId;
 use cluster_version::{AnnouncedVersion, ClusterVersion};
 use data_loss::DataLossHistory;
@@ -47,6 +48,8 @@ pub(in crate::raft) struct MembershipState {
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(in crate::raft) divergence: Option<LogDivergence>,
+    /// Set while the node waits for a leader to repair its lost database.
+    pub(in crate::raft) lost_database: Option<LostDatabase>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(in crate::raft) data_losses: DataLossHistory,
     /// The cluster version that the last leader announced. A cluster version consists of the
@@ -62,8 +65,10 @@ impl MembershipState {
         meta: &RaftMeta,
         directory_id: u64,
         initial_conf: Configuration,
+        lost_database: Option<LostDatabase>,
     ) -> Self {
         Self {
+            lost_database,
             initial_conf,
             forced_conf: meta.forced_conf.clone(),
             directory_id,

@@ -23,6 +23,8 @@ pub(crate) struct BallotBox {
     /// counting their replicas. They are committed only together with an entry of this term (Raft
     /// thesis 3.6.2).
     pending_index: LogIndex,
+    /// The last result of [`Self::commit_at`], or zero.
+    committed: LogIndex,
     ranges: VecDeque<PendingRange>,
     match_indexes: BTreeMap<PeerId, LogIndex>,
 }
@@ -30,7 +32,13 @@ pub(crate) struct BallotBox {
 impl BallotBox {
     /// Creates a ballot box for the entries starting at `pending_index`.
     pub(crate) const fn new(pending_index: LogIndex) -> Self {
-        Self { pending_index, ranges: VecDeque::new(), match_indexes: BTreeMap::new() }
+        let committed = LogIndex::ZERO;
+        Self { pending_index, committed, ranges: VecDeque::new(), match_indexes: BTreeMap::new() }
+    }
+
+    /// Returns the last entry of this term that a quorum has persisted, or zero.
+    pub(crate) const fn committed(&self) -> LogIndex {
+        self.committed
     }
 
     /// Adds the entries up to `last`, which need a quorum of `conf`.
@@ -65,7 +73,7 @@ impl BallotBox {
             first = range.last.next();
         }
         let committed = commit_index?;
-        self.pending_index = committed.next();
+        (self.committed, self.pending_index) = (committed, committed.next());
         while self.ranges.front().is_some_and(|range| range.last <= committed) {
             self.ranges.pop_front();
         }

@@ -9,8 +9,9 @@ use jraft_spi::{Configuration, EntryPeers, LogEntry, LogId, Term};
 
 use super::*;
 use crate::closure::AcceptedTask;
-use crate::fsm::{ApplyError, Entries, SaveSnapshot};
+use crate::fsm::{ApplyError, Entries, SaveSnapshot, StateMachine, hosted};
 use crate::memory::MemoryLogEngine;
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
 use crate::sync::Mutex;
@@ -76,7 +77,8 @@ impl FsmHost for Recorder {
 
 fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
-    let (machine, host) = (Box::new(recorder.clone()), Arc::new(recorder.clone()));
+    let (machine, host) =
+        ((hosted(recorder.clone()), Positions::default()), Arc::new(recorder.clone()));
     FsmWorker::new(
         machine,
         host,
@@ -178,7 +180,7 @@ fn halted_state_machine_only_receives_shutdown() {
         FsmCommand::Apply(range),
         apply(6, &[7; 3]),
         leader_start(8),
-        FsmCommand::SaveSnapshot(JobId(1)),
+        FsmCommand::SaveSnapshot(JobId(1), SnapshotKind::Full),
         FsmCommand::Notice(FsmNotice::Error(shutdown_status())),
         FsmCommand::Shutdown(sender),
     ];

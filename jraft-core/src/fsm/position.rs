@@ -1,0 +1,175 @@
+//! The types with which a state machine that keeps its state on disk reports and persists its
+//! progress.
+
+use std::cell::Cell;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use jraft_spi::{ConfigurationEntry, GroupId, LogEntry, LogId, LogIndex, Term};
+
+use super::error::ApplyError;
+
+/// The last log entry whose changes a database holds.
+///
+/// A state machine that keeps its state [on disk](crate::guide::on_disk) stores the position in the
+/// same transaction as the changes, and returns it from
+/// [`StateMachine::on_open`](crate::StateMachine::on_open). Besides the entry's index and term, a
+/// position identifies the group and its cluster, so that a swapped database is detected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    id: LogId,
+    /// `ClusterId::current` at the entry, or 0 if it is unknown.
+    cluster_id: u64,
+    group_hash: u64,
+}
+
+impl Position {
+    /// The position of an empty database.
+    pub const NONE: Self = Self { id: LogId::NONE, cluster_id: 0, group_hash: 0 };
+
+    /// Returns the position of the entry `conf.id`, at which `conf` is in effect.
+    pub(crate) fn new(group: &GroupId, conf: &ConfigurationEntry) -> Self {
+        // Databases store this hash, so the function must not change.
+        let group_hash = LogEntry::data_checksum(group.as_str().as_bytes());
+        Self { id: conf.id, cluster_id: conf.cluster_id.current, group_hash }
+    }
+
+    /// Returns the index and term of the entry.
+    pub const fn id(self) -> LogId {
+        self.id
+    }
+
+    /// Encodes the position. The encoding is stable across versions of this library.
+    pub fn to_bytes(self) -> [u8; 32] {
+        let fields = [self.id.index.0, self.id.term.0, self.cluster_id, self.group_hash];
+        std::array::from_fn(|i| fields[i / 8].to_be_bytes()[i % 8])
+    }
+
+    /// Decodes the result of [`to_bytes`](Self::to_bytes).
+    ///
+    /// # Errors
+    /// Returns an [`ApplyError`] unless `bytes` has 32 bytes.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, ApplyError> {
+        let (&[index, term, cluster_id, group_hash], []) = bytes.as_chunks() else {
+            let len = bytes.len();
+            return Err(ApplyError::new(format!("a position has 32 bytes, but got {len}")));
+        };
+        let [index, term, cluster_id, group_hash] =
+            [index, term, cluster_id, group_hash].map(u64::from_be_bytes);
+        Ok(Self { id: LogId::new(LogIndex(index), Term(term)), cluster_id, group_hash })
+    }
+
+    pub(crate) const fn cluster_id(self) -> u64 {
+        self.cluster_id
+    }
+
+    pub(crate) const fn is_in_group_of(self, other: Self) -> bool {
+        self.group_hash == other.group_hash
+    }
+
+    /// Returns whether both name the same entry. An unknown cluster ID matches any other, because a
+    /// SOFAJRaft leader strips the ID from the entries that it replicates.
+    pub(crate) fn matches(self, other: Self) -> bool {
+        let is_same_cluster =
+            self.cluster_id == other.cluster_id || self.cluster_id == 0 || other.cluster_id == 0;
+        self.id == other.id && self.is_in_group_of(other) && is_same_cluster
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::NONE {
+            return f.write_str("no entry");
+        }
+        write!(f, "entry {} of term {}", self.id.index, self.id.term)?;
+        if self.cluster_id != 0 {
+            write!(f, " in cluster {:016x}", self.cluster_id)?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates the positions of a state machine, and tracks the one that its database holds.
+#[derive(Debug, Default)]
+pub(crate) struct Positions {
+    pub(crate) is_on_disk: bool,
+    /// Supplies the group and the cluster ID of new positions.
+    template: Position,
+    /// The last position that the state machine has obtained, and therefore stored.
+    pub(crate) stored: Cell<Position>,
+}
+
+impl Positions {
+    /// `database` is the result of `on_open`.
+    pub(crate) fn new(group: &GroupId, database: Option<Position>) -> Self {
+        Self {
+            is_on_disk: database.is_some(),
+            template: Position::new(group, &ConfigurationEntry::default()),
+            stored: Cell::new(database.unwrap_or_default()),
+        }
+    }
+
+    pub(crate) const fn set_conf(&mut self, conf: &ConfigurationEntry) {
+        self.template.cluster_id = conf.cluster_id.current;
+    }
+
+    /// Returns the position of an entry under the current configuration.
+    pub(crate) const fn of_entry(&self, id: LogId) -> Position {
+        Position { id, ..self.template }
+    }
+
+    /// Returns the position of a snapshot that ends at `last`.
+    pub(crate) const fn of_snapshot(&self, last: &ConfigurationEntry) -> Position {
+        Position { id: last.id, cluster_id: last.cluster_id.current, ..self.template }
+    }
+}
+
+/// A closure that makes a database durable.
+///
+/// Returned by [`StateMachine::on_sync`](crate::StateMachine::on_sync). The closure runs on a
+/// background thread while entries continue to be applied.
+pub struct SyncState(Box<dyn FnOnce() -> Result<(), ApplyError> + Send>);
+
+impl SyncState {
+    /// Wraps `sync`, which must persist everything that was applied before `on_sync` was called.
+    pub fn new(sync: impl FnOnce() -> Result<(), ApplyError> + Send + 'static) -> Self {
+        Self(Box::new(sync))
+    }
+
+    /// Runs the closure. Use this in a state machine that wraps another one.
+    ///
+    /// # Errors
+    /// Returns the closure's [`ApplyError`], or one that describes its panic.
+    pub fn run(self) -> Result<(), ApplyError> {
+        catch_unwind(AssertUnwindSafe(self.0))
+            .unwrap_or_else(|panic| Err(ApplyError::from_panic("on_sync", &*panic)))
+    }
+}
+
+impl fmt::Debug for SyncState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SyncState")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn encoding_is_stable() {
+        let id = LogId::new(LogIndex(7), Term(2));
+        let conf = ConfigurationEntry { id, cluster_id: ClusterId::new(5), ..Default::default() };
+        let position = Position::new(&"counter".parse().unwrap(), &conf);
+        // The last field is the CRC-64/ECMA-182 of the name.
+        let bytes = [7, 2, 5, 0xd01e_e5a9_c0cf_2dde].map(u64::to_be_bytes).concat();
+        assert_eq!(position.to_bytes()[..], bytes);
+        assert_eq!(Position::from_bytes(&bytes).unwrap(), position);
+        assert_eq!(Position::NONE.to_bytes(), [0; 32]);
+        for len in [0, 31, 33, 40] {
+            assert!(Position::from_bytes(&vec![0; len]).is_err(), "{len}");
+        }
+    }
+}

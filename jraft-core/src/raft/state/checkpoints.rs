@@ -1,0 +1,84 @@
+//! The state that a node needs if its state machine is on disk.
+//!
+//! Checkpoints are described in `raft::handler::snapshot`, and the repair of a lost database in
+//! `raft::handler::membership::lost_database`.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{LogId, LogIndex};
+
+/// What the application's database held at startup.
+#[derive(Clone, Debug)]
+pub(crate) struct Database {
+    /// The index of the last entry that it held.
+    pub(crate) index: LogIndex,
+    pub(crate) state: DatabaseState,
+    /// Whether the latest snapshot is a checkpoint.
+    pub(crate) has_checkpoint: bool,
+}
+
+/// How a database relates to the latest checkpoint or snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum DatabaseState {
+    /// It holds everything that the checkpoint or snapshot covers.
+    Current,
+    /// It must be replaced by the snapshot.
+    BehindSnapshot,
+    /// It lacks entries that only a checkpoint covers. The text names both positions.
+    Lost(String),
+}
+
+/// A lost database for which no leader has started the repair.
+#[derive(Debug)]
+pub(crate) struct LostDatabase {
+    pub(crate) description: String,
+    /// The last entry of the log, which is still on disk.
+    pub(crate) last_log: LogId,
+}
+
+/// What a snapshot contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SnapshotKind {
+    /// All of the replicated state.
+    Full,
+    /// The library's state, and the position that the database has persisted.
+    Checkpoint,
+}
+
+/// The checkpoint state of a node whose state machine is on disk.
+#[derive(Debug)]
+pub(crate) struct Checkpoints {
+    /// Nothing can be saved until this index is applied, because the database is ahead of the
+    /// library's state.
+    pub(crate) replay_until: LogIndex,
+    /// Whether the latest snapshot is a full one, which a checkpoint must replace.
+    pub(crate) is_due: bool,
+    /// The latest full snapshot, while it is kept.
+    pub(crate) full: Option<FullSnapshot>,
+}
+
+/// A full snapshot that is kept beside the checkpoints.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FullSnapshot {
+    pub(crate) last: LogId,
+    pub(crate) bytes: u64,
+    pub(crate) keep_until: MonoTime,
+}
+
+impl Checkpoints {
+    /// `last` and `bytes` describe the latest checkpoint or snapshot.
+    pub(crate) fn new(database: &Database, last: LogId, bytes: u64, now: MonoTime) -> Self {
+        let is_full = last != LogId::NONE && !database.has_checkpoint;
+        Self {
+            replay_until: database.index,
+            is_due: is_full,
+            full: is_full.then_some(FullSnapshot { last, bytes, keep_until: now }),
+        }
+    }
+
+    /// Keeps the full snapshot, if there is one, at least until `time`.
+    pub(crate) fn keep_full_until(&mut self, time: MonoTime) {
+        if let Some(full) = &mut self.full {
+            full.keep_until = full.keep_until.max(time);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The FSM worker's part in running a state machine whose state is on disk: resuming at startup,
+//! and capturing checkpoints. `raft::handler::snapshot` describes checkpoints.
+//!
+//! After a restart, the database is usually ahead of the latest checkpoint. The entries in between
+//! are *replayed*: they update the library state, but are not passed to the application again.
+
+use std::sync::Arc;
+
+use jraft_spi::{LogId, LogIndex, RaftError, Status, sim_point};
+
+use super::FsmWorker;
+use crate::fsm::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
+use crate::raft::state::event::Event;
+
+impl FsmWorker {
+    /// Continues from the latest checkpoint or snapshot, without loading the application's files.
+    pub(super) fn resume(&mut self) {
+        let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
+        let snapshot = snapshot.expect("a node must have a checkpoint or snapshot to resume from");
+        let last = snapshot.table().last.clone();
+        let reader = SnapshotReader::new(snapshot, self.positions.of_snapshot(&last));
+        match self.try_call("on_open", |machine| machine.load_library_state(&reader)) {
+            Ok(()) => self.continue_after(last),
+            Err(error) => {
+                let text = format!("cannot resume from the checkpoint at {}: {error}", last.id);
+                self.fail(Status::new(RaftError::ESTATEMACHINE, text));
+            }
+        }
+        self.resolve_orphans_and_applied_callbacks();
+    }
+
+    /// Returns whether the database already holds the next entry.
+    pub(super) fn is_replaying(&self) -> bool {
+        self.applied < self.replay_until.id().index
+    }
+
+    /// Halts if the log, which has the committed entry `id`, cannot lead to the entry that the
+    /// database held at startup. That can happen only if the node has lost its log since.
+    pub(super) fn check_replay(&mut self, id: LogId) -> Result<(), Status> {
+        let (expected, actual) = (self.replay_until, self.positions.of_entry(id));
+        let is_consistent = match id.index {
+            index if index < expected.id().index => id.term <= expected.id().term,
+            index if index > self.applied => id == expected.id(),
+            // The cluster ID at an entry is known only once the entry is applied.
+            _ => actual.matches(expected),
+        };
+        if is_consistent {
+            return Ok(());
+        }
+        let cause = format!(
+            "the database holds {expected}, but the group's log has {actual}, so they are from \
+             different histories"
+        );
+        let halted = self.halted_at_entry(id.index, &cause);
+        let reason = halted.reason.clone();
+        self.halt(halted);
+        Err(reason)
+    }
+
+    /// Captures a checkpoint. The returned closure persists the database before it writes a file.
+    pub(super) fn capture_checkpoint(&mut self) -> SaveSnapshot {
+        let previous = self.snapshots.as_ref().and_then(|handle| handle.newest());
+        let previous = previous.map_or(LogIndex::ZERO, |files| files.table().last.id.index);
+        let sync = self.try_call("on_sync", |machine| Ok(machine.on_sync(previous)));
+        let library_state = self.machine.save_library_state();
+        let (position, inbox) = (self.positions.stored.get(), Arc::clone(&self.inbox));
+        SaveSnapshot::new(move |writer| {
+            sim_point!("before database sync");
+            if let Err(error) = sync.and_then(SyncState::run) {
+                // A retry is not safe: a second fsync may succeed although pages were lost.
+                let text = format!("the state machine failed to persist its database: {error}");
+                inbox.send(Event::Failed(Status::new(RaftError::ESTATEMACHINE, text.clone())));
+                return Err(ApplyError::new(text));
+            }
+            sim_point!("after database sync");
+            writer.write_checkpoint_file(position)?;
+            library_state.map_or(Ok(()), |save| save.run(writer))
+        })
+    }
+}
