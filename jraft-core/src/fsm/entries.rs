@@ -106,7 +106,8 @@ impl<'a> Entries<'a> {
     ///
     /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
     /// In an empty batch, this is the position of the entry that advanced the group time.
-    pub fn position(&self) -> Position {
+    // With `&self`, a call on `&mut Entries` would resolve to `Iterator::position` instead.
+    pub fn position(&mut self) -> Position {
         if let Some(id) = self.position_id {
             self.positions.stored.set(self.positions.of_entry(id));
         }
