@@ -18,6 +18,11 @@ fn kv_example_fits_in_110_lines() {
 }
 
 #[test]
+fn on_disk_example_fits_in_150_lines() {
+    assert!(include_str!("../examples/on_disk.rs").lines().count() <= 150);
+}
+
+#[test]
 fn counter_example_fits_in_35_lines() {
     let source = include_str!("../examples/counter.rs");
     assert!(source.lines().count() <= 35, "{} lines", source.lines().count());
@@ -178,6 +183,36 @@ async fn counter_survives_loss_of_one_process() {
 
     for member in members {
         member.shut_down().await;
+    }
+}
+
+#[tokio::test]
+async fn on_disk_counters_survive_restarts_and_loss_of_database() {
+    let dir = tempfile::tempdir().unwrap();
+    let peers = three_addresses();
+    let (list, data) = (peers.join(","), |index: usize| dir.path().join(index.to_string()));
+    let start = |index: usize| ConsoleMember::start("on_disk", &peers[index], &list, &data(index));
+    let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
+    assert_eq!(members[0].total("apples").await, 0);
+    // An addition is repeated only if it has failed, so the reply is the reference.
+    let total = members[0].total("apples 5").await;
+    assert!(total >= 5, "{total}");
+
+    for member in &mut members {
+        member.child.kill().await.unwrap();
+    }
+    members = (0..3).map(start).collect();
+    for member in &mut members {
+        assert_eq!(member.total("apples").await, total, "after a crash");
+    }
+
+    for member in members {
+        member.shut_down().await;
+    }
+    std::fs::remove_file(data(2).join("counters.redb")).unwrap();
+    members = (0..3).map(start).collect();
+    for member in &mut members {
+        assert_eq!(member.total("apples").await, total, "after a shutdown");
     }
 }
 

@@ -44,7 +44,7 @@ options! {
         /// SOFAJRaft: 32).
         apply_batch: u32 = 32, 1..=JAVA_INT_MAX, no_effect "all queued tasks are processed in one batch";
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
-        /// lose acknowledged entries (SOFAJRaft: true).
+        /// lose acknowledged entries. A state machine on disk requires it (SOFAJRaft: true).
         sync: bool = true, Any;
         /// Fsyncs the term and vote before they take effect. Cannot be disabled (SOFAJRaft: false).
         sync_meta: bool = true, AlwaysTrue,
@@ -78,10 +78,11 @@ options! {
         wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot
-        /// instead; 0 disables the trigger (bytes; not in SOFAJRaft).
+        /// instead; 0 disables the trigger. For a state machine on disk, it triggers a checkpoint,
+        /// and values above 64 MiB count as 64 MiB (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
-        /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries
-        /// (not in SOFAJRaft).
+        /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries.
+        /// Ignored for a state machine on disk, which always saves a checkpoint (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
         /// Lets the leader restore a voter that lost its data directory: the leader replicates the
         /// data to the voter, and readmits it to the quorum once it has caught up. If disabled, the
@@ -93,7 +94,8 @@ options! {
         /// The maximum rate at which a snapshot is fetched; 0 means unlimited (bytes per second;
         /// not in SOFAJRaft).
         snapshot_bytes_per_sec: u64 = 0, 0..=i64::MAX;
-        /// The number of snapshots to retain on disk (not in SOFAJRaft).
+        /// The number of snapshots to retain on disk. Ignored for a state machine on disk, which
+        /// keeps one checkpoint, and a full snapshot only while it is needed (not in SOFAJRaft).
         max_snapshots: u32 = 1, 1..=1000;
         /// The amount of log to retain before the snapshot index, so that a lagging follower can
         /// catch up without a snapshot (bytes; not in SOFAJRaft).
