@@ -208,6 +208,61 @@ fn new_leader_does_not_count_member_that_has_not_responded() {
     assert_eq!(lags, [None, Some(0)], "the leader does not know the log of the stopped member");
 }
 
+#[test]
+fn members_stay_ready_throughout_leadership_transfers() {
+    let mut group = Group::healthy();
+    for (from, to) in [(0, 1), (1, 0), (0, 2)] {
+        for _ in 0..LAG_ROUNDS {
+            group.advance_ms(100);
+            group.run_heartbeat_round(from);
+        }
+        let _response = group.transfer(from, Some(to));
+        let mut has_sent_heartbeat = false;
+        while let Some(packet) = group.net.pop_front() {
+            group.deliver_packet(packet);
+            if !has_sent_heartbeat && group.state(to).leader() == Some(&peer(to)) {
+                group.fire(to, TimerKind::Heartbeat);
+                has_sent_heartbeat = true;
+            }
+            (0..3).for_each(|i| assert_eq!(group.problems(i), [""; 0], "node {i}, leader {to}"));
+        }
+        assert!(has_sent_heartbeat);
+    }
+}
+
+#[test]
+fn leadership_transfer_does_not_hide_lost_responses() {
+    for is_detected_before in [true, false] {
+        let mut group = Group::healthy();
+        group.cut_links.extend([(2, 0), (2, 1)]);
+        if is_detected_before {
+            group.tick_for_a_second();
+        }
+        let _response = group.transfer(0, Some(1));
+        group.settle();
+        for round in 1..=12 {
+            group.advance_ms(100);
+            group.run_heartbeat_round(1);
+            let is_ready = !is_detected_before && round <= 10;
+            assert_eq!(group.problems(2).is_empty(), is_ready, "round {round}");
+            assert_eq!(group.health().1, 0);
+        }
+    }
+}
+
+#[test]
+fn check_names_owner_of_foreign_directory() {
+    let mut group = Group::healthy();
+    (1..3).for_each(|i| group.crash(i));
+    let (left, right) = group.members.split_at_mut(2);
+    std::mem::swap(&mut left[1].disk, &mut right[0].disk);
+    std::mem::swap(&mut left[1].directory_id, &mut right[0].directory_id);
+    group.members[1].has_lost_data = true;
+    group.start(1);
+    let problems = group.problems(1);
+    assert!(problems[0].ends_with("has the data directory of c:1"), "{problems:?}");
+}
+
 /// After a restart of all members, a leader's commit index is 0 until its first entry commits.
 #[test]
 fn no_member_is_ready_before_first_commit_of_term() {

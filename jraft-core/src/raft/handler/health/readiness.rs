@@ -12,6 +12,10 @@
 //!
 //! SOFAJRaft sends neither result, so each side also measures the lag on its own.
 //!
+//! During a leadership transfer there is briefly no leader, and the new one reports each member as
+//! unhealthy until that member has acknowledged an entry. Neither is a fault of the member, so the
+//! previous leader's result stays valid for one election timeout.
+//!
 //! A new condition belongs in one of these two functions. `/readyz`, the failure tolerance and
 //! `jraft-admin status` then all reflect it.
 
@@ -70,6 +74,12 @@ impl NodeState {
                 "node is waiting to be added to a group"
             }
             () if self.has_lost_data() => {
+                if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
+                    return Some(format!(
+                        "node is excluded from the quorum because it has the data directory of \
+                         {owner}"
+                    ));
+                }
                 "node lost its data and is excluded from the quorum until the leader readmits it"
             }
             // The old voters must still form a quorum without this node.
@@ -81,8 +91,18 @@ impl NodeState {
         Some(problem.to_owned())
     }
 
+    /// Returns whether this node was healthy in an earlier term, within the last election timeout.
+    fn was_healthy_before_leader_change(&self, now: MonoTime) -> bool {
+        self.health.last_healthy.is_some_and(|(term, at)| {
+            term < self.term && now.since(at) <= self.timing().election_timeout
+        })
+    }
+
     fn leader_problem(&self, now: MonoTime) -> Option<String> {
-        let Some(leader) = &self.leader else { return Some("no known leader".to_owned()) };
+        let Some(leader) = &self.leader else {
+            return (!self.was_healthy_before_leader_change(now))
+                .then(|| "no known leader".to_owned());
+        };
         let since_contact = now.since(self.election.last_leader_contact);
         (self.leadership.is_none() && since_contact > self.timing().election_timeout).then(|| {
             format!("no contact with leader {leader} for {} ms", since_contact.as_millis())
@@ -104,7 +124,8 @@ impl NodeState {
             });
         }
         (self.leadership.is_none() && self.health.leader_reports_unhealthy).then(|| {
-            "the leader considers this node unhealthy; see `jraft-admin status`".to_owned()
+            "the leader receives no responses from this node, or lacks its acknowledgements"
+                .to_owned()
         })
     }
 
@@ -137,13 +158,21 @@ impl NodeState {
 
     /// Records the leader's commit index, and its view of this node. Requests with entries are not
     /// used for this, because on a slow link they arrive long after they were sent.
-    pub(in crate::raft::handler) const fn record_health_from_heartbeat(
+    pub(in crate::raft::handler) fn record_health_from_heartbeat(
         &mut self,
         heartbeat: &AppendEntriesRequest,
         now: MonoTime,
     ) {
         self.health.leader_commit = Some(Target { index: heartbeat.committed, at: now });
-        self.health.leader_reports_unhealthy = heartbeat.is_peer_unhealthy;
+        if heartbeat.is_peer_unhealthy && self.was_healthy_before_leader_change(now) {
+            return;
+        }
+        self.record_health(!heartbeat.is_peer_unhealthy, now);
+    }
+
+    fn record_health(&mut self, is_healthy: bool, now: MonoTime) {
+        self.health.leader_reports_unhealthy = !is_healthy;
+        self.health.last_healthy = is_healthy.then_some((self.term, now));
     }
 
     /// Updates the progress of this node and, on the leader, of its peers.
@@ -155,5 +184,6 @@ impl NodeState {
         let Some(leadership) = &mut self.leadership else { return };
         let last = self.log.last().index;
         leadership.replicators.values_mut().for_each(|peer| peer.update_progress(last, now));
+        self.record_health(/* is_healthy */ true, now);
     }
 }

@@ -41,4 +41,7 @@ pub(in crate::raft) struct HealthState {
     pub(in crate::raft) leader_commit: Option<Target>,
     /// Whether that heartbeat reported this node as unhealthy.
     pub(in crate::raft) leader_reports_unhealthy: bool,
+    /// The term and time at which this node last was the leader, or was reported as healthy by one.
+    /// `None` if a leader has reported it as unhealthy since.
+    pub(in crate::raft) last_healthy: Option<(jraft_spi::Term, jraft_spi::env::MonoTime)>,
 }

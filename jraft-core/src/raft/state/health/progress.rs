@@ -33,11 +33,12 @@ impl Progress {
     /// Records that the member is at `position`, while the leader's latest index is `latest`.
     pub(crate) fn update(&mut self, position: LogIndex, latest: Target) {
         if position >= latest.index {
-            *self = Self { caught_up_at: Some(latest.at), pending: None };
+            // Until its first heartbeat, a former leader has a target from before its leadership.
+            *self = Self { caught_up_at: self.caught_up_at.max(Some(latest.at)), pending: None };
             return;
         }
         if let Some(reached) = self.pending.take_if(|target| position >= target.index) {
-            self.caught_up_at = Some(reached.at);
+            self.caught_up_at = self.caught_up_at.max(Some(reached.at));
         }
         let pending = self.pending.get_or_insert(latest);
         // The target may be an uncommitted entry that has since been truncated.
