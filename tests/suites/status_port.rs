@@ -159,7 +159,9 @@ fn metrics_of_many_groups_are_totals() {
         Some(1.0)
     );
     assert_eq!(one_group.matches("\njraft_is_leader{").count(), 1);
-    assert_eq!(get(&port, "/metrics?group=g0").0, 404);
+    for path in ["/", "/metrics", "/readyz", "/status.json"] {
+        assert_eq!(get(&port, &format!("{path}?group=g0")).0, 404, "{path}");
+    }
     block_on(runtime.shutdown());
 }
 

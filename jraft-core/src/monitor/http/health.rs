@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use jraft_spi::GroupId;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
@@ -48,14 +49,12 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
 /// Checks whether the local nodes are ready to serve clients. A rolling restart waits for this
 /// before it moves on to the next process. If `group` is given, only the nodes of that group are
 /// checked. For several groups, only failed checks are listed.
-pub(super) fn check_readiness(runtime: &Runtime, group: Option<&str>) -> Health {
+pub(super) fn check_readiness(runtime: &Runtime, group: Option<&GroupId>) -> Health {
     let manager = runtime.node_manager();
-    let nodes = match group {
-        Some(group) => group.parse().map(|group| manager.nodes_of(&group)).unwrap_or_default(),
-        None => manager.all(),
-    };
+    let nodes = group.map_or_else(|| manager.all(), |group| manager.nodes_of(group));
+    // A process without groups cannot be distinguished from one that is still recovering them.
     let Some(first) = nodes.first() else {
-        return (false, "[-]nodes: no node has started yet\n".to_owned());
+        return (false, "[-]nodes: this process runs no group yet\n".to_owned());
     };
     let is_one_group = nodes.iter().all(|node| node.group() == first.group());
     let (mut checks, mut unready_nodes) = (Vec::new(), 0);

@@ -63,7 +63,8 @@ impl Runtime {
     /// | `/status.json` | The status as JSON |
     ///
     /// With several groups, the page and the JSON summarize all of them. Add `?group=NAME` to any
-    /// path except `/livez` to select one.
+    /// path except `/livez` to select one. The response is 404 if there is no such group. A process
+    /// without groups is not ready, because it may still be recovering them.
     ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
     /// The server does not authenticate clients. Start it before the groups, so that the probes

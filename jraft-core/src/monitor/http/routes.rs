@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode};
+use jraft_spi::GroupId;
 use jraft_spi::env::MonoTime;
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -116,7 +117,10 @@ impl Routes {
                 self.on_worker(|routes| async move { routes.json(&query).await }).await
             }
             "/livez" => health(check_liveness(&self.groups.runtime).await),
-            "/readyz" | "/health" => health(check_readiness(&self.groups.runtime, query.group())),
+            "/readyz" | "/health" => match self.local_group(&query) {
+                Ok(group) => health(check_readiness(&self.groups.runtime, group.as_ref())),
+                Err(reply) => reply,
+            },
             _ => reject(
                 StatusCode::NOT_FOUND,
                 "not found: the paths are /, /metrics, /status.json, /livez and /readyz",
@@ -163,19 +167,20 @@ impl Routes {
         receiver.await.unwrap_or_else(failed)
     }
 
+    /// Returns the group that the query selects, if any. Fails unless this process runs it.
+    fn local_group(&self, query: &Query) -> Result<Option<GroupId>, Reply> {
+        let is_local = |group: &_| !self.groups.runtime.node_manager().nodes_of(group).is_empty();
+        let find = |name: &str| name.parse().ok().filter(is_local).ok_or_else(no_such_group);
+        query.group().map(find).transpose()
+    }
+
     fn metrics(&self, query: &Query) -> Reply {
         let runtime = &self.groups.runtime;
         let reply = |text| (StatusCode::OK, "text/plain; version=0.0.4", text);
-        if let Some(name) = query.group() {
-            let is_local = |group: &_| !runtime.node_manager().nodes_of(group).is_empty();
-            let Some(group) = name.parse().ok().filter(is_local) else {
-                return (
-                    StatusCode::NOT_FOUND,
-                    TEXT,
-                    "this process has no such group\n".to_owned(),
-                );
-            };
-            return reply(runtime.prometheus_text_of(&group));
+        match self.local_group(query) {
+            Ok(Some(group)) => return reply(runtime.prometheus_text_of(&group)),
+            Ok(None) => {}
+            Err(reply) => return reply,
         }
         let now = runtime.env().clock.now();
         let mut cache = self.cached_metrics.lock();
@@ -190,7 +195,10 @@ impl Routes {
     async fn page(&self, query: &Query) -> Reply {
         let auto_refresh = query.auto_refresh();
         let html = match self.groups.select(query.group()).await {
-            Selection::Nothing => page::no_nodes(query.group(), auto_refresh),
+            Selection::Nothing if query.group().is_some() => {
+                return (StatusCode::NOT_FOUND, HTML, page::no_nodes(query.group(), auto_refresh));
+            }
+            Selection::Nothing => page::no_nodes(/* group */ None, auto_refresh),
             Selection::Group(group) => {
                 let overview = self.groups.overview(&group).await;
                 // The diagnoses explain recent leader changes. The history holds load samples.
@@ -211,6 +219,7 @@ impl Routes {
 
     async fn json(&self, query: &Query) -> Reply {
         let body = match self.groups.select(query.group()).await {
+            Selection::Nothing if query.group().is_some() => return no_such_group(),
             Selection::Nothing => json!({ "groups": [], "nodes": [] }),
             Selection::Group(group) => {
                 let overview = self.groups.overview(&group).await;
@@ -228,6 +237,10 @@ impl Routes {
         };
         (StatusCode::OK, "application/json", format!("{body}\n"))
     }
+}
+
+fn no_such_group() -> Reply {
+    (StatusCode::NOT_FOUND, TEXT, "this process has no such group\n".to_owned())
 }
 
 /// Returns whether the request is a health probe, which needs no certificate.
