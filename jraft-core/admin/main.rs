@@ -29,7 +29,13 @@ async fn main() -> ExitCode {
         return run(&common, command).await;
     }
     let Args { group, peers, command, common } = Args::parse();
-    run(&common, async |cli, runtime| Admin { cli, runtime, group, peers }.run(command).await).await
+    let may_mean_all_groups = group.as_str() == "groups";
+    let command = async |cli, runtime| Admin { cli, runtime, group, peers }.run(command).await;
+    let exit_code = run(&common, command).await;
+    if may_mean_all_groups && exit_code != ExitCode::SUCCESS {
+        eprintln!("`groups` was taken as a group name. For all groups, write `--all-groups`.");
+    }
+    exit_code
 }
 
 /// Runs `command` with a client that has the options `args`, and prints the result.

@@ -1,5 +1,7 @@
 //! A node's role, progress and health in brief, for operations on many groups.
 
+use std::collections::BTreeMap;
+
 use jraft_spi::{ClusterId, Configuration, GroupId, LogIndex, PeerId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +53,15 @@ pub struct GroupSummary {
     pub failure_tolerance: Option<u64>,
     /// The members that do not respond, lag or are not ready. Set only on the leader.
     pub unhealthy_peers: Vec<PeerId>,
+    /// The problems that the leader observes in other members. Set only on the leader.
+    #[serde(default)]
+    pub peer_problems: BTreeMap<PeerId, String>,
+    /// See [`NodeReport::lost_data`].
+    #[serde(default)]
+    pub lost_data: bool,
+    /// The first of the [`NodeReport::warnings`], such as why there is no leader.
+    #[serde(default)]
+    pub warning: Option<String>,
 }
 
 impl GroupSummary {
@@ -76,6 +87,12 @@ impl GroupSummary {
             state_divergence: report.state_divergence.map(truncate),
             failure_tolerance: report.failure_tolerance,
             unhealthy_peers: unhealthy_peers.filter_map(|peer| peer.peer.parse().ok()).collect(),
+            peer_problems: peers
+                .into_iter()
+                .filter_map(|peer| Some((peer.peer.parse().ok()?, peer.problem?)))
+                .collect(),
+            lost_data: report.lost_data,
+            warning: report.warnings.into_iter().next().map(truncate),
         }
     }
 

@@ -266,6 +266,23 @@ fn replaces_process_that_leads_all_groups() {
     });
 }
 
+#[test]
+fn replacing_unknown_address_fails_unless_replacement_is_complete() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::new();
+        cluster.start(0..2, ABC, ABC).await;
+        cluster.wait_until_healthy(2).await;
+        cluster.start(0..2, "d:1", "").await;
+        let (seeds, typo, new) = ([endpoint("a:1")], endpoint("c:2"), endpoint("d:1"));
+        let error = cluster.cli.replace_everywhere(&seeds, &typo, &new).await.unwrap_err();
+        assert!(error.message().ends_with("members found: a:1, b:1, c:1"), "{error}");
+        assert_eq!(cluster.replace("c:1", "d:1").await.len(), 2);
+        cluster.runtimes["c:1"].shutdown().await;
+        sleep_ms(5000).await;
+        assert!(cluster.replace("c:1", "d:1").await.is_empty());
+    });
+}
+
 /// Adds a voter after each step of the replacement in turn.
 #[test]
 fn replacement_preserves_concurrent_membership_change() {
@@ -324,6 +341,8 @@ fn rebalances_groups_with_different_members() {
         let results = cluster.cli.rebalance_everywhere(&seeds).await.unwrap();
         assert_eq!((results.len(), failures(&results)), (16, vec![]));
         assert_eq!(cluster.leader_counts(), [4; 5]);
+        let is_healthy = |node: &GroupSummary| node.is_ready() && node.unhealthy_peers.is_empty();
+        assert!(cluster.summaries().iter().all(is_healthy));
         assert!(cluster.cli.rebalance_everywhere(&seeds).await.unwrap().is_empty());
 
         cluster.move_leaders_to("c:1").await;

@@ -68,9 +68,14 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let ([a, b, c], [first, second, third]) = start_three(&world);
     let all = format!("--all-groups {a}");
     assert_prints(&format!("{all} rebalance"), 0, &format!("{c} leads 2 of 6 groups"));
-    wait_until_healthy(&world, &a);
+    assert_prints(&format!("{all} status"), 0, "tolerates 1 failure");
+    assert_prints(&format!("{all} transfer best"), 2, "`transfer` applies to one group");
+    assert_prints(&format!("groups {a} --on 127.0.0.1:1"), 1, "is not a member of any group");
     assert_prints(&format!("{all} top"), 0, "All 6 groups are healthy. 3 of 3 processes reachable");
     assert_prints(&format!("{all} snapshot {b}"), 0, "saved a snapshot of 6 groups");
+    // The state machine of these groups does not support hash checks.
+    assert_prints(&format!("{all} check-hash"), 1, "failed in 6 groups (such as g1): ");
+    assert_prints("groups 127.0.0.1:1 status", 1, "`groups` was taken as a group name");
     assert_prints(&format!("groups {a} status"), 0, "groups: Leader is");
     assert_eq!(admin(&format!("groups {a}")).1.lines().count(), 1 + GROUPS.len());
     assert_eq!(admin(&format!("groups {a} --unhealthy")).1.lines().count(), 1);
@@ -105,6 +110,46 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     assert_prints(&format!("{all} rebalance"), 0, &format!("{d} leads 2 of 6 groups"));
     [first, second, fourth].into_iter().for_each(Process::stop);
     assert_prints(&format!("{all} status"), 1, "No groups found");
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn group_with_conflicting_cluster_ids_fails_instead_of_being_skipped() {
+    let world = World::with_tcp();
+    let [a, b, new] = world.addresses();
+    let processes = [(&a, &*a), (&b, &*b), (&new, "")]
+        .map(|(me, peers)| Process::start(&world, me, peers, &["g1"]));
+    [&a, &b].into_iter().for_each(|seed| wait_until_healthy(&world, seed));
+    let all = format!("--all-groups {a},{b}");
+    let assert_fails = |command: &str| {
+        assert_prints(&format!("{all} {command}"), 1, "belong to different groups");
+    };
+    ["status", "rebalance", "check-hash"].into_iter().for_each(assert_fails);
+    for old in [&a, &b] {
+        assert_fails(&format!("replace {old} {new}"));
+        assert_fails(&format!("snapshot {old}"));
+        assert_fails(&format!("reset-peers {old} --yes"));
+    }
+    assert_prints(&format!("{all} snapshot {new}"), 1, "is not a member of any group");
+    processes.into_iter().for_each(Process::stop);
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn recovers_all_groups_from_two_lost_disks() {
+    let world = World::with_tcp();
+    let (addresses, [first, second, third]) = start_three(&world);
+    let ([a, b, c], peers) = (&addresses, addresses.join(","));
+    [second, third].into_iter().for_each(Process::stop);
+    let status = format!("--all-groups {a} status");
+    world.until("no group has a leader", || admin(&status).1.contains("6 without a leader"));
+    let reset = format!("--all-groups {a} reset-peers {peers} --yes");
+    let wiped = [b, c].map(|me| Process::start(&world, me, &peers, &GROUPS));
+    assert_prints(&status, 1, &format!("6 groups (such as g1): {b} has no data"));
+    assert_prints(&reset, 0, "forced the configuration of 6 groups");
+    wait_until_healthy(&world, a);
+    assert_prints(&reset, 0, "nothing changed");
+    wiped.into_iter().chain([first]).for_each(Process::stop);
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use jraft_core::members::{Configuration, Endpoint, ParseError};
 
@@ -91,6 +92,9 @@ pub(crate) enum ClusterCommand {
         /// The process
         peer: Endpoint,
     },
+    /// Check that the members of each group have the same state, by comparing hashes. Hashing
+    /// briefly pauses each state machine
+    CheckHash,
     /// Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
     #[command(long_about = RESET_PEERS)]
     ResetPeers {
@@ -107,11 +111,19 @@ impl ClusterArgs {
     /// is then invalid. Returns `None` for a command on one group, which may be named `groups`.
     pub(crate) fn parse_if_requested() -> Option<Self> {
         let words: Vec<OsString> = std::env::args_os().skip(1).collect();
-        if words.iter().any(|word| word == "--all-groups") {
-            return Some(Self::parse());
-        }
         let one_group = Args::command();
         let is_command = |word: &OsString| one_group.find_subcommand(word).is_some();
+        if words.iter().any(|word| word == "--all-groups") {
+            let name = words.iter().find(|word| is_command(word));
+            let name = name.filter(|name| Self::command().find_subcommand(name).is_none());
+            return Some(Self::try_parse().unwrap_or_else(|error| {
+                let Some(name) = name.map(|name| name.to_string_lossy()) else { error.exit() };
+                let message = format!(
+                    "`{name}` applies to one group: write its name in place of `--all-groups`"
+                );
+                Self::command().error(ErrorKind::InvalidSubcommand, message).exit()
+            }));
+        }
         if words.first()? != "groups" || words.iter().any(is_command) {
             return None;
         }
@@ -157,9 +169,9 @@ Run the command again to continue with the groups that remain.";
 const RESET_PEERS: &str = "\
 Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
 
-In each group whose surviving voters are too few for a quorum, this command makes them the only
-voters, without consensus. Other groups are not changed; use `replace` for them. All SURVIVORS must
-be running.
+In each group whose surviving voters with data are too few for a quorum, this command makes the
+survivors the only voters, without consensus. Other groups are not changed; use `replace` for them.
+All SURVIVORS must be running. Include processes that were restarted with empty disks.
 
 Writes that were stored only on the missing processes are lost, even if they were acknowledged. If
 those processes are still running and elect leaders, the groups split in two, so make sure that they

@@ -46,6 +46,7 @@ pub(crate) async fn run(
         ClusterCommand::Replace { old, new } => cluster.replace(&old, &new).await,
         ClusterCommand::Rebalance => cluster.rebalance().await,
         ClusterCommand::Snapshot { peer } => cluster.snapshot(&peer).await,
+        ClusterCommand::CheckHash => cluster.check_hash().await,
         ClusterCommand::ResetPeers { survivors, yes } => {
             cluster.reset_peers(&survivors.0, yes).await
         }

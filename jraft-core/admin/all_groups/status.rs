@@ -3,7 +3,6 @@
 use std::io::{self, IsTerminal};
 
 use jraft_core::admin::{ClusterOverview, GroupRow, SharedProblem};
-use jraft_core::members::Configuration;
 use serde_json::json;
 
 use super::args::Filter;
@@ -49,9 +48,13 @@ impl Cluster {
             ClusterOverview::new(&inventory, self.runtime.env().clock.now(), None).groups;
         groups.retain(|row| !filter.unhealthy || !row.problems.is_empty());
         if let Some(address) = &filter.on {
+            // The empty list is a valid result only for an address that is known to be correct.
+            let is_listed = inventory.processes.get(address).is_some_and(Result::is_ok);
+            if !is_listed && !inventory.has_member_at(address) {
+                return Err(Failure::rejected(inventory.not_a_member(address)));
+            }
             groups.retain(|row| {
-                let conf: Configuration = row.members.parse().unwrap_or_default();
-                conf.peers().iter().chain(conf.learners()).any(|peer| peer.endpoint() == address)
+                row.group.parse().is_ok_and(|group| inventory.member_at(&group, address).is_some())
             });
         }
         groups.sort_by(|a, b| a.group.cmp(&b.group));
@@ -89,7 +92,10 @@ fn format_status(overview: &ClusterOverview) -> String {
     rows.extend(overview.processes.iter().map(|row| {
         let [groups, leaders, unhealthy] =
             [row.groups, row.leaders, row.unhealthy].map(|count| count.to_string());
-        [row.address.clone(), groups, leaders, unhealthy, row.error.clone().unwrap_or_default()]
+        let removed = (row.removed > 0)
+            .then(|| format!("{} removed: destroy these groups on this process", row.removed));
+        let note = row.error.clone().or(removed).unwrap_or_default();
+        [row.address.clone(), groups, leaders, unhealthy, note]
     }));
     let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
     let mut text = format!("{}\n\n{table}\n", overview.summary);

@@ -51,6 +51,8 @@ pub struct ProcessRow {
     pub leaders: usize,
     /// The number of groups in which the process is an unhealthy member.
     pub unhealthy: usize,
+    /// The number of groups that the process still runs, although it was removed from them.
+    pub removed: usize,
 }
 
 /// One group in a [`ClusterOverview`].
@@ -189,7 +191,14 @@ fn assess(
         problems.push(Problem::new(Scope::Consistency, "the states have diverged", divergence));
     }
     if view.leader.is_none() {
-        problems.push(Problem::new(Scope::Availability, "no leader", ""));
+        let detail = view.warning.as_deref().unwrap_or_default();
+        problems.push(Problem::new(Scope::Availability, "no leader", detail));
+    }
+    // Operators destroy removed members, so count them only if the configuration is beyond doubt.
+    let is_certain = view.is_leader() && problems.is_empty();
+    let nodes = inventory.groups[&view.group].values();
+    for node in nodes.filter(|node| is_certain && is_removed(node, view)) {
+        processes.get_mut(node.id.endpoint()).into_iter().for_each(|row| row.removed += 1);
     }
     let mut healthy = Vec::new();
     for member in all_members(&view.conf) {
@@ -218,12 +227,26 @@ fn assess(
     }
 }
 
+/// A node that is being added is not a member either, but it has no log or follows the leader.
+fn is_removed(node: &GroupSummary, view: &GroupSummary) -> bool {
+    all_members(&view.conf).all(|member| *member != node.id)
+        && node.last_index.0 > 0
+        && (node.leader.is_none() || node.term != view.term)
+}
+
 fn member_problem(inventory: &Inventory, view: &GroupSummary, member: &PeerId) -> Option<Problem> {
     let address = member.endpoint();
     let problem = |cause: &str, detail: &str| {
         Some(Problem::new(Scope::Member, format!("{address} {cause}"), detail))
     };
+    let observed = view.peer_problems.get(member);
     match (inventory.groups[&view.group].get(member), inventory.processes.get(address)) {
+        (Some(node), _) if node.last_index.0 == 0 && view.last_index.0 > 0 => {
+            return problem("has no data", "");
+        }
+        // This check includes the leader's result, but only the leader knows the reason.
+        (Some(GroupSummary { failed_check: Some(check), .. }), _)
+            if check.name == "log" && observed.is_some() => {}
         (Some(GroupSummary { failed_check: Some(check), .. }), _) => {
             // In a group without a leader, this check fails on all members.
             if check.name != "leader" || view.leader.is_some() {
@@ -231,6 +254,8 @@ fn member_problem(inventory: &Inventory, view: &GroupSummary, member: &PeerId) -
                 return problem(&cause, check.problem.as_deref().unwrap_or_default());
             }
         }
+        // The member's own checks are more recent than the leader's copy of their result.
+        (Some(_), _) if observed.is_none() => return None,
         (Some(_), _) => {}
         // SOFAJRaft cannot list its groups, so only the leader can assess it.
         (None, Some(Err(error))) if error.is(RaftError::ENOENT) => {}
@@ -238,7 +263,7 @@ fn member_problem(inventory: &Inventory, view: &GroupSummary, member: &PeerId) -
         (None, Some(Err(_))) => return problem("does not list its groups", ""),
         (None, _) => return problem("does not run the group", ""),
     }
-    problem("is unhealthy according to the leader", "")
+    problem(observed.map_or("is unhealthy according to the leader", String::as_str), "")
         .filter(|_| view.unhealthy_peers.contains(member))
 }
 
@@ -296,6 +321,7 @@ mod tests {
             node.leader = Some("a:1".parse().unwrap());
             node.conf = "a:1,b:1,c:1".parse().unwrap();
             (node.cluster_id, node.committed) = (ClusterId::new(1), LogIndex(1));
+            node.last_index = LogIndex(1);
             node.failure_tolerance = node.is_leader().then_some(1);
             inventory.add_nodes([node]);
         }
@@ -357,6 +383,40 @@ mod tests {
         assert_eq!(problems(&inventory), ["1 x c:1 is unhealthy according to the leader"]);
         inventory.processes.insert("c:1".parse().unwrap(), Ok(()));
         assert_eq!(problems(&inventory), ["4 x c:1 does not run the group"]);
+    }
+
+    #[test]
+    fn names_leaders_reason_and_members_without_data() {
+        let mut inventory = healthy_inventory();
+        let member: PeerId = "b:1".parse().unwrap();
+        node(&mut inventory, "g0", "a:1").unhealthy_peers.push(member.clone());
+        assert_eq!(problems(&inventory), [""; 0], "a new leader has not learned the readiness");
+        node(&mut inventory, "g0", "a:1").peer_problems.insert(member, "is slow".to_owned());
+        node(&mut inventory, "g0", "b:1").failed_check = Some(Check::new("log", Some("?".into())));
+        node(&mut inventory, "g1", "c:1").last_index = LogIndex::ZERO;
+        assert_eq!(problems(&inventory), ["1 x b:1 is slow", "1 x c:1 has no data"]);
+    }
+
+    #[test]
+    fn counts_removed_members_but_not_joining_ones() {
+        let mut inventory = healthy_inventory();
+        for group in ["g0", "g1", "g2"] {
+            node(&mut inventory, group, "a:1").conf = "a:1,b:1".parse().unwrap();
+        }
+        ["g0", "g1"].into_iter().for_each(|group| node(&mut inventory, group, "c:1").leader = None);
+        node(&mut inventory, "g1", "c:1").last_index = LogIndex::ZERO;
+        let row = &ClusterOverview::new(&inventory, MonoTime::ZERO, None).processes[2];
+        assert_eq!((row.groups, row.unhealthy, row.removed), (1, 0, 1));
+    }
+
+    #[test]
+    fn stale_member_of_earlier_group_does_not_hide_live_group() {
+        let mut inventory = healthy_inventory();
+        node(&mut inventory, "g0", "a:1").conf = "a:1,b:1".parse().unwrap();
+        let stale = node(&mut inventory, "g0", "c:1");
+        (stale.cluster_id, stale.term.0, stale.leader) = (ClusterId::new(2), 9, None);
+        assert_eq!(problems(&inventory), ["1 x split brain"]);
+        assert_eq!(ClusterOverview::new(&inventory, MonoTime::ZERO, None).processes[2].removed, 0);
     }
 
     #[test]

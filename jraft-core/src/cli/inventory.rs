@@ -40,10 +40,42 @@ impl Inventory {
     }
 
     /// Returns the node with the best knowledge of a group: the one with the highest term, and
-    /// among those the leader, or else the one with the longest log.
+    /// among those the leader, or else the one with the longest log. Nodes without a log come last.
+    ///
+    /// Terms are not comparable across cluster IDs, so an ID that has a leader takes precedence.
+    /// Call [`check_same_group`](Self::check_same_group) before relying on the result.
     pub fn best_view(&self, group: &GroupId) -> Option<&GroupSummary> {
         let nodes = self.groups.get(group)?.values();
-        nodes.max_by_key(|node| (node.term, node.is_leader(), node.last_index))
+        nodes.clone().max_by_key(|node| {
+            let has_leader = nodes.clone().any(|other| {
+                other.is_leader() && !other.cluster_id.conflicts_with(node.cluster_id)
+            });
+            (node.last_index.0 > 0, has_leader, node.term, node.is_leader(), node.last_index)
+        })
+    }
+
+    /// Returns the member of `group` at `process`. If several groups have that name, a member of
+    /// any of them counts, so that an operation fails for the group instead of skipping it.
+    pub fn member_at(&self, group: &GroupId, process: &Endpoint) -> Option<&PeerId> {
+        let view = self.best_view(group)?;
+        let has_conflict = self.check_same_group(group).is_err();
+        let others = self.groups[group].values().filter(|_| has_conflict);
+        let mut members = [view].into_iter().chain(others).flat_map(|node| all_members(&node.conf));
+        members.find(|member| member.endpoint() == process)
+    }
+
+    /// Returns whether `process` is a member of at least one group.
+    pub fn has_member_at(&self, process: &Endpoint) -> bool {
+        self.groups.keys().any(|group| self.member_at(group, process).is_some())
+    }
+
+    /// Returns the `EINVAL` error for an address that is in no group. It lists those that are.
+    pub fn not_a_member(&self, process: &Endpoint) -> Status {
+        let members = member_endpoints(self.best_views());
+        let members: Vec<String> = members.iter().map(Endpoint::to_string).collect();
+        let members = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
+        let message = format!("{process} is not a member of any group; members found: {members}");
+        Status::new(RaftError::EINVAL, message)
     }
 
     /// Returns the [`best_view`](Self::best_view) of each group.
@@ -73,19 +105,15 @@ impl Inventory {
     /// # Errors
     /// Returns `EINVAL`, and names two members of different groups.
     pub fn check_same_group(&self, group: &GroupId) -> Result<(), Status> {
-        let Some(view) = self.best_view(group) else { return Ok(()) };
-        // A node that was removed from the group is harmless, unless it is a leader.
-        let is_relevant = |node: &&GroupSummary| {
-            node.is_leader() || all_members(&view.conf).any(|member| *member == node.id)
-        };
-        let mut nodes = self.groups[group].values().filter(is_relevant);
-        let Some(other) = nodes.find(|node| node.cluster_id.conflicts_with(view.cluster_id)) else {
+        let nodes = || self.groups.get(group).into_iter().flat_map(BTreeMap::values);
+        let mut pairs = nodes().flat_map(|a| nodes().map(move |b| (a, b)));
+        let Some((a, b)) = pairs.find(|(a, b)| a.cluster_id.conflicts_with(b.cluster_id)) else {
             return Ok(());
         };
         let message = format!(
             "{} and {} belong to different groups with the same name; \
              see \"Split brain\" in docs/operations.md",
-            view.id, other.id
+            a.id, b.id
         );
         Err(Status::new(RaftError::EINVAL, message))
     }

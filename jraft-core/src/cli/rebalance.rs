@@ -2,11 +2,12 @@
 //! `CliServiceImpl#rebalance`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
-use super::inventory::GroupResults;
+use super::inventory::{GroupResults, Inventory};
 use super::service::{CliService, REQUEST_TIMEOUT};
 use crate::closure::Rejection;
 use crate::node::AdminError;
@@ -14,6 +15,9 @@ use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_trans
 
 /// The maximum number of groups whose leader is looked up at a time.
 const CONCURRENT_LOOKUPS: usize = 64;
+/// How long to wait for the new leaders to confirm the health of their members.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl CliService {
     /// Transfers leadership so that the leaders of `groups` are spread evenly over the processes.
@@ -71,26 +75,34 @@ impl CliService {
     /// only to healthy voters, and never to a lower election priority. Groups without a leader are
     /// skipped. Up to 32 transfers run at a time, and each pauses the writes of its group briefly.
     ///
+    /// A new leader reports no failure tolerance until its members have responded to a heartbeat.
+    /// The call waits up to 10 seconds for the moved groups to be as healthy as they were before.
+    ///
     /// A process that cannot list its groups, such as a SOFAJRaft node, keeps its leaderships and
     /// receives none.
     ///
     /// # Errors
     /// Fails if no process lists its groups. The result for a group is that of
-    /// [`transfer_leader`](Self::transfer_leader).
+    /// [`transfer_leader`](Self::transfer_leader), or a rejection with `EINVAL` if its nodes have
+    /// different cluster IDs.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.
     pub async fn rebalance_everywhere(&self, seeds: &[Endpoint]) -> Result<GroupResults, Status> {
         let inventory = self.inventory(seeds, REQUEST_TIMEOUT).await;
         inventory.check_any_listed()?;
-        let mut placements = Vec::new();
+        let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
         for view in inventory.best_views() {
+            if let Err(error) = inventory.check_same_group(&view.group) {
+                let error = Rejection::from_remote_status(error).into();
+                conflicts.insert(view.group.clone(), Err(error));
+                continue;
+            }
             let Some(leader) = view.leader.clone() else { continue };
             let nodes = &inventory.groups[&view.group];
             // Without the leader's view, the members' health is unknown and the leader stays.
-            let can_move = view.is_leader() && inventory.check_same_group(&view.group).is_ok();
             let is_healthy = |voter: &PeerId| {
-                can_move
+                view.is_leader()
                     && !view.unhealthy_peers.contains(voter)
                     && nodes.get(voter).is_some_and(|node| node.is_ready())
             };
@@ -101,7 +113,32 @@ impl CliService {
                 is_healthy,
             ));
         }
-        Ok(self.run_transfers(&plan_transfers(&placements)).await)
+        let mut results = self.run_transfers(&plan_transfers(&placements)).await;
+        let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
+        self.wait_until_as_healthy(moved.collect(), &inventory).await;
+        results.append(&mut conflicts);
+        Ok(results)
+    }
+
+    /// Waits until each of `groups` has a leader, and no unhealthy member that was healthy
+    /// `before`.
+    async fn wait_until_as_healthy(&self, mut groups: Vec<&GroupId>, before: &Inventory) {
+        // Skip the processes that did not respond, because each poll would wait for their timeout.
+        let mut skipped = Inventory { processes: before.processes.clone(), ..Inventory::default() };
+        skipped.processes.retain(|_, result| result.is_err());
+        let seeds: Vec<Endpoint> = before.processes.keys().cloned().collect();
+        let deadline = self.env.clock.now() + HEALTH_TIMEOUT;
+        while !groups.is_empty() && self.env.clock.now() < deadline {
+            self.env.sleep(HEALTH_POLL_INTERVAL).await;
+            let after = self.complete_inventory(skipped.clone(), &seeds, REQUEST_TIMEOUT).await;
+            groups.retain(|group| {
+                let views = before.best_view(group).zip(after.best_view(group));
+                !views.is_some_and(|(old, new)| {
+                    new.is_leader()
+                        && new.unhealthy_peers.iter().all(|peer| old.unhealthy_peers.contains(peer))
+                })
+            });
+        }
     }
 
     async fn placement(&self, group: &GroupId, conf: &Configuration) -> Result<Placement, Status> {

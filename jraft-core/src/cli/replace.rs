@@ -41,11 +41,13 @@ impl CliService {
     ///
     /// # Errors
     /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
-    /// process lists its groups.
+    /// process lists its groups. Fails with `EINVAL` if `old` is in no group, unless the
+    /// replacement appears complete: `new` is a member, and none of its nodes waits to be added.
     ///
     /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
-    /// with `EINVAL` if `new` is already a voter, because the group would lose a member. The errors
-    /// of [`change_peers`](Self::change_peers) are also possible.
+    /// with `EINVAL` if `new` is already a voter, because the group would lose a member, or if
+    /// nodes of the group have different cluster IDs. The errors of
+    /// [`change_peers`](Self::change_peers) are also possible.
     ///
     /// # Cancel safety
     /// Dropping the future starts no further changes, and does not cancel those in flight.
@@ -74,10 +76,13 @@ impl CliService {
             return Err(Status::new(RaftError::EINVAL, message));
         }
         let new_nodes = match self.list_groups(new).await {
-            Ok(nodes) => Some(nodes.into_iter().map(|node| (node.group, node.id)).collect()),
+            Ok(nodes) => Some(nodes),
             Err(error) if error.is(RaftError::ENOENT) => None,
             Err(error) => return Err(error),
         };
+        let is_new_waiting = new_nodes.iter().flatten().any(|node| node.conf.is_empty());
+        let new_nodes =
+            new_nodes.map(|nodes| nodes.into_iter().map(|node| (node.group, node.id)).collect());
         let seeds: Vec<_> =
             seeds.iter().chain([old]).filter(|seed| *seed != new).cloned().collect();
         let inventory = self.inventory(&seeds, REQUEST_TIMEOUT).await;
@@ -87,9 +92,16 @@ impl CliService {
         for view in inventory.best_views() {
             // The leader's configuration may be uncommitted, so also consider its followers.
             let mut nodes = inventory.groups[&view.group].values();
-            if nodes.any(|node| node.term == view.term && member_at(&node.conf, old).is_some()) {
+            if inventory.member_at(&view.group, old).is_some()
+                || nodes.any(|node| node.term == view.term && member_at(&node.conf, old).is_some())
+            {
                 changes.push(async move { (view.group.clone(), replacement.run(view).await) });
             }
+        }
+        // A process that responds is recorded under the address of its nodes.
+        let is_alias = !inventory.processes.contains_key(old);
+        if changes.is_empty() && (is_alias || is_new_waiting || !inventory.has_member_at(new)) {
+            return Err(inventory.not_a_member(old));
         }
         Ok(self.run_for_groups(changes, CONCURRENT_CHANGES).await)
     }

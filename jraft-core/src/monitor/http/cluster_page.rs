@@ -76,7 +76,9 @@ fn process_row(process: &ProcessRow) -> String {
         .map(|number| format!("<td class=\"number\">{}</td>", count(number)));
     let address = escape_html(&process.address);
     let mut html = format!("<tr{class}><th scope=\"row\">{address}</th>{}</tr>", cells.concat());
-    if let Some(error) = &process.error {
+    let removed = (process.removed > 0)
+        .then(|| format!("{} removed: destroy these groups on this process", process.removed));
+    if let Some(error) = process.error.as_ref().or(removed.as_ref()) {
         html +=
             &format!("<tr><td colspan=\"4\" class=\"warning\">{}</td></tr>", escape_html(error));
     }
