@@ -138,7 +138,7 @@ impl NodeStatus {
 ///
 /// The state machine applies no more entries until its node is restarted with a fixed binary. If
 /// the leader runs the same binary and applied the entry without halting, the failure is specific
-/// to this node, which can instead be restarted with an empty data directory.
+/// to this node, which can instead be restarted without its data for this group.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halted {

@@ -463,7 +463,7 @@ fn halt_logs_index_and_cause_and_remedy() {
         let line = "the state machine has halted at entry 2: injected failure. Restart this member \
                     with a fixed binary. If the leader runs the same binary as this member, has \
                     applied the entry and has not halted, you can instead restart this member \
-                    with an empty data directory";
+                    without its data for this group";
         lines.wait_for(line).await;
         service.shutdown().await;
     });

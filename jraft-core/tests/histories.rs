@@ -159,7 +159,10 @@ fn assert_rejected(service: &Service, reason: &str) {
     let report = service.node().report();
     assert_eq!(report.status.leader, None);
     let warnings = report.warnings.join("\n");
-    assert!(warnings.contains(reason) && warnings.contains("data directory aside"), "{warnings}");
+    assert!(
+        warnings.contains(reason) && warnings.contains("discard its data for this group"),
+        "{warnings}"
+    );
 }
 
 #[test]
@@ -205,7 +208,7 @@ fn old_disk_or_backup_without_later_entries_joins() {
 /// The two groups ran the same number of commands, so their backups end at the same index and term.
 #[test]
 fn backup_of_other_group_on_one_member_is_rejected() {
-    for (other_name, has_cluster_ids) in [("sum", true), ("other", true), ("sum", false)] {
+    for (other_name, has_cluster_ids) in [("sum", true), ("sum", false), ("other", false)] {
         in_virtual_time(async {
             let mut site = Site { group: other_name, ..Site::new() };
             let foreign_backup = site.run_and_back_up("foreign", None, 7).await;
@@ -235,7 +238,7 @@ fn remove_cluster_id(backup: &Path) {
     // The file holds the message's name and the message, each preceded by its length.
     let table_offset = 4 + usize::from(bytes[3]) + 4;
     let mut table = SnapshotTable::decode(&bytes[table_offset..]).unwrap();
-    table.last.cluster_id = Default::default();
+    (table.last.cluster_id, table.group) = Default::default();
     let table = table.encode();
     let len = u32::try_from(table.len()).unwrap().to_be_bytes();
     std::fs::write(path, [&bytes[..table_offset - 4], &len, &table].concat()).unwrap();

@@ -207,6 +207,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
 fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: RaftGroupBuilder) {
     let names = [
         "RaftGroupBuilder::start_with_version",
+        "Runtime::destroy_stored_group",
         "Runtime::serve_status",
         "Runtime::serve_status_with_tls",
         "Runtime::stored_groups",
@@ -217,6 +218,11 @@ fn drive_optional_features(driver: &mut Driver, runtime: &Runtime, builder: Raft
     drive!(driver, RaftGroupBuilder::start_with_version(builder, Recorder::default(), 1, |_| Ok(1)););
     #[cfg(feature = "wal")]
     drive!(driver, Runtime::stored_groups(runtime, "missing"););
+    #[cfg(feature = "wal")]
+    {
+        let group = "g".parse().unwrap();
+        drive!(driver, Runtime::destroy_stored_group(runtime, "missing", &group););
+    }
     #[cfg(feature = "http")]
     drive!(driver, Runtime::serve_status(runtime, "127.0.0.1:0"););
     #[cfg(all(feature = "http", feature = "tls"))]

@@ -53,7 +53,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub status: Option<Endpoint>,
     /// Bootstrap a new group from a snapshot backup after all nodes were lost. Every node needs the
-    /// same backup and an empty data directory
+    /// same backup, and no data of this group
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
     /// TLS arguments.

@@ -70,13 +70,43 @@ impl DataDirEngine {
         path: &Path,
         logger: Logger,
     ) -> Result<Vec<GroupId>, StorageError> {
+        Self::with_existing(disk, path, logger, Self::groups)
+    }
+
+    /// Permanently deletes the log, metadata and snapshots of `group` from the data directory at
+    /// `path`. Opens and closes the directory as [`Self::stored_groups`] does. Does nothing if the
+    /// directory or the group does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Locked`] if the directory is open, and any other [`StorageError`] if
+    /// its log cannot be opened or written, or the snapshots cannot be deleted.
+    pub fn destroy_stored_group(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        group: &GroupId,
+        logger: Logger,
+    ) -> Result<(), StorageError> {
+        Self::with_existing(disk, path, logger, |engine| {
+            engine.remove(group)?;
+            engine.dir().delete_removed_snapshots()
+        })
+    }
+
+    /// Opens the directory at `path` for one `call`, unless it does not exist.
+    fn with_existing<T: Default>(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        logger: Logger,
+        call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
         if !open::exists(&*disk, path)? {
-            return Ok(Vec::new());
+            return Ok(T::default());
         }
         let options = open::stored_options(&disk, path);
         let mut engine = Self::new(disk, path, options, logger);
-        let groups = engine.groups()?;
-        engine.close().map(|()| groups)
+        let value = call(&mut engine)?;
+        engine.close().map(|()| value)
     }
 
     /// Preallocates and recycles segment files on a worker thread of `env`, concurrently with
@@ -101,7 +131,7 @@ impl DataDirEngine {
 
 impl LogEngine for DataDirEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
-        self.0.open_dir()?.wal.open_group(group)
+        self.0.open_dir()?.wal.open_group(group, /* initial_meta */ &[])
     }
 
     fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
@@ -109,11 +139,7 @@ impl LogEngine for DataDirEngine {
     }
 
     fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
-        let dir = self.0.open_dir()?;
-        if let Some(number) = dir.wal.remove_group(group)? {
-            dir.removed_snapshots.lock().push(dir.snapshots.path(number, group));
-        }
-        Ok(())
+        self.0.open_dir()?.remove_group(group)
     }
 
     fn sync(&mut self, done: SyncCallback) {
@@ -160,7 +186,7 @@ impl DataDir {
         max_snapshots: usize,
         logger: Logger,
     ) -> FileSnapshotStorage {
-        let (dir, group) = (self.clone(), group.clone());
+        let (dir, name, group) = (self.clone(), group.clone(), group.clone());
         let locate = Box::new(move || {
             dir.snapshot_dir(&group).ok_or_else(|| {
                 let path = dir.path.display();
@@ -168,7 +194,7 @@ impl DataDir {
             })
         });
         let disk = Arc::clone(&self.disk);
-        FileSnapshotStorage::in_data_dir(disk, (&self.path, locate), max_snapshots, logger)
+        FileSnapshotStorage::in_data_dir(disk, (&self.path, name, locate), max_snapshots, logger)
     }
 
     /// Returns the directory for the snapshots of `group`, which exists only after the first one.

@@ -269,7 +269,7 @@ fn status_fails_for_old_disk_after_restore() {
     let (leader, member) = (start(&voter, "new", Some(&backup)), start(&learner, "old", None));
     world.until("the leader is rejected", || member.node().status().no_leader.is_some());
     let (exit, out, _) = admin.run(&["status"]);
-    assert!(exit == 1 && out.contains("move its data directory aside"), "{exit} {out}");
+    assert!(exit == 1 && out.contains("discard its data for this group"), "{exit} {out}");
     block_on(member.shutdown());
     block_on(leader.shutdown());
 }

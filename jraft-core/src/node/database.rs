@@ -101,7 +101,7 @@ impl OpenedMachine {
             Err(text) => return refuse(&format!("{text}. Nothing was deleted. {GUIDE}")),
         };
         if let DatabaseState::Lost(description) = &state {
-            stored.check_repairable(&id.peer, description)?;
+            stored.check_repairable(id, description)?;
         }
         let has_checkpoint = self.checkpoint.is_some();
         Ok(Some(Database { index: position.id().index, state, has_checkpoint }))

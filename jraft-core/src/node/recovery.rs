@@ -9,10 +9,14 @@
 //! A node that has lost data could vote twice, or vote for a candidate that lacks committed
 //! entries. It therefore starts with a new incarnation and with [`RaftMeta::lost_data`], and the
 //! leader repairs it (`raft::handler::membership::incarnation`).
+//!
+//! A loss in a shared log also affects groups that have not bootstrapped or joined yet. With
+//! `lost_data` they never could, so a node without a term, entries and a snapshot gets only a new
+//! incarnation, as on a new disk.
 
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
-use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, NodeId, PeerId, Term};
+use jraft_spi::{ClusterId, ConfigurationEntry, LogId, LogIndex, NodeId, Term};
 
 use crate::raft::state::snapshot::OpenedSnapshot;
 use crate::worker::log::{LogThread, OpenedGroup};
@@ -30,12 +34,14 @@ pub(super) async fn recover_meta(
     // state, and the same number would then be derived again. The time distinguishes restarts that
     // share a seeded generator.
     let purpose = format!("incarnation of {id} at {}", env.clock.now().as_nanos());
-    let meta = stored.meta_after_loss(&id.peer, &loss, env.rng.stream(&purpose)())?;
+    let meta = stored.meta_after_loss(id, &loss, env.rng.stream(&purpose)())?;
     log.record_data_loss(opened.slot, meta.clone()).await?;
+    let consequence = match meta.lost_data {
+        true => "has lost data, and does not vote until a leader has repaired it",
+        false => "may have lost data and has none left, so it starts as on a new disk",
+    };
     slog::warn!(
-        env.log,
-        "this node has lost data, and does not vote until a leader has repaired it. See \
-         \"Corrupt files\" in docs/operations.md";
+        env.log, "this node {consequence}. See \"Corrupt files\" in docs/operations.md";
         "node" => %id, "reason" => loss
     );
     Ok(meta)
@@ -55,32 +61,37 @@ impl Stored<'_> {
         self.log.data_loss.clone().or_else(|| self.gap()).or_else(|| self.meta_loss())
     }
 
-    /// Fails if nothing shows that the group's leaders record the incarnation of `me`, which has
+    /// Fails if nothing shows that the group's leaders record the incarnation of `id`, which has
     /// suffered `loss`. Such leaders, for example SOFAJRaft nodes, would count the node toward the
     /// quorum although it may have forgotten its term, and would never readmit it.
-    pub(super) fn check_repairable(&self, me: &PeerId, loss: &str) -> Result<(), StorageError> {
-        let conf = self.latest_conf();
+    pub(super) fn check_repairable(&self, id: &NodeId, loss: &str) -> Result<(), StorageError> {
+        let (NodeId { group, peer: me }, conf) = (id, self.latest_conf());
         let has_cluster_id = self.meta.is_some_and(|meta| meta.cluster_id != ClusterId::UNKNOWN);
         let may_be_voter = conf.contains(me) || conf.id == LogId::NONE;
         if may_be_voter && conf.incarnation(me).is_none() && !has_cluster_id {
             return Err(StorageError::Other(format!(
-                "{me} has lost data ({loss}), and cannot be repaired automatically because no \
-                 leader has recorded its data directory. While the other members have a leader, \
-                 {DATA_LOSS_REMEDY}"
+                "member {me} of group {group} has lost data ({loss}), and cannot be repaired \
+                 automatically because no leader has recorded its data directory. While the other \
+                 members have a leader, delete only this group with \
+                 `Runtime::destroy_stored_group`, and start it again. If the member has no other \
+                 groups, you can instead {DATA_LOSS_REMEDY}"
             )));
         }
         Ok(())
     }
 
-    /// Returns the metadata with which the node `me` starts after the loss `loss`.
+    /// Returns the metadata with which the node `id` starts after the loss `loss`.
     fn meta_after_loss(
         &self,
-        me: &PeerId,
+        id: &NodeId,
         loss: &str,
         new_incarnation: u64,
     ) -> Result<RaftMeta, StorageError> {
-        self.check_repairable(me, loss)?;
         let mut meta = self.meta.cloned().unwrap_or_default();
+        if meta.term > Term::ZERO || self.last_index() > LogIndex::ZERO {
+            self.check_repairable(id, loss)?;
+            meta.lost_data = true;
+        }
         if meta.term < self.last_term() {
             (meta.term, meta.voted_for) = (self.last_term(), None);
         }
@@ -90,7 +101,6 @@ impl Stored<'_> {
         // The operator forced that configuration on the data as it was before the loss.
         meta.forced_conf = None;
         meta.incarnation = new_incarnation.max(1);
-        meta.lost_data = true;
         Ok(meta)
     }
 
@@ -118,7 +128,7 @@ impl Stored<'_> {
     }
 
     fn meta_loss(&self) -> Option<String> {
-        let (last, last_term) = (self.log.last.max(self.snapshot.last.id.index), self.last_term());
+        let (last, last_term) = (self.last_index(), self.last_term());
         match self.meta {
             None => (last > LogIndex::ZERO)
                 .then(|| format!("term and vote are missing, but its log ends at index {last}")),
@@ -126,6 +136,10 @@ impl Stored<'_> {
                 format!("the log ends in term {last_term}, but the metadata has term {term}")
             }),
         }
+    }
+
+    fn last_index(&self) -> LogIndex {
+        self.log.last.max(self.snapshot.last.id.index)
     }
 
     fn last_term(&self) -> Term {
@@ -154,7 +168,7 @@ impl Stored<'_> {
 #[cfg(test)]
 mod tests {
     use jraft_spi::storage::ForcedConfiguration;
-    use jraft_spi::{Configuration, LogEntry};
+    use jraft_spi::{Configuration, LogEntry, PeerId};
 
     use super::*;
 
@@ -178,8 +192,32 @@ mod tests {
     }
 
     fn meta_after_loss(me: &str, meta: Option<&RaftMeta>) -> Result<RaftMeta, StorageError> {
-        let stored = Stored { meta, log: &log(), snapshot: &OpenedSnapshot::default() };
-        stored.meta_after_loss(&peer(me), "a loss", /* new_incarnation */ 9)
+        meta_after_loss_in(&log(), me, meta)
+    }
+
+    fn meta_after_loss_in(
+        log: &Recovered,
+        me: &str,
+        meta: Option<&RaftMeta>,
+    ) -> Result<RaftMeta, StorageError> {
+        let stored = Stored { meta, log, snapshot: &OpenedSnapshot::default() };
+        let id = NodeId { group: "g".parse().unwrap(), peer: peer(me) };
+        stored.meta_after_loss(&id, "a loss", /* new_incarnation */ 9)
+    }
+
+    #[test]
+    fn node_without_term_or_entries_starts_as_on_new_disk() {
+        let after_loss = |meta| meta_after_loss_in(&Recovered::empty(), "a:1", meta);
+        let mut expected = RaftMeta::default();
+        expected.incarnation = 9;
+        assert_eq!(after_loss(None).unwrap(), expected);
+        // An interrupted restore leaves this flag.
+        expected.lost_data = true;
+        assert_eq!(after_loss(Some(&expected)).unwrap(), expected);
+        // This node may have acknowledged entries of a SOFAJRaft leader.
+        let with_term = RaftMeta::new(Term(1), None);
+        let error = after_loss(Some(&with_term)).unwrap_err().to_string();
+        assert!(error.starts_with("member a:1 of group g has lost data"), "{error}");
     }
 
     #[test]

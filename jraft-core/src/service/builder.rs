@@ -187,7 +187,12 @@ impl RaftGroupBuilder {
     /// `snapshot` is a directory such as `<data directory>/snapshot/1-counter/snapshot_4711`. Every
     /// member needs the same copy, the same [`Self::initial_conf`], and a data directory without
     /// entries of this group; custom storage is not supported. The group starts once all members
-    /// are up. Other groups in the directory are not affected.
+    /// are up. Other groups in the directory are not affected. To discard entries of this group,
+    /// call [`Runtime::destroy_stored_group`] first.
+    ///
+    /// The start fails, and stores no group, if the copy is invalid or was saved by a group with
+    /// another name. After a crash during the restore, start with `recover_from` again; without it,
+    /// the member waits for a leader and does not bootstrap an empty group.
     ///
     /// Members reject each other if their snapshots are from different groups, or from before and
     /// after an earlier recovery. [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader)

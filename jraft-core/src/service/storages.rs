@@ -109,7 +109,7 @@ impl Runtime {
     /// Returns the groups that are stored in the data directory `dir`, running or not, in ascending
     /// order. A directory that does not exist has none, and is not created. A group is stored from
     /// its first start, even if that start fails later, until it is
-    /// [destroyed](crate::RaftGroupService::destroy).
+    /// [destroyed](Self::destroy_stored_group). A failed restore leaves no group behind.
     ///
     /// A process calls this after a restart to learn which groups to start:
     ///
@@ -142,6 +142,32 @@ impl Runtime {
     ) -> Result<Vec<GroupId>, StorageError> {
         self.inner().directories.groups(&DirPath::new(dir.into()), &self.env()).await
     }
+
+    /// Permanently deletes the log, Raft metadata and snapshots of a group that is not running from
+    /// the data directory `dir`. Other groups in the directory keep their data, and may be running.
+    /// Does nothing if the group is not stored.
+    ///
+    /// This is [`RaftGroupService::destroy`](crate::RaftGroupService::destroy) for a member that
+    /// has been shut down or cannot start, and it has the same consequences. If the group uses a
+    /// custom metadata or snapshot storage, the caller must empty that storage too before it starts
+    /// the group again. The data of a custom log engine is not affected.
+    ///
+    /// # Errors
+    /// - [`StorageError::Other`] if the group is running. Nothing is deleted.
+    /// - [`StorageError::Locked`] if another runtime or process has the directory open.
+    /// - Any other [`StorageError`] if the log cannot be opened or written, or the snapshots cannot
+    ///   be deleted.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped or the process crashes, the group is either intact or removed.
+    pub async fn destroy_stored_group(
+        &self,
+        dir: impl Into<PathBuf>,
+        group: &GroupId,
+    ) -> Result<(), StorageError> {
+        let path = DirPath::new(dir.into());
+        self.inner().directories.destroy_group(&path, group.clone(), &self.env()).await
+    }
 }
 
 #[cfg(all(test, feature = "wal"))]
@@ -168,7 +194,7 @@ mod tests {
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));
         let last = ConfigurationEntry::new(id, "c:1".parse().unwrap(), Configuration::default());
-        draft.seal(&SnapshotTable { last, files: Vec::new() }).unwrap();
+        draft.seal(&SnapshotTable { last, ..Default::default() }).unwrap();
         let is_installed_from_leader = false;
         snapshots.publish(draft, is_installed_from_leader).unwrap();
 

@@ -38,6 +38,29 @@ fn deletes_one_group_which_can_be_created_again() {
 }
 
 #[test]
+fn destroys_stored_group_whether_or_not_directory_is_open() {
+    in_virtual_time(async {
+        let (host, gone) = (Host::alone(SimDisk::new(1)), "gone".parse().unwrap());
+        host.runtime.destroy_stored_group(DIR, &gone).await.unwrap();
+        assert!(host.disk.files().is_empty());
+        start_with_snapshot(&host, "kept").await.shutdown().await;
+        for is_open in [false, true] {
+            let _kept = if is_open { Some(host.start("kept").await) } else { None };
+            let service = start_with_snapshot(&host, "gone").await;
+            let error = host.runtime.destroy_stored_group(DIR, &gone).await.unwrap_err();
+            assert!(error.to_string().ends_with("shut it down first"), "{error}");
+            assert_eq!(add(&service, 1).await, 4);
+            service.shutdown().await;
+            host.runtime.destroy_stored_group(DIR, &gone).await.unwrap();
+            assert!(host.files("-gone/").is_empty());
+            let restarted = Host::alone(host.disk.fork().crash(Crash::LoseUnsynced));
+            assert_eq!(restarted.stored_groups().await, ["kept"]);
+            assert_eq!(add(&restarted.start("kept").await, 1).await, 4);
+        }
+    });
+}
+
+#[test]
 fn crash_at_any_step_leaves_group_intact_or_removed() {
     in_virtual_time(async {
         let mut outcomes = Vec::new();

@@ -119,6 +119,22 @@ fn corrupt_entry_affects_only_its_group() {
     });
 }
 
+#[test]
+fn group_that_has_not_bootstrapped_starts_after_losses_in_shared_log() {
+    in_virtual_time(async {
+        let net = PipeNet::new();
+        let [a, b] = [("a:1", 1), ("b:1", 2)].map(|(address, seed)| {
+            Host::new((address, "a:1,b:1"), SimDisk::new(seed), &net, &runtime())
+        });
+        for _ in 0..2 {
+            a.start("new").await.shutdown().await;
+            a.disk.remove_file(&a.files("/END")[0]);
+        }
+        let services = [a.start("new").await, b.start("new").await];
+        assert_eq!(add(leader(&[&services[0], &services[1]]).await, 1).await, 1);
+    });
+}
+
 const MIB: usize = 1 << 20;
 
 const fn limit_to_8_mib(options: &mut NodeOptions) {

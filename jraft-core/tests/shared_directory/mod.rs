@@ -4,6 +4,7 @@
 mod destroy;
 mod faults;
 mod opening;
+mod restore;
 
 use std::path::PathBuf;
 use std::sync::Arc;

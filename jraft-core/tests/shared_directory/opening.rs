@@ -1,4 +1,4 @@
-//! Starting, listing and restoring the groups of a directory, and the fsyncs that they share.
+//! Starting and listing the groups of a directory, and the fsyncs that they share.
 
 use std::sync::Mutex;
 
@@ -80,7 +80,7 @@ fn start_waits_until_previous_log_has_closed() {
 }
 
 #[test]
-fn rejects_second_member_and_warns_about_other_segment_size() {
+fn rejects_second_member_and_warns_about_conflicting_options() {
     in_virtual_time(async {
         let lines = Lines::default();
         let base = runtime_with_log(slog::Logger::root(lines.clone(), slog::o!()));
@@ -96,11 +96,17 @@ fn rejects_second_member_and_warns_about_other_segment_size() {
         }
         assert_eq!((add(&service, 1).await, host.stored_groups().await), (1, vec!["g".into()]));
 
-        let has_warned = || lines.0.lock().unwrap().concat().contains("ignoring wal_segment_bytes");
-        assert!(!has_warned());
+        let warnings = || {
+            let text = lines.0.lock().unwrap().concat();
+            ["wal_segment_bytes", "log_dir_bytes"].map(|option| text.contains(option))
+        };
+        assert_eq!(warnings(), [false, false]);
         let builder = host.builder("h").configure(|options| options.raft.wal_segment_bytes *= 2);
         assert_eq!(add(&builder.start(ByteCount::default()).await.unwrap(), 1).await, 1);
-        assert!(has_warned());
+        assert_eq!(warnings(), [true, false]);
+        let builder = host.builder("i").configure(|options| options.raft.log_dir_bytes *= 2);
+        assert_eq!(add(&builder.start(ByteCount::default()).await.unwrap(), 1).await, 1);
+        assert_eq!(warnings(), [true, true]);
     });
 }
 
@@ -162,28 +168,6 @@ fn vote_costs_one_fsync() {
         // One for the term and the vote, and one for the first entry of the new leader.
         assert_eq!(ops.iter().filter(|op| is_log_fsync(op)).count(), 2, "{ops:?}");
         assert!(!ops.iter().any(|op| matches!(op, Op::SyncDir(_))), "{ops:?}");
-    });
-}
-
-#[test]
-fn one_group_is_restored_while_another_runs() {
-    in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
-        let other = host.start("other").await;
-        add(&other, 5).await;
-        let index = other.node().snapshot().await.unwrap().index;
-        let backup = format!("{DIR}/snapshot/1-other/snapshot_{index}");
-        let restore = |group| host.builder(group).recover_from(&backup).start(ByteCount::default());
-        let restored = restore("restored").await.unwrap();
-        assert_eq!((add(&restored, 1).await, add(&other, 2).await), (6, 7));
-        assert!(restore("other").await.is_err(), "a running group must not be restored");
-        restored.shutdown().await;
-        assert_eq!(add(&restore("restored").await.unwrap(), 1).await, 7);
-
-        let builder = host.builder("custom").recover_from(&backup);
-        let builder = builder.log_engine(&SharedLogEngine::new(MemoryLogEngine::new()));
-        let error = builder.start(ByteCount::default()).await.unwrap_err();
-        assert!(error.to_string().starts_with("`recover_from` requires"), "{error}");
     });
 }
 

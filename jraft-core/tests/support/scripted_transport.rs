@@ -125,7 +125,8 @@ impl RemoteSnapshot {
         let id = LogId::new(LogIndex(index), Term(1));
         let conf = PEERS.join(",").parse().unwrap();
         let last = ConfigurationEntry::new(id, conf, Configuration::default());
-        let mut snapshot = Self { table: SnapshotTable { last, files: vec![] }, ..Self::default() };
+        let mut snapshot =
+            Self { table: SnapshotTable { last, ..Default::default() }, ..Self::default() };
         snapshot.add("state", text.as_bytes());
         snapshot
     }

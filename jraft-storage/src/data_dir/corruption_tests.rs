@@ -28,7 +28,7 @@ fn table() -> SnapshotTable {
     let size_and_crc = Some(FileChecksum::from_reader(STATE).unwrap());
     let file = SnapshotFile { name: "state".into(), size_and_crc, ..SnapshotFile::default() };
     let last = ConfigurationEntry::new(id, members, Configuration::default());
-    SnapshotTable { last, files: vec![file] }
+    SnapshotTable { last, files: vec![file], group: Some(group("g")) }
 }
 
 /// Publishes a snapshot of the group `name`, which must exist.

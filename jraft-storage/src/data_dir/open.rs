@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use jraft_spi::entity::GroupId;
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 use parking_lot::Mutex;
@@ -81,6 +82,14 @@ impl OpenDir {
         }
         check_exists(&*engine.disk, &engine.path.join(FORMAT))?;
         self.wal.check_files()
+    }
+
+    /// Removes a closed group from the log, if it exists, and queues its snapshots for deletion.
+    pub(super) fn remove_group(&self, group: &GroupId) -> Result<(), StorageError> {
+        if let Some(number) = self.wal.remove_group(group)? {
+            self.removed_snapshots.lock().push(self.snapshots.path(number, group));
+        }
+        Ok(())
     }
 
     /// Deletes the snapshots of the removed groups, after `persist` has made the removals durable.

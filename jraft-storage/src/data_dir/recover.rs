@@ -8,13 +8,17 @@ use jraft_spi::entity::{GroupId, LogId, LogIndex};
 use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
+use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError, StoredMeta};
+use slog::Logger;
 
 use super::DataDir;
+use super::open::OpenDir;
 use crate::disk::Context;
 use crate::snapshot::FileSnapshot;
+use crate::wal::Wal;
 
-const KEEP_DATA_ADVICE: &str = "To keep this data, start the node without `recover_from`";
+const NOT_EMPTY_ADVICE: &str = "To keep this data, start the node without `recover_from`. To discard \
+    it, call `Runtime::destroy_stored_group` first";
 
 impl DataDir {
     /// Initializes `group` from the snapshot directory `backup_dir`, to bootstrap a new group with
@@ -23,14 +27,15 @@ impl DataDir {
     ///
     /// Every member should be initialized from the same snapshot; members reject each other if
     /// their snapshots are from different histories. The call is idempotent: it does nothing if the
-    /// group already has a snapshot, and it can be retried after a crash.
+    /// group already has a snapshot, and it can be retried after a crash. An error leaves no new
+    /// group behind. A crash may leave one, but that member cannot bootstrap an empty group.
     ///
     /// # Errors
     ///
     /// - [`StorageError::Locked`] if another engine has the directory open.
     /// - [`StorageError::Other`] if the group is open, if the engine has been dropped, if the
-    ///   backup is corrupt, if `backup_dir` has other snapshots nested in it, or if the group has
-    ///   log entries, which may be newer than the backup.
+    ///   backup is corrupt or names another group, if `backup_dir` has other snapshots nested in
+    ///   it, or if the group has log entries, which may be newer than the backup.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,
@@ -41,13 +46,7 @@ impl DataDir {
             return Err(StorageError::Other(format!("{} is closed", self.path.display())));
         };
         let (dir, logger) = (engine.open_dir()?, &engine.logger);
-        let mut log = dir.wal.open_group(group)?;
-        // The group's number must be durable before it names a snapshot directory.
-        dir.wal.sync_now()?;
-        // Retain every snapshot, because the node's own limit is not known here.
-        let mut snapshots =
-            self.snapshots(group, /* max_snapshots */ usize::MAX, logger.clone());
-        if snapshots.open()?.newest.is_some() {
+        if dir.wal.group_number(group).is_some() && !self.needs_restore(&dir, group, logger)? {
             slog::warn!(
                 logger,
                 "data directory already has a snapshot, ignoring the backup";
@@ -55,12 +54,63 @@ impl DataDir {
             );
             return Ok(());
         }
-        self.check_log_is_empty(group, &log.recovered)?;
         let source = FileSnapshot::open(&self.disk, backup_dir)?;
+        if let Some(owner) = source.table().group.as_ref().filter(|owner| *owner != group) {
+            return Err(StorageError::Other(format!(
+                "cannot restore group {group} from {}: it is a snapshot of group {owner}",
+                backup_dir.display()
+            )));
+        }
+        let remove = || {
+            dir.remove_group(group)?;
+            dir.delete_removed_snapshots(Wal::sync_now)
+        };
+        // This discards the remains of an earlier attempt.
+        remove()?;
+        // If the removal fails too, the group is left as after a crash.
+        self.restore(&dir, (group, members), (&source, backup_dir), logger)
+            .inspect_err(|_| drop(remove()))
+    }
+
+    /// Returns whether a stored group is empty or partly restored. Fails if it has entries but no
+    /// snapshot.
+    fn needs_restore(
+        &self,
+        dir: &OpenDir,
+        group: &GroupId,
+        logger: &Logger,
+    ) -> Result<bool, StorageError> {
+        let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
+        let is_interrupted = log.meta == StoredMeta::Here(Some(meta_during_restore().into()));
+        if is_interrupted && log.recovered.last == LogIndex::ZERO {
+            return Ok(true);
+        }
+        // Retain every snapshot, because the node's own limit is not known here.
+        let mut snapshots =
+            self.snapshots(group, /* max_snapshots */ usize::MAX, logger.clone());
+        if snapshots.open()?.newest.is_some() {
+            return Ok(false);
+        }
+        self.check_log_is_empty(group, &log.recovered).map(|()| true)
+    }
+
+    /// Creates `group` with a copy of `source`.
+    fn restore(
+        &self,
+        dir: &OpenDir,
+        (group, members): (&GroupId, &Configuration),
+        (source, backup_dir): (&FileSnapshot, &Path),
+        logger: &Logger,
+    ) -> Result<(), StorageError> {
+        let mut log = dir.wal.open_group(group, &meta_during_restore())?;
+        // The group's number must be durable before it names a snapshot directory.
+        dir.wal.sync_now()?;
+        let mut snapshots = self.snapshots(group, /* max_snapshots */ 1, logger.clone());
+        snapshots.open()?;
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;
         let mut draft = snapshots.create()?;
-        let files = copy_files(&source, &mut *draft).context("copy", backup_dir)?;
+        let files = copy_files(source, &mut *draft).context("copy", backup_dir)?;
         let mut last = ConfigurationEntry::new(last_id, members.clone(), Configuration::default());
         last.cluster_id = match source.table().last.cluster_id {
             ClusterId::UNKNOWN => cluster_id_from_content(last_id, &files),
@@ -73,7 +123,7 @@ impl DataDir {
         // ones.
         let cluster_id = last.cluster_id.child(last_id);
         // Sealing writes the metadata and makes the files durable.
-        draft.seal(&SnapshotTable { last, files })?;
+        draft.seal(&SnapshotTable { last, files, group: None })?;
         // A forced configuration overrides the configurations logged in terms up to `up_to_term`.
         // While it is in effect, the first leader needs the vote of every member. The restored
         // members therefore cannot elect a leader while a listed member has newer data or is
@@ -82,13 +132,12 @@ impl DataDir {
         let mut meta = RaftMeta::new(term, /* voted_for */ None);
         meta.cluster_id = cluster_id;
         meta.forced_conf = forced_conf;
-        // Persist the term before publishing the snapshot. In the other order, a crash could leave
-        // a snapshot without a term, and the node would refuse to start.
-        log.storage.save_meta(&meta.encode())?;
-        dir.wal.sync_now()?;
         // Like a snapshot that is installed from a leader, this one is ahead of the local log.
         let is_from_leader = true;
-        snapshots.publish(draft, is_from_leader).map(drop)
+        snapshots.publish(draft, is_from_leader)?;
+        // Replacing the metadata completes the restore.
+        log.storage.save_meta(&meta.encode())?;
+        dir.wal.sync_now()
     }
 
     fn check_log_is_empty(&self, group: &GroupId, log: &Recovered) -> Result<(), StorageError> {
@@ -96,7 +145,7 @@ impl DataDir {
         if let Some(reason) = data_loss {
             return Err(StorageError::Other(format!(
                 "cannot restore a snapshot into {}: group {group} must be empty, but it has a \
-                 corrupt log ({reason}). {KEEP_DATA_ADVICE}",
+                 corrupt log ({reason}). {NOT_EMPTY_ADVICE}",
                 self.path.display()
             )));
         }
@@ -105,10 +154,18 @@ impl DataDir {
         }
         Err(StorageError::Other(format!(
             "cannot restore a snapshot into {}: group {group} must be empty, but its log \
-             ends at index {last}. {KEEP_DATA_ADVICE}",
+             ends at index {last}. {NOT_EMPTY_ADVICE}",
             self.path.display()
         )))
     }
+}
+
+/// Returns the metadata of a group whose restore is incomplete. A node with `lost_data` does not
+/// take part in a bootstrap, so it cannot replace the backup with an empty state.
+fn meta_during_restore() -> Vec<u8> {
+    let mut meta = RaftMeta::default();
+    meta.lost_data = true;
+    meta.encode()
 }
 
 /// Derives a cluster ID for a snapshot that has none, such as one that SOFAJRaft wrote. Members

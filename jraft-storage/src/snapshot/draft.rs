@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use jraft_spi::entity::GroupId;
 use jraft_spi::snapshot::{
     SnapshotDraft, SnapshotFile, SnapshotTable, TABLE_NAME, check_names, sha256,
 };
@@ -30,6 +31,8 @@ pub(super) struct FileDraft {
     seal_attempted: bool,
     /// Whether this draft is a download, whose files are kept on drop for a later attempt.
     can_resume: bool,
+    /// The name that `seal` records in the table.
+    group: Option<GroupId>,
 }
 
 impl FileDraft {
@@ -42,7 +45,7 @@ impl FileDraft {
         root.remove(&dir)?;
         root.remove(&root.download_dir())?;
         root.disk.create_dir_all(&dir).context_or_disk_full("create", &dir)?;
-        Ok(Self { root, dir, sealed_table, seal_attempted: false, can_resume: false })
+        Ok(Self { root, dir, sealed_table, seal_attempted: false, can_resume: false, group: None })
     }
 
     /// Resumes an interrupted download, keeping the existing files that match an entry of `files`.
@@ -54,13 +57,19 @@ impl FileDraft {
         let dir = root.download_dir();
         root.remove(&root.draft_dir())?;
         root.disk.create_dir_all(&dir).context_or_disk_full("create", &dir)?;
-        let draft = Self { root, dir, sealed_table, seal_attempted: false, can_resume: true };
+        let draft =
+            Self { root, dir, sealed_table, seal_attempted: false, can_resume: true, group: None };
         let files = files.iter().filter(|file| file.sha256.is_some());
         draft.retain_intact(
             &draft.dir,
             &files.map(|file| (Path::new(&file.name), file)).collect(),
         )?;
         Ok(draft)
+    }
+
+    pub(super) fn of_group(mut self, group: Option<GroupId>) -> Self {
+        self.group = group;
+        self
     }
 
     /// Removes every file under `dir` that does not match its entry in `files`, and every directory
@@ -184,14 +193,16 @@ impl SnapshotDraft for FileDraft {
                 "a snapshot draft can be sealed only once; create a new draft".into(),
             ));
         }
+        let mut table = table.clone();
+        table.group = self.group.take().or(table.group);
         // Encoding also validates the file names before they are used as paths.
-        let bytes = table::encode(table)
+        let bytes = table::encode(&table)
             .map_err(|reason| StorageError::Other(format!("invalid snapshot table: {reason}")))?;
         self.check_utf8_names(&self.dir)?;
         table.files.iter().try_for_each(|file| self.sync_file(file))?;
         self.write_table(&bytes)?;
         self.sync_dirs(&table.files)?;
-        self.sealed_table.set(table.clone()).expect("a draft is sealed at most once");
+        self.sealed_table.set(table).expect("a draft is sealed at most once");
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
-use jraft_spi::entity::LogIndex;
+use jraft_spi::entity::{GroupId, LogIndex};
 use jraft_spi::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
@@ -56,6 +56,8 @@ pub struct FileSnapshotStorage {
     root: SnapshotRoot,
     /// Set until the directory of a store in a data directory exists. `root` is not usable before.
     locate: Option<Locate>,
+    /// The name to record in each snapshot. Set for a store in a data directory.
+    group: Option<GroupId>,
     recorder_dir: PathBuf,
     max_snapshots: usize,
     log: Logger,
@@ -84,6 +86,7 @@ impl FileSnapshotStorage {
         let root = SnapshotRoot::new(disk, root.into());
         Self {
             locate: None,
+            group: None,
             recorder_dir: parent_dir(root.path()).join(RECORDER),
             max_snapshots: max_snapshots.max(1),
             log,
@@ -100,12 +103,13 @@ impl FileSnapshotStorage {
     /// a new group needs no file and no fsync.
     pub(crate) fn in_data_dir(
         disk: Arc<dyn Disk>,
-        (data_dir, locate): (&Path, Locate),
+        (data_dir, group, locate): (&Path, GroupId, Locate),
         max_snapshots: usize,
         log: Logger,
     ) -> Self {
         Self {
             locate: Some(locate),
+            group: Some(group),
             recorder_dir: data_dir.join(RECORDER),
             ..Self::new(disk, PathBuf::new(), max_snapshots, log)
         }
@@ -182,13 +186,15 @@ impl SnapshotStorage for FileSnapshotStorage {
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.prepare_root(/* create */ true)?;
         (self.draft_dir, self.sealed_table) = (self.root.draft_dir(), Arc::default());
-        Ok(Box::new(FileDraft::new(self.root.clone(), Arc::clone(&self.sealed_table))?))
+        let draft = FileDraft::new(self.root.clone(), Arc::clone(&self.sealed_table))?;
+        Ok(Box::new(draft.of_group(self.group.clone())))
     }
 
     fn resume(&mut self, files: &[SnapshotFile]) -> Result<Box<dyn SnapshotDraft>, StorageError> {
         self.prepare_root(/* create */ true)?;
         (self.draft_dir, self.sealed_table) = (self.root.download_dir(), Arc::default());
-        Ok(Box::new(FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?))
+        let draft = FileDraft::resume(self.root.clone(), Arc::clone(&self.sealed_table), files)?;
+        Ok(Box::new(draft.of_group(self.group.clone())))
     }
 
     fn publish(

@@ -139,6 +139,7 @@ impl Wal {
         if let Some(reason) = &data_loss {
             groups.mark_all_lost(reason);
         }
+        groups.verify_all_if_any_is_suspect();
         let pool = Pool::new(files, (log_dir.clone(), directory_id), options, &segments, spares);
         let pool = Arc::new(pool);
         pool.record_write_progress(end.offset, /* new_bytes */ 0, groups.live.total);
@@ -185,17 +186,26 @@ impl Wal {
         self.shared.lock().groups.numbers.keys().cloned().collect()
     }
 
-    /// Opens or creates a group, and repairs its log if it is suspect.
-    pub(crate) fn open_group(&self, name: &GroupId) -> Result<OpenedLog, StorageError> {
+    /// Opens or creates a group, and repairs its log if it may be corrupt. A new group gets the
+    /// Raft metadata `initial_meta`, which is empty for none.
+    pub(crate) fn open_group(
+        &self,
+        name: &GroupId,
+        initial_meta: &[u8],
+    ) -> Result<OpenedLog, StorageError> {
         let writer = &mut *self.writer.lock();
         let group = match self.closed_group(name)? {
             Some(number) => number,
-            None => writer.create_group(name, self.disk.unique_id().max(1))?,
+            None => writer.create_group(name, self.disk.unique_id().max(1), initial_meta)?,
         };
         let reader = GroupReader { shared: Arc::clone(&self.shared), group, name: name.clone() };
         // This marks the group as suspect if a configuration entry is corrupt.
         let mut recovered = summarize(&reader);
-        if self.shared.lock().groups.by_number[&group].is_suspect() {
+        let may_be_corrupt = {
+            let group = &self.shared.lock().groups.by_number[&group];
+            group.is_suspect() || group.needs_verification
+        };
+        if may_be_corrupt {
             self.maintenance.lock().repair(writer, &reader)?;
             recovered = summarize(&reader);
         }
@@ -203,7 +213,7 @@ impl Wal {
         let storage = Box::new(GroupWriter { writer, shared, group });
         let mut opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
         if let Some(group) = self.shared.lock().groups.by_number.get_mut(&group) {
-            group.is_open = true;
+            (group.is_open, group.needs_verification) = (true, false);
             opened.meta =
                 StoredMeta::Here(Some(group.state.meta.clone()).filter(|m| !m.is_empty()));
         }

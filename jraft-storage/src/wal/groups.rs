@@ -29,6 +29,8 @@ pub(super) struct Group {
     pub(super) index: GroupIndex,
     /// Whether the group's `LogStorage` exists.
     pub(super) is_open: bool,
+    /// Whether to verify all entries when the group is next opened, even if it is not suspect.
+    pub(super) needs_verification: bool,
 }
 
 /// What the log stores about a group besides its entries.
@@ -140,7 +142,8 @@ impl Groups {
         }
         self.next_number = self.next_number.max(number + 1);
         self.numbers.insert(state.name.clone(), number);
-        self.by_number.insert(number, Group { state, index, is_open: false });
+        let group = Group { state, index, is_open: false, needs_verification: false };
+        self.by_number.insert(number, group);
     }
 
     fn remove(&mut self, number: u32) {
@@ -158,6 +161,14 @@ impl Groups {
             group.state.suspect_index = index;
             self.changed.insert(number);
             self.newly_suspect.insert(number);
+        }
+    }
+
+    /// Makes all groups verify their entries if any group is suspect. A bad sector holds records of
+    /// many groups, and each would otherwise need a restart of its own when it reads them.
+    pub(super) fn verify_all_if_any_is_suspect(&mut self) {
+        if self.by_number.values().any(Group::is_suspect) {
+            self.by_number.values_mut().for_each(|group| group.needs_verification = true);
         }
     }
 

@@ -235,6 +235,9 @@ impl Maintenance {
             self.remove_corrupt_entry(writer, reader, (index, reason))?;
             next = index.max(first_index());
         }
+        if self.shared.lock().groups.by_number[&reader.group].state.suspect_index == 0 {
+            return Ok(());
+        }
         writer.update_group(reader.group, |state| state.suspect_index = 0)
     }
 

@@ -1,13 +1,14 @@
 //! Reads a group's entries from segment files or from the write buffer. Safe to use from any
 //! thread.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, get_u32};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, get_u32};
 use super::index::{Location, MARK_DISTANCE};
 use super::record::{
     CHECKSUM_BYTES, EncodedEntry, Fields, Header, RECORD_HEADER_BYTES, Record, RecordError,
@@ -118,7 +119,7 @@ impl GroupReader {
         record_error(&path, /* offset */ 0, (self.name.as_str(), index), reason.into())
     }
 
-    /// Reads the entries that `location` covers, skipping the records of other groups.
+    /// Reads the entries that `location` covers.
     fn read_from_mark(
         &self,
         segment: &Segment,
@@ -128,6 +129,29 @@ impl GroupReader {
         let (shared, read_ahead) = (&*self.shared, location.expected_bytes);
         let mut window = Window { shared, segment, start: 0, bytes: Bytes::new(), read_ahead };
         let mut offset = location.mark.offset;
+        loop {
+            let result = self.read_records(&mut window, offset, location, output);
+            if !matches!(result, Err(StorageError::Corrupt { .. })) {
+                return result;
+            }
+            // The corrupt bytes may belong to another group, and only hide the next record.
+            let offsets = offset + 1..location.mark.offset + MARK_DISTANCE;
+            match window.search(offsets, (self.group, output.next))? {
+                Some(found) => offset = found,
+                None => return result,
+            }
+        }
+    }
+
+    /// Reads records from `offset` on. Skips those of other groups by their unverified lengths.
+    fn read_records(
+        &self,
+        window: &mut Window<'_>,
+        mut offset: u64,
+        location: &Location,
+        output: &mut Output<'_>,
+    ) -> Result<(), StorageError> {
+        let segment = window.segment;
         while output.next < location.end_index && !output.is_complete {
             let (record_offset, index) = (offset, output.next);
             let to_error = |error: RecordError| {
@@ -193,6 +217,48 @@ impl Output<'_> {
 }
 
 impl Window<'_> {
+    /// Returns the first of `offsets` at which an intact record has the entry `index` of `group`.
+    fn search(
+        &mut self,
+        offsets: Range<u64>,
+        (group, index): (u32, u64),
+    ) -> Result<Option<u64>, StorageError> {
+        self.read_ahead = MARK_DISTANCE;
+        for offset in offsets {
+            let head = self.get(offset, RECORD_HEADER_BYTES)?;
+            if head.len() < RECORD_HEADER_BYTES {
+                break;
+            }
+            if Header::decode(head).is_some_and(|header| header.has_entry(group, index))
+                && self.is_chained_to_next_batch(offset)?
+            {
+                return Ok(Some(offset));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the checksum chain leads from the record at `offset` to a batch header. The
+    /// record's own checksum is not enough, because the data of an entry can imitate a record.
+    fn is_chained_to_next_batch(&mut self, mut offset: u64) -> Result<bool, StorageError> {
+        let seed = self.segment.checksum_seed;
+        loop {
+            let Ok(length) = record_length(self.get(offset, RECORD_HEADER_BYTES)?) else {
+                return Ok(false);
+            };
+            let bytes = self.get(offset - CHECKSUM_BYTES as u64, CHECKSUM_BYTES + length)?;
+            let record = (bytes.get(CHECKSUM_BYTES..))
+                .and_then(|record| Record::parse(record, get_u32(bytes, 0)).ok());
+            let Some(Record { checksum, .. }) = record else { return Ok(false) };
+            offset += length as u64;
+            let batch = offset.next_multiple_of(ALIGN);
+            let bytes = self.get(batch, BATCH_HEADER_BYTES)?;
+            if let Some(header) = BatchHeader::decode(bytes, batch, seed) {
+                return Ok(header.previous_checksum == checksum);
+            }
+        }
+    }
+
     /// Returns `length` bytes at `offset`, or fewer at the end of the segment or of the log.
     fn get(&mut self, offset: u64, length: usize) -> Result<&[u8], StorageError> {
         let end = offset + length as u64;

@@ -84,12 +84,13 @@ impl Writer {
         &mut self,
         name: &GroupId,
         incarnation: u64,
+        meta: &[u8],
     ) -> Result<u32, StorageError> {
         let number = self.shared.lock().groups.next_number;
         if number == u32::MAX {
             return Err(StorageError::Other("the log has no group numbers left".into()));
         }
-        let (name, meta) = (name.clone(), Bytes::new());
+        let (name, meta) = (name.clone(), Bytes::copy_from_slice(meta));
         let state = GroupState { name, incarnation, meta, data_loss: None, suspect_index: 0 };
         let (header, body) = state.encode(number, &GroupIndex::new(1));
         self.write_control(&header, &body, Priority::Normal).map(|()| number)

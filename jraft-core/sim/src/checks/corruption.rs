@@ -4,7 +4,7 @@
 use jraft_core::rpc::message::{
     RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
 };
-use jraft_core::storage::LogId;
+use jraft_core::storage::{LogId, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;
@@ -46,10 +46,12 @@ impl Corruption {
             if meta.lost_data {
                 history.unrecorded_incarnation = Some(meta.incarnation);
             }
+            // A node with nothing left starts as on a new disk.
+            let is_empty = meta.term == Term::ZERO && view.last_log() == LogId::NONE;
             if let Some((last, old_incarnation)) = history.before_corruption.take()
                 && view.last_log() < last
                 && facts.guarantees_durability()
-                && !(meta.lost_data && meta.incarnation != old_incarnation)
+                && !((meta.lost_data || is_empty) && meta.incarnation != old_incarnation)
             {
                 return Err(format!(
                     "I-42: node {node} lost {last} to corruption, but started with {meta:?}"
@@ -93,7 +95,7 @@ impl Check for Corruption {
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
-    use jraft_core::storage::{RaftMeta, Term};
+    use jraft_core::storage::RaftMeta;
 
     use super::super::support::{FakeNode, World, assert_violates, peer, vote, vote_response};
     use super::*;

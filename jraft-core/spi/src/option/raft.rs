@@ -109,8 +109,8 @@ options! {
         log_retention_for_peer_bytes: u64 = 1024 * 1024 * 1024, 0..=i64::MAX;
         /// The target size of the entries of all groups in a data directory; no effect on a
         /// directory with one group. Above it, each group compacts its log to an equal share of at
-        /// least 4 MiB, or rejects entries if it cannot. Give all groups the same value (bytes; not
-        /// in SOFAJRaft).
+        /// least 4 MiB, or rejects entries if it cannot. Each group applies its own value, so give
+        /// all groups the same (bytes; not in SOFAJRaft).
         log_dir_bytes: u64 = 4 * 1024 * 1024 * 1024, 1..=i64::MAX;
     }
 }

@@ -220,6 +220,8 @@ pub struct LocalSnapshotPbMeta {
     pub files: ::prost::alloc::vec::Vec<local_snapshot_pb_meta::File>,
     #[prost(uint32, optional, tag = "100")]
     pub checksum: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "101")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `LocalSnapshotPbMeta`.
 pub mod local_snapshot_pb_meta {

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::InvalidSnapshot;
 use super::names::{CHECKPOINT_FILE, MAX_FILES, check_names};
 use crate::conf::{Configuration, ConfigurationEntry};
-use crate::entity::{LogId, LogIndex, PeerId, Term};
+use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term};
 use crate::pb;
 
 /// Describes a snapshot: its last entry, its configuration and its files.
@@ -23,6 +23,9 @@ pub struct SnapshotTable {
     pub last: ConfigurationEntry,
     /// The files, in the order in which they were added.
     pub files: Vec<SnapshotFile>,
+    /// The name of the snapshot's group, if it is known. A data directory records it, so that a
+    /// backup cannot be restored as another group. SOFAJRaft ignores it.
+    pub group: Option<GroupId>,
 }
 
 /// The metadata of one snapshot file.
@@ -46,7 +49,9 @@ impl SnapshotTable {
     pub fn encode(&self) -> Vec<u8> {
         let files = self.files.iter().map(SnapshotFile::to_message).collect();
         let meta = Some(snapshot_meta(&self.last));
-        let content = pb::LocalSnapshotPbMeta { meta, files, checksum: None }.encode_to_vec();
+        let group = self.group.as_ref().map(ToString::to_string);
+        let content =
+            pb::LocalSnapshotPbMeta { meta, files, checksum: None, group }.encode_to_vec();
         [checksum_field(crc32(&content)), content].concat()
     }
 
@@ -72,7 +77,8 @@ impl SnapshotTable {
         let files: Vec<_> =
             table.files.into_iter().map(SnapshotFile::from_message).collect::<Result<_, _>>()?;
         check_names(files.iter().map(|file| file.name.as_str()))?;
-        Ok(Self { last, files })
+        let group = table.group.map(|name| name.parse()).transpose().map_err(malformed)?;
+        Ok(Self { last, files, group })
     }
 
     /// Returns the file called `name`, if any.
@@ -314,12 +320,12 @@ mod tests {
             checksum: Some("1f".into()),
             ..SnapshotFile::default()
         };
-        SnapshotTable { last, files: vec![file] }
+        SnapshotTable { last, files: vec![file], group: None }
     }
 
     #[test]
     fn snapshot_table_round_trips() {
-        let mut table = table();
+        let mut table = SnapshotTable { group: "g".parse().ok(), ..table() };
         table.files[0].size_and_crc = Some(FileChecksum::from_reader(&b"123456789"[..]).unwrap());
         assert_eq!(table.files[0].size_and_crc, Some((9, 0xcbf4_3926)));
         assert_eq!((table.bytes(), table.find("data").is_some()), (9, true));

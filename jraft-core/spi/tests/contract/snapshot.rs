@@ -50,7 +50,7 @@ pub(crate) fn table(index: u64) -> SnapshotTable {
         let sha256 = sha256(|writer| writer.write_all(&bytes)).ok();
         SnapshotFile { name: name.into(), size_and_crc, sha256, ..SnapshotFile::default() }
     };
-    SnapshotTable { last, files: files(index).map(file).into() }
+    SnapshotTable { last, files: files(index).map(file).into(), group: None }
 }
 
 /// Writes and seals a draft.

@@ -347,9 +347,9 @@ fn describe_divergence(divergence: &LogDivergence) -> String {
     format!(
         "log divergence: entry {index} is committed on this node, but leader {leader} has a \
          different one. Keep the data directories of all members, because each side may have \
-         data that the other lacks. This node stays inactive until you choose a side. To \
-         discard its data, move its directory away, and the group will restore it. To keep \
-         its data, see \"Log divergence\" in docs/operations.md. Likely causes: members were \
+         data that the other lacks. This node stays inactive until you choose a side. If \
+         you discard its data for this group, the leader restores it. For the procedure, \
+         see \"Log divergence\" in docs/operations.md. Likely causes: members were \
          started with different initial configurations, or a stale copy of a directory was \
          restored"
     )

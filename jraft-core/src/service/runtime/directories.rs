@@ -60,6 +60,7 @@ struct DirEngine {
     worker: Arc<LogThread>,
     member: Endpoint,
     segment_bytes: u64,
+    log_dir_bytes: u64,
 }
 
 impl Default for Directories {
@@ -91,6 +92,7 @@ impl Directories {
             worker: engine.workers(env, id.group.as_str(), loop_owner).log,
             member: id.peer.endpoint().clone(),
             segment_bytes: options.wal_segment_bytes,
+            log_dir_bytes: options.log_dir_bytes,
         });
         Ok(engine)
     }
@@ -116,6 +118,28 @@ impl Directories {
         run_blocking(env, "list groups", move || {
             let _latest = latest;
             DataDirEngine::stored_groups(disk, &path, log)
+        })
+        .await
+    }
+
+    /// Deletes a group that is not running from a directory.
+    pub(in crate::service) async fn destroy_group(
+        &self,
+        path: &DirPath,
+        group: GroupId,
+        env: &Env,
+    ) -> Result<(), StorageError> {
+        let (latest, engine) = self.lock(path, env).await;
+        if let Some(engine) = engine {
+            drop(latest);
+            let result = engine.remove(group, env).await;
+            engine.release().await;
+            return result;
+        }
+        let (disk, path, log) = (Arc::clone(&self.disk), path.given.clone(), env.log.clone());
+        run_blocking(env, "destroy group", move || {
+            let _latest = latest;
+            DataDirEngine::destroy_stored_group(disk, &path, &group, log)
         })
         .await
     }
@@ -163,6 +187,12 @@ impl DirEngine {
             slog::warn!(
                 log, "ignoring wal_segment_bytes in favor of the directory's segment size";
                 "node" => %id, "dir" => %path.given.display(), "bytes" => self.segment_bytes
+            );
+        }
+        if options.log_dir_bytes != self.log_dir_bytes {
+            slog::warn!(
+                log, "groups of one directory differ in log_dir_bytes; each applies its own value";
+                "node" => %id, "dir" => %path.given.display(), "bytes" => options.log_dir_bytes
             );
         }
         Ok(())

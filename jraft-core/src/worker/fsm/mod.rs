@@ -281,11 +281,14 @@ impl FsmWorker {
 
     /// Describes a halt at `index`, with the ways to recover from it.
     pub(super) fn halted_at_entry(&self, index: LogIndex, cause: &str) -> Halted {
-        let replaced = if self.positions.is_on_disk { "database" } else { "data directory" };
+        let reset = match self.positions.is_on_disk {
+            true => "with an empty database",
+            false => "without its data for this group",
+        };
         let text = format!(
             "the state machine has halted at entry {index}: {cause}. Restart this member with a \
              fixed binary. If the leader runs the same binary as this member, has applied the \
-             entry and has not halted, you can instead restart this member with an empty {replaced}"
+             entry and has not halted, you can instead restart this member {reset}"
         );
         Halted::new(index, Status::new(RaftError::ESTATEMACHINE, text))
     }

@@ -324,7 +324,7 @@ impl SnapshotWorker {
             }
         }
         sim_point!("snapshot files written");
-        let table = SnapshotTable { last, files };
+        let table = SnapshotTable { last, files, group: None };
         draft.seal(&table).map_err(|error| storage_error_status(&error))?;
         Ok((table, draft))
     }

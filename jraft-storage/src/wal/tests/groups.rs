@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{OpenedLog, StoredMeta, SyncCallback};
+use jraft_spi::storage::{OpenedLog, ReadLimit, StoredMeta, SyncCallback};
 
 use super::model::Crash;
 use super::*;
@@ -249,6 +249,57 @@ fn corruption_in_old_segment_affects_only_its_group() {
     let disk = three_groups(/* later_segments */ 1);
     flip_entry_of(&disk, /* group number */ 2, /* index */ 2);
     assert_eq!(lost_groups(&disk), ["b"]);
+}
+
+#[test]
+fn one_restart_repairs_all_groups_with_corrupt_entries() {
+    let disk = three_groups(/* later_segments */ 1);
+    flip_entry_of(&disk, /* group number */ 3, /* index */ 2);
+    flip_entry_of(&disk, /* group number */ 1, /* index */ 2);
+    let mut engine = engine(&disk);
+    let limit = ReadLimit { entries: 9, bytes: usize::MAX };
+    open_group(&mut engine, "a").reader.read(LogIndex(1), limit, &mut Vec::new()).unwrap_err();
+    engine.close().unwrap();
+    let mut engine = super::engine(&disk);
+    let last_indexes = ["c", "a", "b"].map(|name| open_group(&mut engine, name).recovered.last.0);
+    assert_eq!(last_indexes, [1, 1, 3]);
+}
+
+#[test]
+fn corrupt_length_of_other_group_or_batch_header_loses_nothing() {
+    let original = three_groups(/* later_segments */ 1);
+    let records = stored_records(&original);
+    let record = records.iter().find(|record| record.header.has_entry(1, 2)).unwrap();
+    for offset in record.bytes.start..record.bytes.start + 4 {
+        let disk = original.fork();
+        disk.flip_bit(&record.path, offset as u64, /* bit */ 2);
+        assert_eq!(lost_groups(&disk), ["a"], "{offset}");
+    }
+    original.flip_bit(&record.path, record.batch as u64, /* bit */ 0);
+    assert_eq!(lost_groups(&original), [""; 0]);
+}
+
+#[test]
+fn search_after_corruption_ignores_entry_that_imitates_record() {
+    let disk = new_disk();
+    let mut engine = engine(&disk);
+    let [mut victim, mut other] = ["a", "b"].map(|name| open_group(&mut engine, name));
+    victim.storage.append(&[entry(1, 1)]).unwrap();
+    let mut imitation = vec![0; 4];
+    let header = Header { count: 1, b: 1, ..Header::new(Kind::Append, 1, 2) };
+    // The body is an entry of the type "data" with one byte.
+    let body = [1, 0, 0, 0, 2, 0, 0, 0, b'!'];
+    crate::wal::record::encode(&mut imitation, 0, &header, |out| out.extend(body));
+    let mut carrier = entry(1, 1);
+    carrier.data = imitation.into();
+    other.storage.append(&[carrier]).unwrap();
+    victim.storage.append(&[entry(2, 1)]).unwrap();
+    sync(&mut engine).unwrap();
+    skip_segments(&mut engine, 1);
+    let records = stored_records(&disk);
+    let record = records.iter().find(|record| record.header.has_entry(2, 1)).unwrap();
+    disk.flip_bit(&record.path, record.bytes.start as u64 + 3, /* bit */ 7);
+    assert_eq!(read(&*victim.reader, 1, 9), entries(1..=2, 1));
 }
 
 #[test]

@@ -192,7 +192,7 @@ fn halted_state_machine_only_receives_shutdown() {
     let text = "the state machine has halted at entry 3: bad command. Restart this member with a fixed \
                 binary. If the leader runs the same binary as this member, has \
                 applied the entry and has not halted, you can instead restart this member \
-                with an empty data directory";
+                without its data for this group";
     let reason = Status::new(RaftError::ESTATEMACHINE, text);
     assert_eq!(*reads.lock(), [(3, Err(reason.clone())), (1, Err(reason))]);
 }

@@ -18,7 +18,8 @@ const CHECK_FILES_ROUNDS: u64 = 5;
 
 impl LogWorker {
     pub(super) fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
-        self.check_closed(&open.group)?;
+        let advice = "each member of a group needs its own data directory or log engine";
+        self.check_closed(&open.group, advice)?;
         let OpenedLog { storage, reader, mut recovered, meta, .. } =
             self.engine.open(&open.group)?;
         let (meta_storage, meta) = match (open.meta, meta) {
@@ -59,8 +60,12 @@ impl LogWorker {
         Ok(OpenedGroup { slot, reader, recovered, meta, is_meta_in_log })
     }
 
-    /// Fails if `group` is open or the engine has failed.
-    pub(super) fn check_closed(&mut self, group: &GroupId) -> Result<(), StorageError> {
+    /// Fails if the engine has failed, or with `advice` if `group` is open.
+    pub(super) fn check_closed(
+        &mut self,
+        group: &GroupId,
+        advice: &str,
+    ) -> Result<(), StorageError> {
         let slot = self.slots.get(group);
         if self.closing.iter().any(|(closing, _)| Some(closing) == slot) {
             // The group's shutdown has stopped waiting for a stalled disk.
@@ -70,10 +75,7 @@ impl LogWorker {
         if !self.slots.contains_key(group) {
             return Ok(());
         }
-        Err(StorageError::Other(format!(
-            "group {group} is already running on this log: each member of a group needs its own \
-             data directory or log engine"
-        )))
+        Err(StorageError::Other(format!("group {group} is already running on this log: {advice}")))
     }
 
     pub(super) fn attach(&mut self, slot: u64, inbox: Arc<Inbox>) {

@@ -310,5 +310,5 @@ fn replicates_to(cluster: &Cluster, leader: usize, node: usize) -> bool {
 /// Returns whether the node reports that its data cannot be used, and what to do about it.
 fn reports_remedy(node: &Node) -> bool {
     let warnings = node.report().warnings.concat();
-    warnings.contains("move its data directory aside") || warnings.contains("\"Log divergence\"")
+    warnings.contains("discard its data for this group") || warnings.contains("\"Log divergence\"")
 }
