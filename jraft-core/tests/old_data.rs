@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::support::scripted_transport::ScriptedTransport;
-use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, test_options};
+use crate::support::{TEST_TIMEOUT, copy_dir, in_virtual_time, runtime, test_options};
 use jraft_core::snapshot::SnapshotReader;
 use jraft_core::{App, ApplyError, Entries, RaftGroupBuilder, RaftGroupService, StateMachine};
 use serde::{Deserialize, Serialize};
@@ -39,18 +39,6 @@ impl App for Stock {
         let count = self.0.entry(item).or_default();
         *count = u32::try_from(i64::from(*count) + change).unwrap();
         *count
-    }
-}
-
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let (path, target) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
-        if path.is_dir() {
-            copy_dir(&path, &target);
-        } else {
-            fs::copy(path, target).unwrap();
-        }
     }
 }
 

@@ -108,6 +108,19 @@ impl UserProcessor for UnusedProcessor {
     fn handle(&self, _: UserRequest, _: Replier) {}
 }
 
+#[cfg(feature = "wal")]
+pub(crate) fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let (path, target) = (entry.as_ref().unwrap().path(), to.join(entry.unwrap().file_name()));
+        if path.is_dir() {
+            copy_dir(&path, &target);
+        } else {
+            std::fs::copy(path, target).unwrap();
+        }
+    }
+}
+
 pub(crate) fn encode_number(value: i64) -> Vec<u8> {
     value.to_be_bytes().to_vec()
 }

@@ -1,5 +1,6 @@
 //! Snapshots: saving, publishing, compaction and concurrent install requests.
 
+mod checkpoints;
 mod shared_log;
 
 use std::time::Duration;

@@ -20,6 +20,7 @@
 //! incarnation acknowledged or voted for, or whether its directory reappears.
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::ApplyProgress;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
 
 use super::change::respond_to_change;
@@ -127,8 +128,15 @@ impl NodeState {
         let timing = self.timing();
         let margin = self.setup.options.catchup_margin;
         let catch_up_index = LogIndex(self.log.last().index.0.saturating_sub(margin));
+        // A member that could not load the snapshot has no copy of the database.
+        let lacks_database = |replicator: &Replicator| {
+            use ApplyProgress::{Applied, Halted};
+            self.is_state_on_disk()
+                && matches!(replicator.state_machine, Halted(_) | Applied(LogIndex::ZERO))
+        };
         let can_readmit = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
+                && !lacks_database(replicator)
                 && replicator.contact.has_responded_within(timing.leader_lease, now)
                 && replicator.has_been_sent_up_to(catch_up_index)
                 && (is_requested

@@ -7,11 +7,11 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::storage::Recovered;
 
-/// Approximates the age of entries and the size of the log from periodic checkpoints. Each entry is
-/// assigned the time and the cumulative size of the first checkpoint that includes it.
+/// Approximates the age of entries and the size of the log from periodic samples. Each entry is
+/// assigned the time and the cumulative size of the first sample that includes it.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
-    checkpoints: VecDeque<Checkpoint>,
+    samples: VecDeque<Sample>,
     /// The bytes recovered at startup plus those appended since.
     total_bytes: u64,
     /// The bytes recovered at startup.
@@ -20,7 +20,7 @@ pub(crate) struct Retention {
 
 /// The last index and the cumulative size of the log at one time.
 #[derive(Clone, Copy, Debug)]
-struct Checkpoint {
+struct Sample {
     last: LogIndex,
     total_bytes: u64,
     at: MonoTime,
@@ -35,21 +35,22 @@ pub(crate) struct RetentionLimit {
 }
 
 impl Retention {
-    /// Creates checkpoints for a recovered log, assuming that its entries are of equal size and
+    /// Creates samples for a recovered log, assuming that its entries are of equal size and
     /// were written `now`.
     pub(crate) fn new(recovered: &Recovered, now: MonoTime) -> Self {
         let base = recovered.first.prev();
         let last = recovered.last;
         let total_bytes = recovered.bytes;
-        let steps =
-            (total_bytes / MAX_CHECKPOINT_SPACING_BYTES).clamp(1, MAX_RECOVERED_CHECKPOINTS);
-        let checkpoint = |step| {
+        // There must be an entry between two samples, even if the entries exceed the spacing.
+        let steps = (total_bytes / MAX_SAMPLE_SPACING_BYTES).min(last.0 - base.0);
+        let steps = steps.clamp(1, MAX_RECOVERED_SAMPLES);
+        let sample = |step| {
             let index = base.0 + (last.0 - base.0) / steps * step;
             let last = if step == steps { last } else { LogIndex(index) };
-            Checkpoint { last, total_bytes: total_bytes / steps * step, at: now }
+            Sample { last, total_bytes: total_bytes / steps * step, at: now }
         };
         Self {
-            checkpoints: (0..=steps).map(checkpoint).collect(),
+            samples: (0..=steps).map(sample).collect(),
             total_bytes: total_bytes / steps * steps,
             recovered_bytes: total_bytes / steps * steps,
         }
@@ -66,62 +67,62 @@ impl Retention {
     ) {
         let total_bytes = self.recovered_bytes + appended_bytes;
         self.total_bytes = total_bytes;
-        while self.checkpoints.back().is_some_and(|checkpoint| checkpoint.last > last) {
-            self.checkpoints.pop_back();
+        while self.samples.back().is_some_and(|sample| sample.last > last) {
+            self.samples.pop_back();
         }
-        let spacing = (limit.bytes / CHECKPOINTS_PER_LIMIT).clamp(1, MAX_CHECKPOINT_SPACING_BYTES);
-        let is_checkpoint_due_after = |checkpoint: &Checkpoint| {
-            checkpoint.last < last
-                && (total_bytes - checkpoint.total_bytes >= spacing
-                    || now.since(checkpoint.at) >= limit.age / CHECKPOINTS_PER_LIMIT as u32)
+        let spacing = (limit.bytes / SAMPLES_PER_LIMIT).clamp(1, MAX_SAMPLE_SPACING_BYTES);
+        let is_sample_due_after = |sample: &Sample| {
+            sample.last < last
+                && (total_bytes - sample.total_bytes >= spacing
+                    || now.since(sample.at) >= limit.age / SAMPLES_PER_LIMIT as u32)
         };
-        if self.checkpoints.back().is_none_or(is_checkpoint_due_after) {
-            self.checkpoints.push_back(Checkpoint { last, total_bytes, at: now });
+        if self.samples.back().is_none_or(is_sample_due_after) {
+            self.samples.push_back(Sample { last, total_bytes, at: now });
         }
     }
 
     /// Returns the last index that may be compacted. An entry may be compacted if it is older than
     /// `limit.age`, or if at least `limit.bytes` bytes follow it.
     pub(crate) fn compactable_index(&self, limit: RetentionLimit, now: MonoTime) -> LogIndex {
-        let is_expired = |checkpoint: &&Checkpoint| {
-            self.total_bytes - checkpoint.total_bytes >= limit.bytes
-                || now.since(checkpoint.at) >= limit.age
+        let is_expired = |sample: &&Sample| {
+            self.total_bytes - sample.total_bytes >= limit.bytes
+                || now.since(sample.at) >= limit.age
         };
-        self.checkpoints
+        self.samples
             .iter()
             .take_while(is_expired)
             .last()
-            .map(|checkpoint| checkpoint.last)
+            .map(|sample| sample.last)
             .unwrap_or_default()
     }
 
     /// Returns the approximate number of bytes after `index`.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> u64 {
-        let next_position = self.checkpoints.partition_point(|checkpoint| checkpoint.last <= index);
-        let checkpoint =
-            next_position.checked_sub(1).map(|position| self.checkpoints[position].total_bytes);
-        self.total_bytes - checkpoint.unwrap_or_default()
+        let next_position = self.samples.partition_point(|sample| sample.last <= index);
+        let sample =
+            next_position.checked_sub(1).map(|position| self.samples[position].total_bytes);
+        self.total_bytes - sample.unwrap_or_default()
     }
 
     /// Returns the approximate time at which the oldest entries were written.
     pub(crate) fn oldest_write_time(&self) -> Option<MonoTime> {
-        self.checkpoints.get(1).or_else(|| self.checkpoints.front()).map(|checkpoint| checkpoint.at)
+        self.samples.get(1).or_else(|| self.samples.front()).map(|sample| sample.at)
     }
 
-    /// Drops the checkpoints of compacted entries. `base` is the index of the last compacted entry.
+    /// Drops the samples of compacted entries. `base` is the index of the last compacted entry.
     pub(crate) fn compact(&mut self, base: LogIndex) {
-        while self.checkpoints.get(1).is_some_and(|checkpoint| checkpoint.last <= base) {
-            self.checkpoints.pop_front();
+        while self.samples.get(1).is_some_and(|sample| sample.last <= base) {
+            self.samples.pop_front();
         }
     }
 }
 
 /// Maximum number of intervals into which a recovered log is divided.
-const MAX_RECOVERED_CHECKPOINTS: u64 = 1024;
-/// Approximate number of checkpoints within the retention limit.
-const CHECKPOINTS_PER_LIMIT: u64 = 16;
-/// Upper bound on the intended spacing of checkpoints, in bytes.
-const MAX_CHECKPOINT_SPACING_BYTES: u64 = 1 << 20;
+const MAX_RECOVERED_SAMPLES: u64 = 1024;
+/// Approximate number of samples within the retention limit.
+const SAMPLES_PER_LIMIT: u64 = 16;
+/// Upper bound on the intended spacing of samples, in bytes.
+const MAX_SAMPLE_SPACING_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -180,10 +181,10 @@ mod tests {
     }
 
     #[test]
-    fn bounds_checkpoints_of_fast_growing_log() {
+    fn bounds_samples_of_fast_growing_log() {
         let limit = RetentionLimit { bytes: 1 << 30, ..LIMIT };
         let mut log = Retention::new(&Recovered::empty(), at(0));
         (1..=10_000).for_each(|i| log.update(LogIndex(i), i * 1000, limit, at(0)));
-        assert!(log.checkpoints.len() < 12, "{}", log.checkpoints.len());
+        assert!(log.samples.len() < 12, "{}", log.samples.len());
     }
 }

@@ -1,0 +1,95 @@
+//! When entries reach the database, and what a failed transaction undoes.
+
+use std::time::Duration;
+
+use jraft_core::memory::Network;
+use jraft_core::{GroupTime, ProposeError};
+
+use super::*;
+use crate::support::cluster::Disk;
+use crate::support::{FAIL, in_virtual_time, runtime};
+
+#[test]
+fn change_by_time_alone_is_stored_once() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(1).await;
+        let now = GroupTime(cluster.node(A).report().group_time_ms.unwrap());
+        cluster.databases[A].lock().wake_at = Some(now + Duration::from_secs(5));
+        cluster.add(A, 1).await;
+        let before = cluster.read(B).await;
+        sleep_ms(6000).await;
+        let after = cluster.read(B).await;
+        assert_eq!(after.ticks, before.ticks + 1);
+        assert_eq!(after.position.id(), cluster.node(B).status().last_log);
+        cluster.kill(&[B]).await;
+        cluster.start(&[B]).await;
+        cluster.add(A, 1).await;
+        assert_eq!(cluster.read(B).await.ticks, cluster.read(C).await.ticks);
+    });
+}
+
+#[test]
+fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(1).await;
+        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        let (first, id) =
+            (cluster.node(B).status().applied.next(), cluster.handle(B).new_request_id());
+        let proposal = cluster.handle(B).propose_once(id, encode_number(1));
+        let failing = cluster.handle(B).propose(encode_number(FAIL));
+        for result in [proposal.await, failing.await] {
+            assert!(matches!(result, Err(ProposeError::Unknown { .. })), "{result:?}");
+        }
+        let halted = cluster.node(B).status().halted.unwrap();
+        assert_eq!(halted.index, first);
+        assert!(halted.reason.message().contains(&format!("up to {}", first.next())), "{halted:?}");
+        cluster.stop(&[B]).await;
+        assert!(cluster.saved(B, "checkpoint_").is_empty());
+        cluster.databases[B].lock().accepts_all_commands = true;
+        cluster.start(&[B]).await;
+        assert_eq!(cluster.add_once(B, id).await.unwrap(), 2);
+        cluster.assert_sum(2 + FAIL).await;
+    });
+}
+
+#[test]
+fn batch_without_position_halts() {
+    in_virtual_time(async {
+        let cluster = Cluster::with_count(1).await;
+        cluster.databases[B].lock().ignores_positions = true;
+        cluster.add(A, 1).await;
+        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
+        assert!(reason.contains("did not call `entries.position()`"), "{reason}");
+    });
+}
+
+/// Uses `start`, which also covers a group without forwarding.
+#[test]
+fn leader_with_stalled_log_applies_nothing_and_steps_down() {
+    in_virtual_time(async {
+        let (runtime, network) = (runtime(), Network::new());
+        let (disks, databases): ([Disk; 3], [Database; 3]) = Default::default();
+        let start = async |i: usize| {
+            let builder = RaftGroupService::builder("sum", PEERS[i]).initial_conf(PEERS.join(","));
+            let builder = disks[i].attach(builder.runtime(&runtime).in_memory(&network));
+            builder.start(databases[i].machine()).await.unwrap()
+        };
+        let mut services = vec![start(A).await, start(B).await, start(C).await];
+        wait_until(|| services.iter().all(|service| service.node().report().is_ready())).await;
+        let leader = services.iter().position(|service| service.node().is_leader()).unwrap();
+        let node = services[leader].node().clone();
+        *disks[leader].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
+        let _proposal = node.propose::<bytes::Bytes>(encode_number(1));
+        sleep_ms(2500).await;
+        assert!(!node.is_leader());
+        assert_eq!(ALL.map(|i| databases[i].rows().sum), ALL.map(|i| i64::from(i != leader)));
+
+        let stalled = disks[leader].faults.stalled_syncs.lock().unwrap().take().unwrap();
+        stalled.into_iter().for_each(|sync| sync.succeed());
+        services.remove(leader).shutdown().await;
+        let service = start(leader).await;
+        wait_until(|| service.node().report().is_ready()).await;
+        let database = databases[leader].clone();
+        assert_eq!(service.node().read(move || database.rows().sum).await.unwrap(), 1);
+    });
+}

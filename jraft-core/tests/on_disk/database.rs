@@ -1,0 +1,141 @@
+//! A state machine on a database that outlives its node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::storage::LogIndex;
+use jraft_core::{
+    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, Position, StateMachine,
+    SyncState,
+};
+
+use crate::support::{FAIL, encode_number};
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Rows {
+    pub(super) position: Position,
+    pub(super) sum: i64,
+    /// The number of calls of `on_time`.
+    pub(super) ticks: i64,
+    pub(super) replies: BTreeMap<LogIndex, i64>,
+}
+
+/// The contents of a database, what has been done to it, and the faults to inject.
+#[derive(Default)]
+pub(super) struct Contents {
+    rows: Rows,
+    /// What survives a power loss.
+    pub(super) synced: Rows,
+    pub(super) saves: usize,
+    pub(super) loads: usize,
+    pub(super) wake_at: Option<GroupTime>,
+    pub(super) fails_to_sync: bool,
+    pub(super) fails_to_load: bool,
+    pub(super) accepts_all_commands: bool,
+    pub(super) ignores_positions: bool,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Database(Arc<Mutex<Contents>>);
+
+impl Database {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap()
+    }
+
+    pub(super) fn rows(&self) -> Rows {
+        self.lock().rows.clone()
+    }
+
+    pub(super) fn set_rows(&self, rows: Rows) {
+        self.lock().rows = rows;
+    }
+
+    pub(super) fn machine(&self) -> Machine {
+        Machine { database: self.clone(), pending_ticks: 0 }
+    }
+}
+
+/// Sums the proposed numbers, and fails on [`FAIL`].
+pub(super) struct Machine {
+    database: Database,
+    pending_ticks: i64,
+}
+
+impl StateMachine for Machine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        Ok(Some(self.database.rows().position))
+    }
+
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        let mut rows = self.database.rows();
+        rows.ticks += std::mem::take(&mut self.pending_ticks);
+        for entry in &mut *entries {
+            let amount = i64::from_be_bytes(entry.data()[..].try_into()?);
+            if amount == FAIL && !self.database.lock().accepts_all_commands {
+                return Err(ApplyError::new("injected failure"));
+            }
+            rows.sum += amount;
+            rows.replies.insert(entry.id().index, rows.sum);
+            entry.reply(Bytes::from(encode_number(rows.sum)));
+        }
+        if !self.database.lock().ignores_positions {
+            rows.position = entries.position();
+        }
+        self.database.set_rows(rows);
+        Ok(())
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        let database = self.database.clone();
+        SyncState::new(move || {
+            let mut contents = database.lock();
+            contents.rows.replies.retain(|index, _| *index > checkpoint);
+            if contents.fails_to_sync {
+                return Err(ApplyError::new("injected fsync error"));
+            }
+            contents.synced = contents.rows.clone();
+            Ok(())
+        })
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        self.database.lock().saves += 1;
+        let Rows { sum, ticks, .. } = self.database.rows();
+        let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write("rows", &bytes)?)))
+    }
+
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let mut contents = self.database.lock();
+        contents.rows = Rows::default();
+        contents.loads += 1;
+        if contents.fails_to_load {
+            return Err(ApplyError::new("injected load error"));
+        }
+        let bytes = snapshot.read("rows")?;
+        contents.rows.sum = i64::from_be_bytes(bytes[..8].try_into()?);
+        contents.rows.ticks = i64::from_be_bytes(bytes[8..].try_into()?);
+        if !contents.ignores_positions {
+            contents.rows.position = snapshot.position();
+        }
+        Ok(())
+    }
+}
+
+impl ForwardingStateMachine for Machine {
+    fn on_time(&mut self, now: &ApplyContext) {
+        self.pending_ticks += 1;
+        self.database.lock().wake_at.take_if(|time| *time <= now.time);
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        self.database.lock().wake_at
+    }
+
+    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
+        self.database.rows().replies.get(&index).map(|sum| encode_number(*sum).into())
+    }
+}

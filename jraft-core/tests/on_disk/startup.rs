@@ -1,0 +1,255 @@
+//! Each row of the table in `node/database.rs`.
+
+use std::time::Duration;
+
+use jraft_core::{ApplyError, Entries, Position, ProposeError, StateMachine};
+
+use super::*;
+use crate::support::{Sum, in_virtual_time};
+
+#[test]
+fn resumes_at_checkpoint_that_ends_after_last_command() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        for _ in 0..3 {
+            cluster.checkpoint().await;
+            cluster.assert_sum(5).await;
+        }
+        for i in ALL {
+            let (status, contents) = (cluster.node(i).status(), cluster.databases[i].lock());
+            assert!(contents.synced.position.id().index < status.snapshot.index);
+            assert!(cluster.node(i).report().log.first > 5, "the log must be compacted");
+            assert_eq!((contents.saves, contents.loads), (0, 0));
+            assert_eq!(cluster.saved(i, "").len(), 1);
+        }
+    });
+}
+
+#[test]
+fn restores_request_ids_replies_and_time_from_log() {
+    for (has_checkpoint, loses_power) in [(false, false), (true, false), (true, true)] {
+        in_virtual_time(async {
+            let mut cluster = Cluster::with_count(0).await;
+            let old_id = cluster.handle(A).new_request_id();
+            assert_eq!(cluster.add_once(A, old_id).await.unwrap(), 1);
+            if has_checkpoint {
+                cluster.checkpoint().await;
+            }
+            let new_id = cluster.handle(A).new_request_id();
+            assert_eq!(cluster.add_once(B, new_id).await.unwrap(), 2);
+            cluster.add(A, 3).await;
+            let synced = cluster.databases[B].lock().synced.clone();
+            cluster.kill(&[B]).await;
+            if loses_power {
+                cluster.databases[B].set_rows(synced);
+            }
+            cluster.start(&[B]).await;
+            assert_eq!(cluster.add_once(B, old_id).await.unwrap(), 1);
+            assert_eq!(cluster.add_once(B, new_id).await.unwrap(), 2);
+            cluster.assert_sum(5).await;
+            let (restarted, other) = (cluster.read(B).await, cluster.read(C).await);
+            assert_eq!((restarted.ticks, restarted.position), (other.ticks, other.position));
+            assert_eq!(cluster.databases[B].lock().loads, 0);
+        });
+    }
+}
+
+#[test]
+fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(0).await;
+        let id = cluster.handle(B).new_request_id();
+        cluster.add_once(B, id).await.unwrap();
+        cluster.kill(&[B]).await;
+        let rows = Rows { replies: [].into(), ..cluster.databases[B].rows() };
+        cluster.databases[B].set_rows(rows);
+        cluster.start(&[B]).await;
+        let result = cluster.add_once(B, id).await;
+        assert!(matches!(result, Err(ProposeError::ReplyEvicted { .. })), "{result:?}");
+        cluster.assert_sum(1).await;
+    });
+}
+
+#[test]
+fn refuses_database_of_other_group_or_cluster() {
+    for (group, expected) in [("other", "belongs to another group"), ("sum", "it is in cluster")] {
+        for has_checkpoint in [false, true] {
+            in_virtual_time(async {
+                // The other database holds an index and a term that this log has too.
+                let mut cluster = Cluster::with_count(9).await;
+                let mut other = Cluster::stopped(group);
+                other.start(&ALL).await;
+                other.make_leader(A).await;
+                other.add(A, 3).await;
+                if has_checkpoint {
+                    cluster.stop(&[B]).await
+                } else {
+                    cluster.kill(&[B]).await
+                }
+                let own_rows = cluster.databases[B].rows();
+                cluster.databases[B].set_rows(other.databases[B].rows());
+                let error = cluster.refused_start(B).await;
+                assert!(error.contains(expected), "{error}");
+                cluster.databases[B].set_rows(own_rows);
+                cluster.start(&[B]).await;
+                cluster.assert_sum(9).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn refuses_database_that_is_ahead_of_data_directory() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        let old_dir = cluster.dirs.path().join("old");
+        copy_dir(&cluster.dir(B), &old_dir);
+        cluster.add(A, 3).await;
+        cluster.stop(&[B]).await;
+        let position = cluster.databases[B].rows().position.to_string();
+        for has_old_copy in [true, false] {
+            fs::remove_dir_all(cluster.dir(B)).unwrap();
+            if has_old_copy {
+                copy_dir(&old_dir, &cluster.dir(B));
+            }
+            let error = cluster.refused_start(B).await;
+            assert!(error.contains(&position) && error.contains("the log ends at"), "{error}");
+        }
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.start(&[B]).await;
+        cluster.assert_sum(5).await;
+    });
+}
+
+#[test]
+fn leader_repairs_lost_or_stale_database() {
+    for is_stale in [false, true] {
+        in_virtual_time(async {
+            let mut cluster = Cluster::with_count(2).await;
+            let stale_rows = cluster.databases[B].rows();
+            let id = cluster.handle(A).new_request_id();
+            assert_eq!(cluster.add_once(A, id).await.unwrap(), 3);
+            cluster.checkpoint().await;
+            cluster.stop(&[B]).await;
+            cluster.databases[B].set_rows(if is_stale { stale_rows } else { Rows::default() });
+            cluster.start(&[B]).await;
+            cluster.assert_sum(3).await;
+            assert_eq!(cluster.add_once(B, id).await.unwrap(), 3);
+            assert_eq!(cluster.databases[B].lock().loads, 1);
+            // The repaired member counts toward the quorum.
+            cluster.stop(&[A]).await;
+            cluster.add(B, 1).await;
+        });
+    }
+}
+
+#[test]
+fn members_that_start_without_their_databases_lose_nothing() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        cluster.stop(&ALL).await;
+        let rows = ALL.map(|i| cluster.databases[i].rows());
+        // A keeps its database, but cannot be elected.
+        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+        cluster.start(&ALL).await;
+        assert!(cluster.node(A).wait_for_leader(Duration::from_secs(20)).await.is_err());
+        let reason = cluster.node(B).status().no_leader.unwrap().to_string();
+        let positions = format!("holds no entry, but it has held {}", rows[B].position);
+        assert!(reason.contains(&positions), "{reason}");
+        assert!(cluster.handle(B).read(|| ()).await.is_err());
+        assert!(cluster.node(B).reset_peers(PEERS[B].parse().unwrap()).await.is_err());
+        assert!(cluster.node(B).snapshot().await.is_err());
+        cluster.stop(&ALL).await;
+        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(rows[i].clone()));
+        cluster.start(&[B, C]).await;
+        assert_eq!(cluster.read(B).await.sum, 5);
+        assert_eq!(cluster.databases[B].lock().loads, 0);
+    });
+}
+
+#[test]
+fn member_with_last_database_recovers_group_by_reset_peers() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        cluster.stop(&[B, C, A]).await;
+        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+        cluster.start(&ALL).await;
+        cluster.node(A).reset_peers(PEERS[A].parse().unwrap()).await.unwrap();
+        cluster.add(A, 1).await;
+        for i in [B, C] {
+            cluster.node(A).add_peer(PEERS[i].parse().unwrap()).await.unwrap();
+        }
+        cluster.assert_sum(6).await;
+        cluster.checkpoint().await;
+        cluster.assert_sum(6).await;
+    });
+}
+
+fn corrupt_checkpoint(cluster: &Cluster, i: usize) {
+    fs::write(cluster.saved(i, "checkpoint_")[0].join("jraft.checkpoint"), [1; 32]).unwrap();
+}
+
+#[test]
+fn leader_repairs_member_whose_database_is_ahead_of_its_remaining_data() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        cluster.checkpoint().await;
+        cluster.add(A, 1).await;
+        cluster.kill(&[B]).await;
+        corrupt_checkpoint(&cluster, B);
+        cluster.start(&[B]).await;
+        assert!(cluster.node(B).report().lost_data);
+        cluster.assert_sum(6).await;
+    });
+}
+
+#[test]
+fn loads_snapshot_from_local_files_after_failed_load() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[B]).await;
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.databases[B].lock().fails_to_load = true;
+        cluster.start(&[B]).await;
+        wait_until(|| cluster.node(B).status().halted.is_some()).await;
+        sleep_ms(10_000).await;
+        assert_eq!(cluster.node(A).status().awaiting_readmission, [cluster.node(B).id().clone()]);
+        assert!(cluster.handle(B).read(|| ()).await.is_err());
+        cluster.stop(&[B]).await;
+        let error = cluster.refused_start(B).await;
+        assert!(error.contains("injected load error"), "{error}");
+        cluster.databases[B].lock().fails_to_load = false;
+        cluster.start(&[B]).await;
+        assert_eq!(cluster.databases[B].rows().sum, 5);
+        cluster.assert_sum(5).await;
+        assert_eq!(cluster.databases[A].lock().saves, 1);
+    });
+}
+
+struct WithoutSync;
+
+impl StateMachine for WithoutSync {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        Ok(Some(Position::NONE))
+    }
+
+    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+}
+
+#[test]
+fn refuses_unsafe_setups() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(1).await;
+        cluster.stop(&[B]).await;
+        let error = cluster.builder(B).start(Sum::default()).await.unwrap_err().to_string();
+        assert!(error.contains("`on_open` returned `None`"), "{error}");
+        let error = cluster.builder(B).start(WithoutSync).await.unwrap_err().to_string();
+        assert!(error.contains("`on_sync` must be implemented"), "{error}");
+        let without_sync = cluster.builder(B).configure(|options| options.raft.sync = false);
+        let error = cluster.try_start(B, without_sync).await.unwrap_err();
+        assert!(error.contains("needs the option `sync`"), "{error}");
+    });
+}
