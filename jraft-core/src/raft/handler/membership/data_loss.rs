@@ -130,9 +130,10 @@ impl NodeState {
         let catch_up_index = LogIndex(self.log.last().index.0.saturating_sub(margin));
         // A member that could not load the snapshot has no copy of the database.
         let lacks_database = |replicator: &Replicator| {
-            use ApplyProgress::{Applied, Halted};
+            let progress = &replicator.state_machine;
+            let has_applied_nothing = *progress == ApplyProgress::Applied(LogIndex::ZERO);
             self.is_state_on_disk()
-                && matches!(replicator.state_machine, Halted(_) | Applied(LogIndex::ZERO))
+                && (has_applied_nothing || matches!(progress, ApplyProgress::Halted(_)))
         };
         let can_readmit = |replicator: &&Replicator| {
             replicator.pending_incarnation() != 0
