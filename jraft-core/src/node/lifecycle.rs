@@ -73,7 +73,7 @@ impl NodeImpl {
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, storage);
         let snapshots = parts.snapshots.map(start_worker);
-        let node = (&id, &options, &env);
+        let node = (&id, &options, &initial_conf, &env);
         let checked = check_storage(node, (&log, &opened), snapshots.as_deref(), parts.machine);
         let (meta, snapshot, machine) = match checked.await {
             Ok(checked) => checked,
@@ -277,7 +277,7 @@ impl NodeImpl {
 
 /// Opens the snapshots and the state machine, and checks that they are consistent with the log.
 async fn check_storage(
-    (id, options, env): (&NodeId, &NodeOptions, &Env),
+    (id, options, initial_conf, env): (&NodeId, &NodeOptions, &Configuration, &Env),
     (log, opened): (&LogThread, &OpenedGroup),
     snapshots: Option<&SnapshotThread>,
     machine: Box<dyn HostedMachine>,
@@ -293,7 +293,12 @@ async fn check_storage(
     let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
     snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
     let machine = open_machine(env, machine, snapshots.and_then(SnapshotThread::newest)).await?;
-    let stored = Stored { meta: opened.meta.as_ref(), log: &opened.recovered, snapshot: &snapshot };
+    let stored = Stored {
+        meta: opened.meta.as_ref(),
+        log: &opened.recovered,
+        snapshot: &snapshot,
+        bootstraps_alone: initial_conf.peers() == [id.peer.clone()],
+    };
     let meta = recover_meta(id, env, log, opened, &stored).await?;
     snapshot.database = machine.check(id, options, &stored, &meta)?;
     Ok((meta, snapshot, machine))

@@ -40,6 +40,7 @@ pub(crate) struct ProcessLimits {
     pub(crate) reply_shortages: AtomicUsize,
     /// The slots for saving, sending and fetching snapshots. See `node::snapshot_slots`.
     pub(super) saves: Slots,
+    pub(super) checkpoints: Slots,
     pub(super) sends: Slots,
     pub(super) fetches: Slots,
     pub(super) fetch_rate: Arc<RateLimit>,
@@ -55,6 +56,7 @@ impl ProcessLimits {
             reply_shortages: AtomicUsize::new(0),
             nodes,
             saves: slots(),
+            checkpoints: slots(),
             sends: slots(),
             fetches: slots(),
             fetch_rate: Arc::new(RateLimit::new(settings.snapshot_bytes_per_sec)),

@@ -12,7 +12,8 @@
 //!
 //! A loss in a shared log also affects groups that have not bootstrapped or joined yet. With
 //! `lost_data` they never could, so a node without a term, entries and a snapshot gets only a new
-//! incarnation, as on a new disk.
+//! incarnation, as on a new disk. A single voter is excepted, because it would at once replace its
+//! lost state with an empty one.
 
 use jraft_spi::env::Env;
 use jraft_spi::storage::{DATA_LOSS_REMEDY, RaftMeta, Recovered, StorageError};
@@ -53,6 +54,8 @@ pub(super) struct Stored<'a> {
     pub(super) meta: Option<&'a RaftMeta>,
     pub(super) log: &'a Recovered,
     pub(super) snapshot: &'a OpenedSnapshot,
+    /// Whether the initial configuration has no other voter.
+    pub(super) bootstraps_alone: bool,
 }
 
 impl Stored<'_> {
@@ -88,7 +91,7 @@ impl Stored<'_> {
         new_incarnation: u64,
     ) -> Result<RaftMeta, StorageError> {
         let mut meta = self.meta.cloned().unwrap_or_default();
-        if meta.term > Term::ZERO || self.last_index() > LogIndex::ZERO {
+        if meta.term > Term::ZERO || self.last_index() > LogIndex::ZERO || self.bootstraps_alone {
             self.check_repairable(id, loss)?;
             meta.lost_data = true;
         }
@@ -200,7 +203,8 @@ mod tests {
         me: &str,
         meta: Option<&RaftMeta>,
     ) -> Result<RaftMeta, StorageError> {
-        let stored = Stored { meta, log, snapshot: &OpenedSnapshot::default() };
+        let snapshot = &OpenedSnapshot::default();
+        let stored = Stored { meta, log, snapshot, bootstraps_alone: me == "alone:1" };
         let id = NodeId { group: "g".parse().unwrap(), peer: peer(me) };
         stored.meta_after_loss(&id, "a loss", /* new_incarnation */ 9)
     }
@@ -211,6 +215,7 @@ mod tests {
         let mut expected = RaftMeta::default();
         expected.incarnation = 9;
         assert_eq!(after_loss(None).unwrap(), expected);
+        assert!(meta_after_loss_in(&Recovered::empty(), "alone:1", None).is_err());
         // An interrupted restore leaves this flag.
         expected.lost_data = true;
         assert_eq!(after_loss(Some(&expected)).unwrap(), expected);

@@ -3,7 +3,7 @@
 //! Without a limit, a member that has lost its disk would make every group save and transfer a
 //! snapshot at once. Each of the three operations has its own slots, granted in FIFO order. A send
 //! waits for a fetch slot of the peer, but a fetch waits for no slot once it has one, so slots
-//! cannot deadlock.
+//! cannot deadlock. Checkpoints have their own slots too, so that they do not wait for long saves.
 //!
 //! An operation that makes no progress continues without its slot. Otherwise a few stuck state
 //! machines, or a hung peer, would stop the snapshots of all groups. A slow peer does make
@@ -48,7 +48,7 @@ impl JobGuard {
 /// Awaits `operation`, and drops `slot` as soon as the value of `progress` stops changing.
 pub(super) async fn hold_while_progressing<T, P: PartialEq>(
     env: &Env,
-    slot: impl Send,
+    slot: &mut Option<impl Send>,
     progress: impl Fn() -> P,
     operation: impl Future<Output = T>,
 ) -> T {
@@ -61,7 +61,7 @@ pub(super) async fn hold_while_progressing<T, P: PartialEq>(
             () = env.sleep(STALL_TIMEOUT) => {}
         }
     }
-    drop(slot);
+    *slot = None;
     operation.await
 }
 
@@ -74,7 +74,16 @@ impl NodeImpl {
         kind: SnapshotKind,
     ) -> JobGuard {
         let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id, kind));
-        self.start_job_in_slot(job_id, |node| &node.event_loop.limits.saves, None, start)
+        let slots: fn(&Self) -> &Slots = match kind {
+            SnapshotKind::Full => |node| &node.event_loop.limits.saves,
+            SnapshotKind::Checkpoint => |node| &node.event_loop.limits.checkpoints,
+        };
+        self.start_job_in_slot(job_id, slots, /* peer */ None, start)
+    }
+
+    /// Returns how many bytes the current or most recent snapshot job has written.
+    pub(super) fn snapshot_bytes_written(&self) -> u64 {
+        self.snapshot_worker().written_bytes.load(Ordering::Relaxed)
     }
 
     /// Starts to fetch a snapshot once a slot is free.
@@ -112,8 +121,8 @@ impl NodeImpl {
             };
             start(&node);
             let job_ended = async { while cancellations.recv().await.is_some() {} };
-            let progress = || node.snapshot_worker().written_bytes.load(Ordering::Relaxed);
-            hold_while_progressing(&node.env, slot, progress, job_ended).await;
+            let progress = || node.snapshot_bytes_written();
+            hold_while_progressing(&node.env, &mut Some(slot), progress, job_ended).await;
         });
         JobGuard(sender)
     }

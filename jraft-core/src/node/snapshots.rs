@@ -8,7 +8,7 @@ use jraft_spi::env::Env;
 use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::snapshot::SnapshotUri;
-use jraft_spi::{ClusterId, Endpoint, LogId, PeerId, RaftError, Status};
+use jraft_spi::{ClusterId, Endpoint, LogId, LogIndex, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
@@ -17,7 +17,7 @@ use super::node_impl::NodeImpl;
 use super::served_snapshot::ServedSnapshot;
 use super::snapshot_slots::hold_while_progressing;
 use crate::closure::NODE_SHUT_DOWN;
-use crate::raft::state::checkpoints::SnapshotKind;
+use crate::raft::state::checkpoints::SnapshotPurpose;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
@@ -25,10 +25,17 @@ use crate::worker::snapshot::SnapshotCommand;
 
 impl NodeImpl {
     /// Saves a snapshot of the applied state. See `Node::snapshot`.
-    pub(super) async fn snapshot(&self, kind: SnapshotKind) -> Result<LogId, Status> {
+    pub(super) async fn snapshot(&self, purpose: SnapshotPurpose) -> Result<LogId, Status> {
+        self.snapshot_covering(self.view.applied(), purpose).await
+    }
+
+    async fn snapshot_covering(
+        &self,
+        applied: LogIndex,
+        purpose: SnapshotPurpose,
+    ) -> Result<LogId, Status> {
         let (sender, receiver) = oneshot::channel();
-        let applied = self.view.applied();
-        self.inbox.send(Event::SaveSnapshot(kind, SnapshotResponder(sender), applied));
+        self.inbox.send(Event::SaveSnapshot(purpose, SnapshotResponder(sender), applied));
         let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
         receiver.await.unwrap_or_else(shutdown_error)
     }
@@ -46,11 +53,11 @@ impl NodeImpl {
             let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
             tokio::select! {
                 biased;
-                result = self.snapshot(SnapshotKind::Checkpoint) => result,
+                result = self.snapshot(SnapshotPurpose::Shutdown) => result,
                 () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
             }
         } else if self.options.raft.snapshot_at_shutdown {
-            self.snapshot(SnapshotKind::Full).await
+            self.snapshot(SnapshotPurpose::Backup).await
         } else {
             return;
         };
@@ -71,14 +78,32 @@ impl NodeDriver {
     ) {
         let (node, to) = (Arc::clone(&self.node), to.clone());
         self.node.env.spawn_on_loop("install response", async move {
-            let slot = node.event_loop.limits.sends.acquire(Some(to.endpoint())).await;
+            let mut slot = Some(node.event_loop.limits.sends.acquire(Some(to.endpoint())).await);
             // The leader may have changed in the meantime, or the peer may have been removed.
-            if node.with_state(|state| state.is_install_in_flight(&sent)) {
-                let result = send_newest(&node, (to, cluster_id), &mut sent, timeout, slot).await;
-                node.inbox.send(Event::Response(sent, result));
+            if !node.with_state(|state| state.is_install_in_flight(&sent)) {
+                return;
             }
+            let result = match save_for_peer(&node, &sent, &mut slot).await {
+                Ok(()) => send_newest(&node, (to, cluster_id), &mut sent, timeout, &mut slot).await,
+                Err(status) => Err(RpcError::Remote(status)),
+            };
+            node.inbox.send(Event::Response(sent, result));
         });
     }
+}
+
+/// If the state is on disk, saves the full snapshot that `sent` announces, unless it exists.
+async fn save_for_peer(
+    node: &NodeImpl,
+    sent: &SentRequest,
+    slot: &mut Option<impl Send>,
+) -> Result<(), Status> {
+    let RequestKind::Snapshot { last, .. } = sent.kind else { return Ok(()) };
+    if !node.with_state(|state| state.is_state_on_disk()) {
+        return Ok(());
+    }
+    let save = node.snapshot_covering(last, SnapshotPurpose::Peer);
+    hold_while_progressing(&node.env, slot, || node.snapshot_bytes_written(), save).await.map(drop)
 }
 
 /// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a URI
@@ -89,7 +114,7 @@ async fn send_newest(
     (to, cluster_id): (PeerId, ClusterId),
     sent: &mut SentRequest,
     timeout: Duration,
-    slot: impl Send,
+    slot: &mut Option<impl Send>,
 ) -> Result<RaftResponse, RpcError> {
     let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest_full())
     else {

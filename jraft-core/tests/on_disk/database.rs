@@ -32,6 +32,7 @@ pub(super) struct Contents {
     pub(super) loads: usize,
     pub(super) wake_at: Option<GroupTime>,
     pub(super) fails_to_sync: bool,
+    pub(super) fails_to_save: bool,
     pub(super) fails_to_load: bool,
     pub(super) accepts_all_commands: bool,
     pub(super) ignores_positions: bool,
@@ -103,6 +104,9 @@ impl StateMachine for Machine {
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
         self.database.lock().saves += 1;
+        if self.database.lock().fails_to_save {
+            return Some(SaveSnapshot::new(|_| Err(ApplyError::new("injected save error"))));
+        }
         let Rows { sum, ticks, .. } = self.database.rows();
         let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
         Some(SaveSnapshot::new(move |writer| Ok(writer.write("rows", &bytes)?)))

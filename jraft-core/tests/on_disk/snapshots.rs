@@ -1,7 +1,11 @@
 //! Checkpoints, full snapshots on demand, and backups.
 
+use bytes::Bytes;
+use jraft_core::members::ConfigurationChange;
+use jraft_core::memory::Network;
+
 use super::*;
-use crate::support::in_virtual_time;
+use crate::support::{in_virtual_time, runtime};
 
 #[test]
 fn log_growth_causes_checkpoints_but_no_snapshots() {
@@ -133,5 +137,88 @@ fn load_without_position_halts() {
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
         assert!(reason.contains("did not call `snapshot.position()`"), "{reason}");
+    });
+}
+
+#[test]
+fn failing_snapshots_for_peer_do_not_stop_checkpoints() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::stopped("sum");
+        cluster.checkpoint_interval_secs = 1;
+        cluster.start(&ALL).await;
+        cluster.make_leader(A).await;
+        cluster.add(A, 1).await;
+        cluster.stop(&[C]).await;
+        cluster.add(A, 1).await;
+        sleep_ms(3000).await;
+        cluster.databases[A].lock().fails_to_save = true;
+        cluster.start(&[C]).await;
+        for _ in 0..5 {
+            cluster.add(A, 1).await;
+            sleep_ms(5000).await;
+            let status = cluster.node(A).status();
+            assert_eq!(status.snapshot, status.last_log);
+        }
+        assert_eq!(cluster.databases[A].lock().saves, 3, "one attempt every 10 s");
+        cluster.databases[A].lock().fails_to_save = false;
+        cluster.assert_sum(7).await;
+    });
+}
+
+#[test]
+fn start_deletes_backup_only_if_database_is_intact() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        // The last entry is then not a command, so the database is behind the snapshot's end.
+        cluster.checkpoint().await;
+        cluster.node(B).snapshot().await.unwrap();
+        cluster.stop(&[B, C, A]).await;
+        let rows = cluster.databases[B].rows();
+        cluster.databases[B].set_rows(Rows::default());
+        for (rows, backups) in [(rows, 1), (Rows::default(), 0)] {
+            cluster.start(&[B]).await;
+            sleep_ms(1000).await;
+            assert_eq!(cluster.saved(B, "snapshot_").len(), backups);
+            cluster.stop(&[B]).await;
+            cluster.databases[B].set_rows(rows);
+        }
+        assert_eq!(cluster.databases[B].lock().loads, 0);
+    });
+}
+
+#[test]
+fn groups_save_snapshots_only_as_their_transfers_start() {
+    in_virtual_time(async {
+        let (network, runtime) = (Network::new(), runtime());
+        let start = async |group: usize, i: usize, conf: &str, database: &Database| {
+            let builder = RaftGroupService::builder(format!("g{group}"), PEERS[i]);
+            let builder = builder.initial_conf(conf).in_memory(&network).configure(|options| {
+                options.snapshot_interval_secs = 1;
+                options.raft.log_retention_bytes = 0;
+                // A transfer then takes a few seconds.
+                options.raft.snapshot_bytes_per_sec = 8;
+            });
+            builder.runtime(&runtime).start(database.machine()).await.unwrap()
+        };
+        let (databases, copies): ([Database; 8], [Database; 8]) = Default::default();
+        let mut services = Vec::new();
+        for group in 0..8 {
+            let leader = start(group, A, PEERS[A], &databases[group]).await;
+            leader.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+            leader.node().propose::<Bytes>(encode_number(1)).await.unwrap();
+            services.push((leader, start(group, B, "", &copies[group]).await));
+        }
+        sleep_ms(3000).await;
+        for (leader, _) in &services {
+            let change = ConfigurationChange::add_learners([PEERS[B].parse().unwrap()]);
+            leader.node().change_members(change).await.unwrap();
+        }
+        while copies.iter().any(|copy| copy.rows().sum == 0) {
+            let saves: usize = databases.iter().map(|database| database.lock().saves).sum();
+            let loads: usize = copies.iter().map(|copy| copy.lock().loads).sum();
+            assert!(saves <= loads + 1, "{saves} saves, {loads} loads");
+            sleep_ms(100).await;
+        }
+        assert_eq!(copies.each_ref().map(|copy| copy.lock().loads), [1; 8]);
     });
 }

@@ -53,6 +53,15 @@ impl File {
         parent_dir(&self.name)
     }
 
+    pub(super) fn rename(&mut self, to: &Path) {
+        // The old content of a spare log segment is never used. Writes to it that a failed sync has
+        // dropped stay lost, but must not keep the segment's later writes from counting as durable.
+        if self.name.extension().is_some_and(|extension| extension == "spare") {
+            self.lost_writes.clear();
+        }
+        self.name = to.to_path_buf();
+    }
+
     /// Returns the number of the oldest operation that a power loss could undo.
     pub(super) fn oldest_unsynced_op(&self) -> Option<u64> {
         let unsynced = self.unsynced.first().map(|(op_number, _)| *op_number);

@@ -91,7 +91,7 @@ impl Image {
         }
         if from != to {
             self.change_names(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), id));
-            self.modify_file(id, |file| file.name = to.to_path_buf());
+            self.modify_file(id, |file| file.rename(to));
         }
         Ok(())
     }

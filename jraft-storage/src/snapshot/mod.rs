@@ -127,16 +127,19 @@ impl FileSnapshotStorage {
         Ok(true)
     }
 
-    /// Records a published snapshot, and removes snapshots beyond the retention limit.
+    /// Records a published snapshot.
     fn add(&mut self, snapshot: FileSnapshot) -> Arc<dyn SnapshotFiles> {
         let snapshot = Arc::new(snapshot);
         self.newest = self.newest.max(snapshot.key());
         self.readers.insert(snapshot.key(), Arc::downgrade(&snapshot));
+        snapshot
+    }
+
+    fn prune_or_warn(&mut self) {
         let no_throttling = |_freed_bytes: usize| Ok(());
         if let Err(error) = self.prune(&no_throttling) {
             warn!(self.log, "failed to remove old snapshot"; "error" => %error);
         }
-        snapshot
     }
 
     /// Persists whether the snapshot at `index` was installed from a leader, so that an interrupted
@@ -178,6 +181,11 @@ impl SnapshotStorage for FileSnapshotStorage {
         }
         let mut opened_snapshot =
             OpenedSnapshot::new(newest.map(|newest| self.add(newest)), is_install_pending);
+        // If the database is lost, an older full snapshot may be the last copy of the state.
+        if self.newest.is_checkpoint || opened_snapshot.newest.is_none() {
+            return Ok(opened_snapshot);
+        }
+        self.prune_or_warn();
         opened_snapshot.older = self.root.published()?.iter().map(|key| key.index).collect();
         opened_snapshot.older.retain(|index| *index < self.newest.index);
         Ok(opened_snapshot)
@@ -224,7 +232,9 @@ impl SnapshotStorage for FileSnapshotStorage {
         self.root.disk.rename(from, &to).context_or_disk_full("rename", from)?;
         self.root.sync()?;
         drop(draft);
-        Ok(self.add(FileSnapshot::new(Arc::clone(&self.root.disk), to, table)))
+        let snapshot = self.add(FileSnapshot::new(Arc::clone(&self.root.disk), to, table));
+        self.prune_or_warn();
+        Ok(snapshot)
     }
 
     /// Saves a dump of the flight recorder.

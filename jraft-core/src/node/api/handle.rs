@@ -25,7 +25,7 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::handler::snapshot::job::validate_install_snapshot;
-use crate::raft::state::checkpoints::SnapshotKind;
+use crate::raft::state::checkpoints::SnapshotPurpose;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
 
@@ -257,7 +257,7 @@ impl Node {
     /// Dropping the future does not cancel a snapshot that has been requested.
     pub async fn snapshot(&self) -> Result<LogId, AdminError> {
         self.check_running()?;
-        let result = self.inner.snapshot(SnapshotKind::Full).await;
+        let result = self.inner.snapshot(SnapshotPurpose::Backup).await;
         result.map_err(|status| AdminError::from_submitted_request(self.inner.rejection(status)))
     }
 

@@ -58,8 +58,8 @@ impl NodeState {
                 }
             }
             Event::Reads(responders) => self.on_read_index(responders, step),
-            Event::SaveSnapshot(kind, responder, applied_index) => {
-                self.on_snapshot_request(kind, responder, applied_index, step)
+            Event::SaveSnapshot(purpose, responder, applied_index) => {
+                self.on_snapshot_request(purpose, responder, applied_index, step)
             }
             Event::Transfer { target, timeout, cause, responder } => {
                 self.on_transfer(target, timeout, cause, responder, step);

@@ -44,6 +44,26 @@ pub(crate) enum SnapshotKind {
     Checkpoint,
 }
 
+/// Why a snapshot is requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SnapshotPurpose {
+    /// The application or an operator has requested it.
+    Backup,
+    /// A transfer to a peer is about to start, and the state is on disk.
+    Peer,
+    /// The node is shutting down, and the state is on disk.
+    Shutdown,
+}
+
+impl SnapshotPurpose {
+    pub(crate) const fn kind(self) -> SnapshotKind {
+        match self {
+            Self::Backup | Self::Peer => SnapshotKind::Full,
+            Self::Shutdown => SnapshotKind::Checkpoint,
+        }
+    }
+}
+
 /// The checkpoint state of a node whose state machine is on disk.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
@@ -54,13 +74,17 @@ pub(crate) struct Checkpoints {
     pub(crate) is_due: bool,
     /// The latest full snapshot, while it is kept.
     pub(crate) full: Option<FullSnapshot>,
+    /// The size of the last full snapshot, even after it was deleted. A peer that has installed it
+    /// may still be catching up.
+    pub(crate) full_bytes: u64,
+    /// No full snapshot is saved for a peer before this time.
+    pub(crate) no_full_before: MonoTime,
 }
 
 /// A full snapshot that is kept beside the checkpoints.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FullSnapshot {
     pub(crate) last: LogId,
-    pub(crate) bytes: u64,
     pub(crate) keep_until: MonoTime,
 }
 
@@ -71,14 +95,9 @@ impl Checkpoints {
         Self {
             replay_until: database.index,
             is_due: is_full,
-            full: is_full.then_some(FullSnapshot { last, bytes, keep_until: now }),
-        }
-    }
-
-    /// Keeps the full snapshot, if there is one, at least until `time`.
-    pub(crate) fn keep_full_until(&mut self, time: MonoTime) {
-        if let Some(full) = &mut self.full {
-            full.keep_until = full.keep_until.max(time);
+            full: is_full.then_some(FullSnapshot { last, keep_until: now }),
+            full_bytes: if is_full { bytes } else { 0 },
+            no_full_before: now,
         }
     }
 }

@@ -10,7 +10,7 @@ use jraft_spi::{
     Term,
 };
 
-use super::checkpoints::SnapshotKind;
+use super::checkpoints::SnapshotPurpose;
 use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
@@ -79,7 +79,7 @@ pub(crate) enum Event {
     /// Local readers need a read index.
     Reads(Vec<ReadResponder>),
     /// A request for a snapshot, with the applied index at that time.
-    SaveSnapshot(SnapshotKind, SnapshotResponder, LogIndex),
+    SaveSnapshot(SnapshotPurpose, SnapshotResponder, LogIndex),
     /// A request to transfer leadership to `target`, or to the best successor.
     Transfer { target: Option<PeerId>, timeout: Duration, cause: Cause, responder: Responder },
     /// A request for a membership change.

@@ -10,7 +10,7 @@ use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::checkpoints::{
-    Checkpoints, Database, DatabaseState, FullSnapshot, LostDatabase, SnapshotKind,
+    Checkpoints, Database, DatabaseState, FullSnapshot, LostDatabase, SnapshotKind, SnapshotPurpose,
 };
 use super::effect::{ReplyTo, SnapshotResponder};
 use super::ids::JobId;
@@ -84,7 +84,7 @@ pub(crate) struct Snapshots {
     pub(crate) job: Option<Job>,
     job_count: u64,
     /// Callers that requested a snapshot and are waiting for the result.
-    pub(crate) responders: Vec<(SnapshotKind, SnapshotResponder)>,
+    pub(crate) requests: Vec<SnapshotRequest>,
     /// No automatic snapshot is saved before this time.
     pub(crate) no_save_before: MonoTime,
     /// When the last snapshot was saved or installed, or the node started.
@@ -114,6 +114,15 @@ pub(crate) enum InterruptedInstall {
     LogMatches,
     /// The log ends before the snapshot, or conflicts with it.
     LogNeedsReset,
+}
+
+/// A caller that waits for a snapshot.
+#[derive(Debug)]
+pub(crate) struct SnapshotRequest {
+    pub(crate) purpose: SnapshotPurpose,
+    /// The applied index at the time of the request.
+    pub(crate) applied: LogIndex,
+    pub(crate) responder: SnapshotResponder,
 }
 
 /// A save or an install in progress.
@@ -162,7 +171,7 @@ impl Snapshots {
             supported: opened.supported,
             job: None,
             job_count: 0,
-            responders: Vec::new(),
+            requests: Vec::new(),
             no_save_before: now,
             last_completed_at: now,
             save_duration: None,
@@ -182,7 +191,8 @@ impl Snapshots {
             let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
             if is_full {
                 let keep_until = checkpoints.full.map_or(MonoTime::ZERO, |full| full.keep_until);
-                checkpoints.full = Some(FullSnapshot { last, bytes, keep_until });
+                checkpoints.full = Some(FullSnapshot { last, keep_until });
+                checkpoints.full_bytes = bytes;
             }
             // At the same index, the checkpoint counts as the latest.
             if !is_full || last.index > self.last.index {

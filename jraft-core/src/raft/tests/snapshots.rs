@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
-use crate::raft::state::checkpoints::SnapshotKind;
+use crate::raft::state::checkpoints::{SnapshotKind, SnapshotPurpose};
 use crate::raft::state::effect::{
     Effect, LogChange, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
@@ -189,7 +189,12 @@ fn publishing_snapshot_waits_for_durable_log() {
     }
     let (sender, mut response) = oneshot::channel();
     let effects = node.step(|state, step| {
-        state.on_snapshot_request(SnapshotKind::Full, SnapshotResponder(sender), LogIndex(4), step);
+        state.on_snapshot_request(
+            SnapshotPurpose::Backup,
+            SnapshotResponder(sender),
+            LogIndex(4),
+            step,
+        );
     });
     assert_eq!(snapshot_actions(&effects), ["save"]);
     let job_id = job_id(&effects);
@@ -435,7 +440,7 @@ fn dropped_snapshot_requests_do_not_accumulate() {
         let (sender, response) = oneshot::channel();
         node.step(|state, step| {
             state.on_snapshot_request(
-                SnapshotKind::Full,
+                SnapshotPurpose::Backup,
                 SnapshotResponder(sender),
                 LogIndex(2),
                 step,
@@ -446,7 +451,7 @@ fn dropped_snapshot_requests_do_not_accumulate() {
     let _first = request();
     (0..10).for_each(|_| drop(request()));
     let _last = request();
-    assert_eq!(node.state.snapshots.responders.len(), 2);
+    assert_eq!(node.state.snapshots.requests.len(), 2);
 }
 
 #[test]
@@ -455,7 +460,12 @@ fn failed_save_does_not_block_later_saves() {
     node.step(NodeState::on_start);
     let (sender, _response) = oneshot::channel();
     let save = node.step(|state, step| {
-        state.on_snapshot_request(SnapshotKind::Full, SnapshotResponder(sender), LogIndex(2), step);
+        state.on_snapshot_request(
+            SnapshotPurpose::Backup,
+            SnapshotResponder(sender),
+            LogIndex(2),
+            step,
+        );
     });
     let disk_full = || Status::new(RaftError::EIO, "no space left");
     let effects = node.on_event(job_id(&save), SnapshotEvent::Failed(disk_full()));

@@ -11,16 +11,21 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status, sim_point};
 use super::FsmWorker;
 use crate::fsm::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
 use crate::raft::state::event::Event;
+use crate::worker::snapshot::SnapshotCommand;
 
 impl FsmWorker {
     /// Continues from the latest checkpoint or snapshot, without loading the application's files.
     pub(super) fn resume(&mut self) {
-        let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
-        let snapshot = snapshot.expect("a node must have a checkpoint or snapshot to resume from");
+        let handle = self.snapshots.clone().expect("a node with a snapshot must have its storage");
+        let snapshot = handle.newest().expect("a node must have a snapshot to resume from");
         let last = snapshot.table().last.clone();
         let reader = SnapshotReader::new(snapshot, self.positions.of_snapshot(&last));
         match self.try_call("on_open", |machine| machine.load_library_state(&reader)) {
-            Ok(()) => self.continue_after(last),
+            Ok(()) => {
+                // The database is intact, so a full snapshot from before the restart can go.
+                handle.thread.push(SnapshotCommand::Prune);
+                self.continue_after(last);
+            }
             Err(error) => {
                 let text = format!("cannot resume from the checkpoint at {}: {error}", last.id);
                 self.fail(Status::new(RaftError::ESTATEMACHINE, text));

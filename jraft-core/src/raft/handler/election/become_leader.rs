@@ -117,8 +117,8 @@ impl NodeState {
         // The index at which the members' state machines were found to differ, if sending a
         // snapshot can repair that. Otherwise zero.
         let state_diverged_at = self.repairable_divergence_index();
-        let can_save_snapshot = self.can_save_snapshot(step.now);
-        let snapshot_index = self.sendable_snapshot();
+        let can_save_snapshot = self.can_save_full_snapshot(step.now);
+        let snapshot_index = self.snapshot_to_send(applied, step);
         if let Some(leadership) = &mut self.leadership {
             leadership.outbound.state_diverged_at = state_diverged_at;
             leadership.outbound.can_save_snapshot = can_save_snapshot;

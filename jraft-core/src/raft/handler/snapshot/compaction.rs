@@ -26,7 +26,9 @@ impl NodeState {
         let last = self.log.last().index;
         let total_bytes = self.log.appended_bytes();
         self.snapshots.retention.update(last, total_bytes, self.retention_limit(), step.now);
-        if let Some(kind) = self.snapshot_to_save(applied, step) {
+        if self.should_save(applied, step) {
+            let is_on_disk = self.is_state_on_disk();
+            let kind = if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full };
             self.save_snapshot(kind, step);
         }
         self.release_unused_snapshot(step);
@@ -36,28 +38,24 @@ impl NodeState {
         self.enforce_log_share(step);
     }
 
-    /// Returns the kind of snapshot that should be saved now, if any.
-    fn snapshot_to_save(&self, applied: LogIndex, step: &Step) -> Option<SnapshotKind> {
+    /// Returns whether to save a snapshot now, which is a checkpoint if the state is on disk.
+    fn should_save(&self, applied: LogIndex, step: &Step) -> bool {
         let snapshots = &self.snapshots;
-        if !(snapshots.is_idle()
+        let can_save = snapshots.is_idle()
             && snapshots.can_capture(applied)
-            && self.can_save_snapshot(step.now))
-        {
-            return None;
-        }
-        if snapshots.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.is_due) {
-            return Some(SnapshotKind::Checkpoint);
-        }
-        if applied > snapshots.last_full().index
-            && (snapshots.is_corrupt || self.peer_awaits_snapshot(applied, step))
-        {
-            return Some(SnapshotKind::Full);
-        }
-        let is_due = applied > snapshots.last.index
-            && ((snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
-                || self.is_snapshot_due(applied, step));
-        let is_on_disk = self.is_state_on_disk();
-        is_due.then_some(if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full })
+            && self.can_save_snapshot(step.now);
+        let has_new_entries = applied > snapshots.last.index;
+        let is_needed = match &snapshots.checkpoints {
+            Some(checkpoints) => checkpoints.is_due,
+            None => {
+                has_new_entries
+                    && (snapshots.is_corrupt || self.peer_awaits_snapshot(applied, step))
+            }
+        };
+        can_save
+            && (is_needed
+                || (snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
+                || (has_new_entries && self.is_snapshot_due(applied, step)))
     }
 
     /// Handles a corrupt entry that the log engine has found before anyone needed it. Once the
@@ -82,15 +80,14 @@ impl NodeState {
     ///
     /// In some cases, such as after data loss, a peer must receive the entries up to a certain
     /// index as a snapshot instead of replaying them (see `Sender::min_snapshot_index_for`). The
-    /// peer waits if the leader has applied that index but has no snapshot that covers it. It also
-    /// waits if the leader has only a checkpoint.
-    fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
+    /// peer waits if the leader has applied that index but has no snapshot that covers it.
+    pub(super) fn peer_awaits_snapshot(&self, applied: LogIndex, step: &Step) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         let waiting_peers = leadership.peers_needing_snapshot(step.now);
         let mut required_snapshot_indexes =
             waiting_peers.map(|replicator| leadership.outbound.min_snapshot_index_for(replicator));
         required_snapshot_indexes
-            .any(|upto| self.sendable_snapshot() < Some(upto) && upto <= applied)
+            .any(|upto| self.snapshots.last_full().index < upto && upto <= applied)
     }
 
     /// Returns the index at which the members' states diverged, if this node can repair that by
@@ -176,9 +173,10 @@ impl NodeState {
         {
             let share = self.snapshots.log_share.filter(|share| share.limits_peers);
             let max_bytes = share.map_or(u64::MAX, |share| share.bytes);
-            let full = self.snapshots.checkpoints.as_ref().and_then(|checkpoints| checkpoints.full);
+            let full_bytes =
+                self.snapshots.checkpoints.as_ref().map_or(0, |state| state.full_bytes);
             let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            let limit = limit.max(full.map_or(0, |full| full.bytes)).min(max_bytes);
+            let limit = limit.max(full_bytes).min(max_bytes);
             if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {
                 upto = max_compaction_index_for_peers;
             }

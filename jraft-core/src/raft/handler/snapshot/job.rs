@@ -9,8 +9,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term};
 
-use super::checkpoint::{KEEP_FOR_BACKUP, KEEP_FOR_PEERS};
-use crate::raft::state::checkpoints::SnapshotKind;
+use crate::raft::state::checkpoints::{SnapshotKind, SnapshotPurpose};
 use crate::raft::state::effect::{
     Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
@@ -19,7 +18,7 @@ use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
-use crate::raft::state::snapshot::{Install, Job, Stage};
+use crate::raft::state::snapshot::{Install, Job, SnapshotRequest, Stage};
 
 /// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
 /// would fail to restart, because its log would be newer than its term.
@@ -37,43 +36,42 @@ pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Res
 }
 
 impl NodeState {
-    /// Handles a request to snapshot the applied state. A checkpoint is requested only at shutdown,
-    /// and is skipped if it cannot start at once.
+    /// Handles a request for a snapshot that covers the index `applied`.
     pub(in crate::raft) fn on_snapshot_request(
         &mut self,
-        kind: SnapshotKind,
+        purpose: SnapshotPurpose,
         responder: SnapshotResponder,
         applied: LogIndex,
         step: &mut Step,
     ) {
-        if let Some(reason) = self.halt_reason() {
+        if let Some(reason) = self.halt_reason().or_else(|| self.lost_database_reason()) {
             return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
         }
-        let is_full = kind == SnapshotKind::Full;
-        let last = if is_full { self.snapshots.last_full() } else { self.snapshots.last };
-        let is_installing = self.snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
-        let can_capture = self.snapshots.can_capture(applied);
-        if is_full && let Some(reason) = self.lost_database_reason() {
-            return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
-        }
+        let snapshots = &self.snapshots;
+        let is_full = purpose.kind() == SnapshotKind::Full;
+        let last = if is_full { snapshots.last_full() } else { snapshots.last };
+        let is_installing = snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
+        let is_checkpoint_due = snapshots.checkpoints.as_ref().is_some_and(|state| state.is_due);
+        let is_covered = applied <= last.index && (is_full || !is_checkpoint_due);
+        // A peer's index may be that of an existing snapshot, which is older than the checkpoint.
+        let can_capture = purpose == SnapshotPurpose::Peer || snapshots.can_capture(applied);
         let result = match () {
             () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
-            () if !self.snapshots.supported => Err(Reason::SnapshotsUnsupported),
-            () if !is_full && !(can_capture && self.snapshots.is_idle()) => Ok(last),
+            () if !snapshots.supported => Err(Reason::SnapshotsUnsupported),
+            // A shutdown does not wait for another job.
+            () if !is_full && !(can_capture && snapshots.is_idle()) => Ok(last),
             () if is_installing => Err(Reason::InstallingSnapshot),
             () if !can_capture => Err(Reason::Replaying),
-            () if applied <= last.index && self.snapshots.is_idle() => {
-                if is_full {
-                    self.keep_full_snapshot(KEEP_FOR_BACKUP, step);
-                }
+            () if is_covered && snapshots.is_idle() => {
+                self.keep_full_snapshot(purpose, step);
                 Ok(last)
             }
             () => {
                 // A save can take long, so forget the callers that have stopped waiting for it.
-                self.snapshots.responders.retain(|(_, responder)| !responder.0.is_closed());
-                self.snapshots.responders.push((kind, responder));
+                self.snapshots.requests.retain(|request| !request.responder.0.is_closed());
+                self.snapshots.requests.push(SnapshotRequest { purpose, applied, responder });
                 if self.snapshots.is_idle() {
-                    self.save_snapshot(kind, step);
+                    self.save_snapshot(purpose.kind(), step);
                 }
                 return;
             }
@@ -86,31 +84,21 @@ impl NodeState {
         step.push(Effect::SaveSnapshot(job_id, kind));
     }
 
-    fn keep_full_snapshot(&mut self, duration: Duration, step: &Step) {
-        if let Some(checkpoints) = &mut self.snapshots.checkpoints {
-            checkpoints.keep_full_until(step.now + duration);
-        }
-    }
-
     fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
         self.snapshots.finish_job(step.now);
-        let responders = std::mem::take(&mut self.snapshots.responders);
-        if kind == SnapshotKind::Full {
-            step.record(LogEvent::SnapshotSaved(last));
-            let is_requested = !responders.is_empty();
-            self.keep_full_snapshot(
-                if is_requested { KEEP_FOR_BACKUP } else { KEEP_FOR_PEERS },
-                step,
-            );
-        } else {
-            step.record(LogEvent::CheckpointSaved(last));
-        }
-        for (requested_kind, responder) in responders {
-            if requested_kind == kind {
+        step.record(match kind {
+            SnapshotKind::Full => LogEvent::SnapshotSaved(last),
+            SnapshotKind::Checkpoint => LogEvent::CheckpointSaved(last),
+        });
+        for request in std::mem::take(&mut self.snapshots.requests) {
+            let SnapshotRequest { purpose, applied, responder } = request;
+            // A request may have arrived during the job. Only a peer needs its index covered.
+            let index = if purpose == SnapshotPurpose::Peer { applied } else { last.index };
+            if purpose.kind() == kind && index <= last.index {
+                self.keep_full_snapshot(purpose, step);
                 step.push(Effect::RespondSnapshot { responder, result: Ok(last) });
             } else {
-                // The request arrived while a checkpoint was being saved.
-                self.on_snapshot_request(requested_kind, responder, last.index, step);
+                self.on_snapshot_request(purpose, responder, index, step);
             }
         }
     }
@@ -212,7 +200,12 @@ impl NodeState {
 
     fn on_snapshot_failed(&mut self, reason: Reason, step: &mut Step) {
         step.record(LogEvent::SnapshotFailed(reason.status()));
-        self.snapshots.no_save_before = step.now + SNAPSHOT_RETRY_DELAY;
+        let is_full = self.snapshots.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
+        let retry_at = match &mut self.snapshots.checkpoints {
+            Some(checkpoints) if is_full => &mut checkpoints.no_full_before,
+            _ => &mut self.snapshots.no_save_before,
+        };
+        *retry_at = step.now + SNAPSHOT_RETRY_DELAY;
         match self.snapshots.job.take().and_then(|job| job.install) {
             Some(install) => step.reject(install.reply, reason),
             None => self.reject_snapshot_requests(&reason, step),
@@ -220,7 +213,7 @@ impl NodeState {
     }
 
     fn reject_snapshot_requests(&mut self, reason: &Reason, step: &mut Step) {
-        for (_, responder) in std::mem::take(&mut self.snapshots.responders) {
+        for SnapshotRequest { responder, .. } in std::mem::take(&mut self.snapshots.requests) {
             step.push(Effect::RespondSnapshot { responder, result: Err(reason.clone()) });
         }
     }

@@ -33,7 +33,7 @@ impl SingleNode {
     fn request_backup(&mut self, applied: u64) -> Vec<Effect> {
         let responder = SnapshotResponder(oneshot::channel().0);
         self.step(|state, step| {
-            state.on_snapshot_request(SnapshotKind::Full, responder, LogIndex(applied), step);
+            state.on_snapshot_request(SnapshotPurpose::Backup, responder, LogIndex(applied), step);
         })
     }
 
