@@ -163,6 +163,9 @@ pub(crate) enum Command {
         to: TransferTarget,
     },
     /// Save a snapshot on one node; exit with 1 if it may lack acknowledged writes
+    ///
+    /// A node whose state machine is on disk deletes the snapshot after an hour, or when it
+    /// restarts.
     Snapshot {
         /// The node
         #[arg(value_parser = parse_peer)]

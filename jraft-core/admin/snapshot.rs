@@ -32,7 +32,8 @@ impl Admin {
         let conf = Configuration::new(vec![peer.clone()], Vec::new());
         let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
         let report = find_member(&statuses, peer).and_then(|member| member.report.as_ref());
-        let index = report.map(|report| report.log.snapshot);
+        // A state machine on disk may already have a later checkpoint, which is not a backup.
+        let index = report.map(|report| report.log.full_snapshot.unwrap_or(report.log.snapshot));
         let mut text = format!("{peer} saved a snapshot");
         text.extend(index.map(|index| format!(" at index {index}")));
         let missing_count =
