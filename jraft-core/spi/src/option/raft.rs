@@ -79,7 +79,7 @@ options! {
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot
         /// instead; 0 disables the trigger. For a state machine on disk, it triggers a checkpoint,
-        /// and values above 64 MiB count as 64 MiB (bytes; not in SOFAJRaft).
+        /// and values above 32 MiB count as 32 MiB (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries.
         /// Ignored for a state machine on disk, which always saves a checkpoint (not in SOFAJRaft).

@@ -198,8 +198,8 @@ impl NodeState {
 }
 
 /// The log growth after which a checkpoint is due, unless `snapshot_log_bytes` is lower. It bounds
-/// what a restart must replay.
-const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
+/// what a restart must replay, which is twice as much on a leader.
+const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 
 /// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
