@@ -270,6 +270,11 @@ pub struct LoadReport {
     pub unknown: u64,
     /// Rejected writes and failed reads.
     pub failed: u64,
+    /// Sum of the replies. If a counter starts at 0 and has no other client, the replies to N
+    /// writes are the numbers from 1 to N.
+    pub reply_sum: i64,
+    /// Replies and reads with a lower value than the same client had already seen.
+    pub non_monotonic: u64,
     /// Acknowledged writes per second.
     pub ops_per_s: u64,
     /// Median write latency, in microseconds.
@@ -312,6 +317,8 @@ async fn run_load(
         acked: stats.acked.load(Ordering::Relaxed),
         unknown: stats.unknown.load(Ordering::Relaxed),
         failed: stats.failed.load(Ordering::Relaxed),
+        reply_sum: stats.reply_sum.load(Ordering::Relaxed),
+        non_monotonic: stats.non_monotonic_responses(),
         ops_per_s: (acked_before_stop as f64 / seconds).round() as u64,
         p50_us: stats.latency.quantile_us(0.5),
         p99_us: stats.latency.quantile_us(0.99),

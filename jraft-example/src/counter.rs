@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_core::client::Api;
 use jraft_core::members::{Endpoint, GroupId, ParseError};
 use jraft_core::rpc::{RpcError, UserClient, UserMessage};
-use jraft_core::{App, AppHandle, Status};
+use jraft_core::{App, Node, Status};
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.
@@ -96,23 +96,26 @@ impl Stats {
             .map_err(|error| RpcError::Unexpected { to: to.clone(), response: error.to_string() })
     }
 
-    /// Responds to the request.
+    /// Responds to the request. `read_value` reads the local counter.
     ///
     /// # Errors
-    /// Returns an error if the state machine has halted or the node has stopped.
-    pub async fn respond(counter: &AppHandle<Counter>) -> Result<UserMessage, Status> {
+    /// Returns the error of `read_value`.
+    pub async fn respond(
+        node: &Node,
+        read_value: impl Future<Output = Result<i64, Status>>,
+    ) -> Result<UserMessage, Status> {
         // Read the status first, so that the value is at least as recent as the applied index.
-        let status = counter.node().status();
+        let status = node.status();
         let stats = Self {
             role: status.role.to_string(),
             term: status.term.0,
             committed: status.committed.0,
             applied: status.applied.0,
             snapshot: status.snapshot.index.0,
-            value: counter.read_local(|counter| counter.value).await?,
-            fsyncs: counter.node().fsyncs(),
+            value: read_value.await?,
+            fsyncs: node.fsyncs(),
         };
-        let name = Self::request_name(counter.node().group());
+        let name = Self::request_name(node.group());
         Ok(UserMessage::new(name, serde_json::json!(stats).to_string()))
     }
 }

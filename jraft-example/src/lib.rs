@@ -4,6 +4,7 @@
 //! copy from these modules:
 //!
 //! - [`counter`]: the state machine, its API for remote clients, and a custom request.
+//! - [`ledger`]: the same counter as a state machine on disk, for many groups in one database.
 //! - [`server`]: the server process, with graceful shutdown. It uses [`settings`] for its options
 //!   and [`logging`] for its log.
 //! - [`certificates`]: command-line arguments for TLS.
@@ -18,6 +19,7 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod counter;
+pub mod ledger;
 pub mod load;
 pub mod logging;
 pub mod real_time;

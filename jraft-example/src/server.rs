@@ -11,14 +11,17 @@ use clap::Parser;
 use futures_util::future::{join_all, select_all, try_join_all};
 use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
 use jraft_core::rpc::Access;
+use jraft_core::task::RawHandle;
 use jraft_core::{
-    AppHandle, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, StartError, Status,
+    AppHandle, NodeOptions, PeerId, RaftError, RaftGroupBuilder, RaftGroupService, Rejection,
+    Runtime, StartError, Status,
 };
 use slog::Level;
 use tokio::sync::{SetOnce, oneshot};
 
 use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{Counter, Stats, group_names};
+use crate::ledger::{DatabaseArgs, Ledger};
 use crate::settings::{Settings, parse_member, parse_members, write_banner};
 use crate::{logging, real_time};
 
@@ -56,6 +59,9 @@ pub struct ServerArgs {
     /// same backup, and no data of this group
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
+    /// Arguments for a counter on disk.
+    #[command(flatten)]
+    pub database: DatabaseArgs,
     /// TLS arguments.
     #[command(flatten)]
     pub certificates: Certificates,
@@ -113,15 +119,31 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
         Some(endpoint) => Some(runtime.serve_status(&endpoint.to_string()).await?),
         None => None,
     };
-    // Groups that start concurrently share their fsyncs.
-    let starts = group_names(&args.group, args.groups)?.into_iter().map(|group| {
-        let args = ServerArgs { group, ..args.clone() };
-        start(builder(&args, options.clone(), &runtime), args.group)
-    });
-    let services = try_join_all(starts).await?;
     if let Some(status_port) = &status_port {
         writeln!(out, "status {}", status_port.url())?;
     }
+    let builders = group_names(&args.group, args.groups)?.into_iter().map(|group| {
+        let args = ServerArgs { group, ..args.clone() };
+        (builder(&args, options.clone(), &runtime), args.group)
+    });
+    // Groups that start concurrently share their fsyncs.
+    let Some(database) = args.database.open(&args.data_dir)? else {
+        let starts = builders.map(|(builder, group)| start(builder, group));
+        return run_until_exit(try_join_all(starts).await?, &args, signal).await;
+    };
+    let starts = builders.map(|(builder, group)| {
+        let ledger = Ledger::new(Arc::clone(&database), group.clone(), &args.database);
+        start_on_disk(builder, group, ledger)
+    });
+    run_until_exit(try_join_all(starts).await?, &args, signal).await
+}
+
+async fn run_until_exit<H>(
+    services: Vec<RaftGroupService<H>>,
+    args: &ServerArgs,
+    signal: impl Future<Output = &'static str>,
+) -> Result<ExitCode, Box<dyn Error>> {
+    let out = &mut io::stdout();
     writeln!(out, "{READY} {} of group {}", args.me, args.group)?;
     out.flush()?;
     let exit = wait_for_exit(&services, signal, args.exit_on_eof).await?;
@@ -145,16 +167,48 @@ async fn start(
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
     // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
     // between waits until the handle is set.
-    let handle = Arc::new(SetOnce::new());
+    let handle = Arc::new(SetOnce::<AppHandle<Counter>>::new());
     let handle_slot = Arc::clone(&handle);
-    let builder = builder.on_request(Stats::request_name(&group), Access::Anyone, move |_, _| {
-        let handle = Arc::clone(&handle);
-        async move { Stats::respond(handle.wait().await).await }
-    });
+    let builder =
+        builder.on_request(Stats::request_name(&group), Access::Anyone, move |node, _| {
+            let handle = Arc::clone(&handle);
+            async move {
+                let counter = handle.wait().await;
+                let value = async { Ok(counter.read_local(|counter| counter.value).await?) };
+                Stats::respond(&node, value).await
+            }
+        });
     let service = builder.start_app(Counter::default()).await?;
     handle_slot.set(service.handle().clone()).expect("the handle is set only once");
     // With TLS, only clients with a certificate from a trusted CA reach this access check.
     service.serve::<Counter>(|_identity, _request| true, |counter, ()| counter.value)?;
+    Ok(service)
+}
+
+/// Like [`start`], but keeps the counter in a database.
+async fn start_on_disk(
+    builder: RaftGroupBuilder,
+    group: GroupId,
+    ledger: Ledger,
+) -> Result<RaftGroupService<RawHandle>, StartError> {
+    let read_error = |error| Status::new(RaftError::EIO, format!("cannot read a row: {error}"));
+    let reader = ledger.clone();
+    let builder =
+        builder.on_request(Stats::request_name(&group), Access::Anyone, move |node, _| {
+            let reader = reader.clone();
+            // A load is one transaction, so a direct read is consistent. The row is cached.
+            async move { Stats::respond(&node, async { reader.value().map_err(read_error) }).await }
+        });
+    let service = builder.start_forwarding(ledger.clone()).await?;
+    let handle = service.handle().clone();
+    let query = move |()| {
+        let (handle, ledger) = (handle.clone(), ledger.clone());
+        async move {
+            let value = handle.read(move || ledger.value()).await?;
+            value.map_err(|error| Rejection::Failed(read_error(error)))
+        }
+    };
+    service.serve::<Counter, _>(|_identity, _request| true, query)?;
     Ok(service)
 }
 
@@ -180,8 +234,8 @@ enum Exit {
     NodeStopped(Status),
 }
 
-async fn wait_for_exit(
-    services: &[RaftGroupService<AppHandle<Counter>>],
+async fn wait_for_exit<H>(
+    services: &[RaftGroupService<H>],
     signal: impl Future<Output = &'static str>,
     exit_on_eof: bool,
 ) -> io::Result<Exit> {

@@ -132,8 +132,8 @@ async fn file_errors_include_path() {
     }
 }
 
-const LOAD_KEYS: &str =
-    "acked failed longest_gap_ms ops_per_s p50_us p99_us read_p50_us reads_per_s unknown";
+const LOAD_KEYS: &str = "acked failed longest_gap_ms non_monotonic ops_per_s p50_us p99_us \
+    read_p50_us reads_per_s reply_sum unknown";
 
 #[tokio::test]
 async fn three_servers_serve_all_client_commands() {

@@ -103,6 +103,20 @@ mount_disk() { # MEMBER SIZE: mounts a dedicated file system for the member's da
 }
 freeze() { fsfreeze -f "$work_dir/data$1"; } # MEMBER
 thaw() { fsfreeze -u "$work_dir/data$1"; }
+cut_power() { # kills all members, and discards what their file systems have not fsynced
+  local i
+  kill -KILL "${pid[@]}"
+  # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
+  python3 -c '
+import fcntl, os, struct, sys
+for path in sys.argv[1:]:
+    fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587D, struct.pack("I", 2))
+' "$work_dir"/data? || abort "cannot shut down a file system"
+  wait "${pid[@]}"
+  for i in 1 2 3; do
+    umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
+  done
+} 2> >(grep -v Killed >&2)
 
 # --- Members. They are not started with `in_namespace`, because `$!` would then be the PID of a
 # subshell instead of the member.
@@ -117,11 +131,12 @@ start_bench() { # ARGUMENT...: starts three jraft-bench processes and waits for 
   done
   retry_for 20 leader >/dev/null || abort "no leader after 20 s: $(tail -qn 1 "$work_dir"/*.err)"
 }
-start_server() { # MEMBER: starts or restarts one counter-server
-  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" --groups "$groups" "${options[@]}" \
+start_server() { # MEMBER [OPTION...]: starts or restarts one counter-server
+  ip netns exec "${ns[$1]}" "$programs/counter-server" "$work_dir/data$1/node" counter "${host[$1]}" "$peers" "${options[@]}" "${@:2}" \
     >>"$work_dir/$1.out" 2>>"$work_dir/$1.err" &
   pid[$1]=$!
 }
+restart_all() { local i; for i in 1 2 3; do start_server "$i" "$@"; done; } # [OPTION...]
 
 kill_member() { kill -KILL "${pid[$1]}"; wait "${pid[$1]}" 2>/dev/null; } # MEMBER
 
@@ -187,6 +202,7 @@ check_cause() { # GROUP CAUSE...: checks that the last leader change had one of 
 start_counter() { # OPTION...: starts three servers; the options also apply to restarts
   local i
   options=("$@")
+  [ "$groups" = 1 ] || options+=(--groups "$groups")
   client_command=("$programs/counter-client" --groups "$groups" --outcomes "$work_dir/outcomes" counter)
   for i in 1 2 3; do start_server "$i"; done
   retry_for 20 leader >/dev/null && client "$peers" --timeout-ms 20000 get >/dev/null ||

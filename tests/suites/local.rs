@@ -16,13 +16,12 @@ use jraft_tests::programs::{Server, cargo, free_addresses, run, target_dir};
 use jraft_tests::{env_setting, print_uncaptured, until_some};
 
 /// Runs the `kill-loop` program, which repeatedly kills a node and fails if an acknowledged command
-/// is lost or duplicated. `victim_flag` selects the node to kill.
-fn check_kill_loop(victim_flag: &str, rounds: &str) {
+/// is lost or duplicated. `flags` select the node to kill, and the kind of state machine.
+fn check_kill_loop(flags: &[&str], rounds: &str) {
     let settings = ["--set", "election_timeout_ms=300", "--set", "max_election_delay_ms=200"];
     // Failover is slow on a loaded machine, and its duration is not under test.
     let relaxed_limits = ["--max-ms", "60000", "--p50-ms", "60000", "--p99-ms", "60000"];
-    let arguments =
-        [&["--rounds", rounds, victim_flag], &settings[..], &relaxed_limits[..]].concat();
+    let arguments = [&["--rounds", rounds], flags, &settings[..], &relaxed_limits[..]].concat();
     let output = run("kill-loop", &arguments);
     let (out, err) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -41,8 +40,16 @@ fn check_kill_loop(victim_flag: &str, rounds: &str) {
 #[ignore = "rebuilds the example programs and takes minutes"]
 fn kills_neither_lose_nor_duplicate_commands() {
     let rounds = env_setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
-    check_kill_loop("--leader", &rounds);
-    check_kill_loop("--random", &rounds);
+    check_kill_loop(&["--leader"], &rounds);
+    check_kill_loop(&["--random"], &rounds);
+}
+
+/// The scenario `on-disk` in `tests/faults` is the long version of this test.
+#[test]
+#[ignore = "rebuilds the example programs, and kills processes for 10 seconds"]
+fn state_on_disk_survives_kills_and_lost_disks() {
+    check_kill_loop(&["--on-disk", "--leader"], "5");
+    check_kill_loop(&["--on-disk", "--random", "--mode", "wipe", "--groups", "3"], "2");
 }
 
 /// The `failover` program repeatedly kills or suspends the leader, while all members and a remote

@@ -49,7 +49,7 @@ pub struct Cluster {
     /// Owns `dir` if it is temporary.
     temp_dir: Option<TempDir>,
     executable: PathBuf,
-    /// Command-line arguments that set the node options.
+    /// The command-line arguments that all servers share, such as the node options.
     options: Vec<String>,
 }
 
@@ -101,8 +101,18 @@ impl Cluster {
 
     /// Makes each server run `count` groups. No server may be running.
     fn set_group_count(&mut self, count: u16) -> io::Result<()> {
-        assert!(!self.servers.iter().any(Server::is_running), "the servers must be stopped");
         self.groups = group_names(&self.groups[0], count).map_err(io::Error::other)?;
+        self.recreate_servers()
+    }
+
+    /// Adds `argument` to the command line of each server. No server may be running.
+    fn add_server_argument(&mut self, argument: &str) -> io::Result<()> {
+        self.options.push(argument.to_owned());
+        self.recreate_servers()
+    }
+
+    fn recreate_servers(&mut self) -> io::Result<()> {
+        assert!(!self.servers.iter().any(Server::is_running), "the servers must be stopped");
         let servers = self.servers.iter().map(|server| self.new_server(server.peer().clone()));
         self.servers = servers.collect::<io::Result<_>>()?;
         Ok(())

@@ -27,6 +27,9 @@ pub struct ClusterArgs {
     data: Option<PathBuf>,
     #[command(flatten)]
     settings: Settings,
+    /// Keep the counter of each server in a redb database
+    #[arg(long)]
+    on_disk: bool,
     /// Print plain lines instead of a live display, even on a terminal
     #[arg(long)]
     plain: bool,
@@ -59,13 +62,16 @@ async fn run_job<A: AsRef<ClusterArgs>>(
     args: A,
     job: impl AsyncFnOnce(A, &mut Harness) -> io::Result<bool>,
 ) -> Result<ExitCode, Box<dyn Error>> {
-    let ClusterArgs { data, settings, plain } = args.as_ref();
+    let ClusterArgs { data, settings, on_disk, plain } = args.as_ref();
     // Validate the options before starting any server.
     settings.apply_to(options())?;
     // Log only errors, because clients produce many expected warnings while nodes are being killed.
     let runtime = Runtime::builder().logger(to_stderr(Level::Error)).build()?;
     let signal = real_time::shutdown_signal()?;
-    let cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
+    let mut cluster = Cluster::new(env::current_exe()?, data.as_deref(), settings, &runtime)?;
+    if *on_disk {
+        cluster.add_server_argument("--on-disk")?;
+    }
     let mut harness = Harness::new(cluster, create_screen(*plain));
     let result = tokio::select! {
         passed = job(args, &mut harness) => Some(passed),

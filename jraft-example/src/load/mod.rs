@@ -27,6 +27,8 @@ pub struct WorkloadStats {
     pub unknown: AtomicU64,
     /// Rejected writes and failed reads.
     pub failed: AtomicU64,
+    /// The wrapping sum of the values that acknowledged writes returned.
+    pub reply_sum: AtomicI64,
     /// Latency of acknowledged writes, including retries.
     pub latency: Histogram,
     /// Latency of successful reads.
@@ -55,6 +57,7 @@ impl WorkloadStats {
             acked: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            reply_sum: AtomicI64::new(0),
             latency: Histogram::default(),
             read_latency: Histogram::default(),
             non_monotonic_responses: AtomicU64::new(0),
@@ -195,6 +198,7 @@ async fn run_worker(
         match client.propose(Add { delta }).await {
             Ok(Some(value)) => {
                 stats.record_ack(*group, delta, started);
+                stats.reply_sum.fetch_add(value, Ordering::Relaxed);
                 if value < last_value.saturating_add(delta) {
                     stats.non_monotonic_responses.fetch_add(1, Ordering::Relaxed);
                 }

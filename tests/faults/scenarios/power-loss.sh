@@ -13,22 +13,6 @@
 
 require python3 python3
 
-cut_power() {
-  local i
-  kill -KILL "${pid[@]}"
-  # EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH.
-  python3 -c '
-import fcntl, os, struct, sys
-for path in sys.argv[1:]:
-    fcntl.ioctl(os.open(path, os.O_RDONLY), 0x8004587D, struct.pack("I", 2))
-' "$work_dir"/data? || abort "cannot shut down a file system"
-  wait "${pid[@]}"
-  for i in 1 2 3; do
-    umount "$work_dir/data$i" && mount -o loop "$work_dir/disk$i" "$work_dir/data$i" || abort "cannot mount a file system again"
-  done
-} 2> >(grep -v Killed >&2)
-restart_all() { local i; for i in 1 2 3; do start_server "$i"; done; }
-
 with_sync() {
   local round
   # Small segments and frequent snapshots put more kinds of writes in flight.

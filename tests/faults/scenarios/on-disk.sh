@@ -1,0 +1,151 @@
+# Keeps the counter in a redb database, and kills processes, cuts the power and fills its disk.
+#
+#   on-disk [kill | power-loss | lost | backup | full-disk]      default: all, in turn
+#
+# Clients write continuously, and retry. In each case, every write must be applied exactly once and
+# get the right reply, and the members must end with the same rows. In addition:
+# - kill (100 SIGKILLs of one member or of all), power-loss (5 power cuts of all members): all
+#   members are healthy within 20 s of each restart, and none reports a loss of data.
+# - lost: a member whose database is deleted is repaired. If all databases are missing there is no
+#   leader, and nothing is lost once they are back.
+# - backup: a snapshot that is taken under load restores all rows, and a checkpoint is rejected.
+# - full-disk: the member halts or stops with a message that names the cause, the group continues,
+#   and the member recovers after a restart with free space.
+#
+# Half of the restarts use `--fsync-database`, so that databases are also ahead of their checkpoints.
+
+require python3 python3
+[ "$groups" = 1 ] || abort "this scenario supports only one group"
+
+admin() { in_namespace "$client_ns" "$programs/jraft-admin" counter "$peers" "$@" 2>&1; }
+count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
+random_pause() { sleep "0.$((RANDOM % 10))$((RANDOM % 10))"; }
+restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --fsync-database); done; } # MEMBER...
+stop_all() { kill -TERM "${pid[@]}"; wait "${pid[@]}"; }
+wait_until_healthy() { retry_for 20 is_healthy "$peers" || { check "all members are healthy: $(cat "$work_dir/status.out")" 0; return 1; }; }
+
+check_writes() {
+  local acked
+  stop_load
+  acked=$(load_field acked)
+  check "no write is rejected or has an unknown outcome" "$acked > 0 && $(load_field unknown) + $(load_field failed) == 0"
+  check "the replies are the numbers from 1 to $acked" \
+    "$(load_field reply_sum) == $acked * ($acked + 1) / 2 && $(load_field non_monotonic) == 0"
+  check_counter
+  check_within 20 "all members have the same rows" has_equal_rows
+  log "  snapshots installed: $(count_lines 'installed snapshot')"
+}
+has_equal_rows() { is_healthy "$peers" && admin check-hash >"$work_dir/hash.out"; }
+check_no_data_loss() { check "no member reports a loss of data" "$(count_lines 'lost (its )?data|data loss|corrupt|database is lost') == 0"; }
+
+case_kill() {
+  local kills=0 victims i
+  while [ "$kills" -lt 100 ]; do
+    random_pause
+    case $((RANDOM % 5)) in 0) victims=(1 2 3) ;; 1 | 2) victims=("$(leader || echo 1)") ;; *) victims=($((1 + RANDOM % 3))) ;; esac
+    for i in "${victims[@]}"; do kill -KILL "${pid[$i]}"; done
+    for i in "${victims[@]}"; do wait "${pid[$i]}"; done 2>/dev/null
+    ((RANDOM % 4)) || random_pause
+    restart "${victims[@]}"
+    kills=$((kills + ${#victims[@]}))
+    wait_until_healthy || break
+    ((kills % 10 >= ${#victims[@]})) || log "  $kills kills"
+  done 2> >(grep -v Killed >&2)
+  check_no_data_loss
+  check_writes
+}
+case_power-loss() {
+  local round
+  for round in 1 2 3 4 5; do
+    sleep "$((1 + RANDOM % 3)).$((RANDOM % 10))"
+    log "  power cut $round"
+    cut_power
+    restart 1 2 3
+    check_within 20 "all members are healthy" is_healthy "$peers"
+  done
+  check_no_data_loss
+  check_writes
+}
+case_lost() {
+  local i
+  sleep 3 # for a checkpoint
+  kill_member 1
+  rm "$work_dir/data1/node/counter.redb"
+  restart 1
+  check_within 20 "the member without its database is repaired" is_healthy "$peers"
+  stop_all
+  for i in 1 2 3; do mv "$work_dir/data$i"/{node/counter.redb,aside}; done
+  restart 1 2 3
+  sleep 2
+  check "without databases, \`status\` names the cause for each member" "$(admin status | grep -c 'database is lost or stale') >= 3"
+  stop_all
+  for i in 1 2 3; do mv "$work_dir/data$i"/{aside,node/counter.redb}; done
+  restart 1 2 3
+  check_writes
+}
+case_backup() {
+  local before after index restored status
+  sleep 3
+  before=$(client "$peers" get)
+  index=$(admin snapshot "${host[2]}" | sed -n 's/.* at index \([0-9]*\)$/\1/p')
+  after=$(client "$peers" get)
+  sleep 3 # later checkpoints must not remove the snapshot
+  cp -r "$work_dir"/data2/node/snapshot/*-counter/snapshot_"$index" "$work_dir/backup"
+  check "\`snapshot\` prints the index of the directory: $index" "$? == 0"
+  check_writes
+  stop_all
+  mv "$work_dir"/data2/node/snapshot/*-counter/checkpoint_* "$work_dir/checkpoint"
+  rm -r "$work_dir"/data?/node
+  start_server 1 --recover-from "$work_dir/checkpoint"
+  wait "${pid[1]}"
+  status=$?
+  check "a checkpoint is rejected as a backup" "$status == 1 && $(count_lines 'is a checkpoint') == 1"
+  restart_all --recover-from "$work_dir/backup"
+  restored=$(client "$peers" get)
+  # The value is recomputed from the rows, and a row has 16 bytes.
+  check "the restored counter, $restored, is between $before and $after, and counts all rows" \
+    "$before <= $restored && $restored <= $after && $restored * 16 == $(stat -c %s "$work_dir/backup/additions")"
+  add "$peers" 10000
+  wait_until_healthy
+  stop_all
+  restart_all --recover-from "$work_dir/backup"
+  check "a restart with the same option keeps later writes" "$(client "$peers" get) + 0 == $restored + 1"
+  check_within 20 "all members have the same rows" has_equal_rows
+}
+has_reported_full_disk() { grep -E 'ERRO.*No space left' "$work_dir/1.err" >"$work_dir/full.out"; }
+case_full-disk() {
+  local database=$work_dir/data4/counter.redb before
+  mount_disk 4 64M
+  kill_member 1
+  mv "$work_dir/data1/node/counter.redb" "$database"
+  start_server 1 --database "$database"
+  wait_until_healthy
+  cat /dev/zero >"$work_dir/data4/ballast" 2>/dev/null
+  check_within 60 "the member reports the full disk" has_reported_full_disk
+  log "  $(head -1 "$work_dir/full.out")"
+  is_healthy "$peers"
+  check "\`status\` reports a problem" "$? == 1"
+  before=$(client "$(peers_except 1)" get)
+  sleep 2
+  check "the group continues" "$(client "$(peers_except 1)" get) > $before"
+  rm "$work_dir/data4/ballast"
+  kill -TERM "${pid[1]}" 2>/dev/null
+  wait "${pid[1]}"
+  start_server 1 --database "$database"
+  check_within 20 "after a restart, all members are healthy" is_healthy "$peers"
+  check_no_data_loss
+  check_writes
+}
+
+[ $# -gt 0 ] || set -- kill power-loss lost backup full-disk
+for case in "$@"; do
+  declare -F "case_$case" >/dev/null || abort "unknown case: $case"
+  begin_case "$case"
+  set_up_shared_host
+  for i in 1 2 3; do mount_disk "$i" 2G; done
+  # With frequent checkpoints and no retained log, a member that was down may need a snapshot.
+  start_counter --on-disk --set wal_segment_bytes=1048576 --set snapshot_interval_secs=1 --set log_retention_bytes=0 \
+    --set election_timeout_ms=500
+  start_load 16
+  "case_$case"
+done
