@@ -5,13 +5,15 @@
 //! optional second file pads a snapshot to any size.
 
 use std::fmt;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::Term;
-use jraft_core::{ApplyError, Entries, Node, PeerId, StateMachine, Status};
+use jraft_core::storage::{LogIndex, Term};
+use jraft_core::{ApplyError, Entries, Node, PeerId, Position, StateMachine, Status, SyncState};
 use jraft_example::real_time;
 use serde::Serialize;
 use tokio::sync::Notify;
@@ -26,6 +28,9 @@ pub(crate) const IMPLEMENTATION: &str = "jraft-rs";
 pub(crate) struct BenchMachine {
     shared: Arc<SharedState>,
     padding_mib: u32,
+    /// For a state machine on disk, the file to which `on_sync` writes the position and the digest.
+    database: Option<PathBuf>,
+    position: Position,
 }
 
 /// State shared between the state machine and the rest of the process.
@@ -55,17 +60,40 @@ pub(crate) struct ExitReport {
 
 impl BenchMachine {
     /// Creates a state machine whose snapshots are padded by `padding_mib` MiB.
-    pub(crate) fn new(shared: &Arc<SharedState>, padding_mib: u32) -> Self {
-        Self { shared: Arc::clone(shared), padding_mib }
+    pub(crate) fn new(
+        shared: &Arc<SharedState>,
+        padding_mib: u32,
+        database: Option<PathBuf>,
+    ) -> Self {
+        Self { shared: Arc::clone(shared), padding_mib, database, position: Position::NONE }
     }
 }
 
 impl StateMachine for BenchMachine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        let Some(path) = &self.database else { return Ok(None) };
+        if path.try_exists()? {
+            let bytes = fs_err::read(path)?;
+            let (position, digest) = bytes.split_at(bytes.len().min(32));
+            self.position = Position::from_bytes(position)?;
+            *self.shared.lock() = Applied::decode(digest)?;
+        }
+        Ok(Some(self.position))
+    }
+
+    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+        let path = self.database.clone().expect("only a state machine on disk is synced");
+        let digest = self.shared.applied().to_string();
+        let bytes = [&self.position.to_bytes(), digest.as_bytes()].concat();
+        SyncState::new(move || Ok(replace_file(&path, &bytes)?))
+    }
+
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut applied = self.shared.lock();
-        for entry in entries {
+        for entry in &mut *entries {
             applied.add(entry.data());
         }
+        self.position = entries.position();
         Ok(())
     }
 
@@ -84,14 +112,12 @@ impl StateMachine for BenchMachine {
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let text = String::from_utf8(snapshot.read(DIGEST_FILE)?)?;
-        let applied = Applied::parse(&text).ok_or_else(|| {
-            ApplyError::new(format!("invalid digest file: expected APPLIED CRC32HEX, got {text:?}"))
-        })?;
+        let applied = Applied::decode(&snapshot.read(DIGEST_FILE)?)?;
         if snapshot.names().any(|name| name == PADDING_FILE) {
             state_file::check(applied.count, &mut snapshot.open(PADDING_FILE)?)?;
         }
         *self.shared.lock() = applied;
+        self.position = snapshot.position();
         Ok(())
     }
 
@@ -104,7 +130,24 @@ impl StateMachine for BenchMachine {
     }
 }
 
+/// Replaces a file atomically and durably.
+fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let temp = path.with_extension("tmp");
+    let mut file = fs_err::File::create(&temp)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs_err::rename(temp, path)?;
+    fs_err::File::open(path.with_file_name("."))?.sync_all()
+}
+
 impl Applied {
+    fn decode(bytes: &[u8]) -> Result<Self, ApplyError> {
+        let text = String::from_utf8_lossy(bytes);
+        Self::parse(&text).ok_or_else(|| {
+            ApplyError::new(format!("invalid digest: expected APPLIED CRC32HEX, got {text:?}"))
+        })
+    }
+
     fn add(&mut self, payload: &[u8]) {
         self.digest.update(payload);
         self.count += 1;

@@ -100,6 +100,7 @@ async fn start(
     runtime: &Runtime,
 ) -> Result<(RaftGroupService, Arc<SharedState>), Box<dyn Error>> {
     let options = args.options()?;
+    let database = args.on_disk.then(|| args.data.join(format!("{group}.database")));
     let builder = RaftGroupService::builder(group, args.me.clone())
         .runtime(runtime)
         .initial_conf(args.peers.clone())
@@ -113,7 +114,7 @@ async fn start(
         builder.data_dir(&args.data)
     };
     let shared_state = Arc::new(SharedState::default());
-    let service = builder.start(BenchMachine::new(&shared_state, args.state_mib)).await?;
+    let service = builder.start(BenchMachine::new(&shared_state, args.state_mib, database)).await?;
     Ok((service, shared_state))
 }
 

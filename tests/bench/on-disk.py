@@ -1,0 +1,257 @@
+#!/usr/bin/env python3
+"""Measures a state machine on disk: a key-value store on redb with values of 1 KiB.
+
+The parts, which all run by default:
+  fsync    The throughput of a trivial state machine in memory and on disk, alternately. On disk, the
+           leader waits for its own fsync.
+  restart  One member with four times the state: a restart after SIGKILL.
+  group    Three members: checkpoints, bytes written, a restart after SIGKILL, a new member under
+           load, and the disk use at rest.
+
+Requires Linux, and disk space for 12 times the state. Takes 10 minutes; keep the machine idle.
+"""
+
+import argparse
+import concurrent.futures
+import json
+import os
+import pathlib
+import random
+import shutil
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+MIB = 1 << 20
+COMMAND_BYTES = 8 + 1024
+CHUNK = 2048
+ADDRESSES = [f"127.0.0.1:{port}" for port in range(19391, 19395)]
+processes = []
+
+
+def log(text):
+    print(time.strftime("%T "), text, file=sys.stderr, flush=True)
+
+
+def result(name, value):
+    print(f"| {name} | {value} |", flush=True)
+
+
+def spawn(command, log_file):
+    with open(log_file, "a") as err:
+        pipes = dict(stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=err, text=True)
+        processes.append(subprocess.Popen(command, **pipes))
+    return processes[-1]
+
+
+def kill_all():
+    while processes:
+        processes[-1].kill()
+        processes.pop().wait()
+
+
+def disk_use(paths):
+    files = (file for path in paths for file in [path, *path.rglob("*")] if file.is_file())
+    return sum(file.stat().st_blocks * 512 for file in files)
+
+
+def proc_field(path, name):
+    return next(int(line.split()[1]) for line in open(path) if line.startswith(name + ":"))
+
+
+class Member:
+    """A `disk-store` process."""
+
+    def __init__(self, data, index, peers):
+        self.dir, self.address = data / str(index), ADDRESSES[index]
+        self.command = [args.programs / "disk-store", self.dir, self.address]
+        self.command += [",".join(peers)] * bool(peers) + [f"--set={pair}" for pair in args.set]
+        self.start()
+
+    def start(self):
+        self.process = spawn(self.command, self.dir.with_suffix(".log"))
+        self.startup = json.loads(self.process.stdout.readline())
+
+    def try_call(self, kind, **fields):
+        print(json.dumps({"type": kind, **fields}), file=self.process.stdin, flush=True)
+        return json.loads(self.process.stdout.readline())
+
+    def call(self, kind, **fields):
+        response = self.try_call(kind, **fields)
+        assert "error" not in response, response
+        return response
+
+    def read(self):
+        """Retries a linearizable read while the member catches up."""
+        deadline = time.monotonic() + 120
+        while "error" in (response := self.try_call("read")):
+            assert time.monotonic() < deadline, response
+        return response
+
+    def write_random(self, rows, count, with_ids=False):
+        keys = [random.randrange(rows) for _ in range(count)]
+        return self.call("write", keys=keys, with_ids=with_ids)["max_latency_s"]
+
+    def snapshots(self, prefix):
+        return list(self.dir.glob(f"raft/snapshot/*/{prefix}_*"))
+
+    def memory_mib(self, field):
+        return proc_field(f"/proc/{self.process.pid}/status", field) / 1024
+
+    def reset_peak_memory(self):
+        pathlib.Path(f"/proc/{self.process.pid}/clear_refs").write_text("5")
+
+    def library_bytes_written(self):
+        """Returns what the process has written, except for redb and the event loop's sockets."""
+        process = pathlib.Path(f"/proc/{self.process.pid}")
+        loop = next(comm.parent for comm in process.glob("task/*/comm") if comm.read_text().startswith("jraft-loop"))
+        database_bytes = self.call("status")["calls"]["database_bytes"]
+        return proc_field(process / "io", "wchar") - proc_field(loop / "io", "wchar") - database_bytes
+
+
+def find_leader(members):
+    members[0].read()
+    return next(member for member in members if member.call("status")["role"] == "leader")
+
+
+def fill(leader, rows):
+    for first in range(0, rows, 16 * CHUNK):
+        if first % (128 * CHUNK) == 0:
+            log(f"filling: {first // 1024} of {rows // 1024} MiB")
+        leader.call("write", keys=list(range(first, min(rows, first + 16 * CHUNK))), with_ids=False)
+    result("bytes written by the library while filling", f"{leader.library_bytes_written() / rows / COMMAND_BYTES:.2f} times the commands")
+
+
+def measure_checkpoints(leader, rows, count, with_ids):
+    """Overwrites random rows. Returns the most entries that were not covered by a checkpoint."""
+    log(f"overwriting {count} random rows, {'with' if with_ids else 'without'} request IDs")
+    leader.write_random(rows, CHUNK, with_ids)
+    written, started = leader.library_bytes_written(), time.monotonic()
+    latencies, samples = [], []
+    for _ in range(count // CHUNK):
+        latencies.append(leader.write_random(rows, CHUNK, with_ids))
+        samples.append(leader.call("status"))
+    rate = count / (time.monotonic() - started)
+    time.sleep(2)
+    size = disk_use(leader.snapshots("checkpoint")[:1])
+    written = leader.library_bytes_written() - written
+    longest = lambda name: max(sample["calls"][name] for sample in samples) / 1000
+    name = f"{'with' if with_ids else 'without'} request IDs"
+    result(f"random writes {name}", f"{rate:,.0f}/s, at most {max(latencies) * 1000:.0f} ms")
+    result(f"checkpoint {name}", f"{size / 1024:,.0f} KiB; the library pauses commands for at most "
+           f"{longest('max_capture_us'):.0f} ms, and redb for {longest('max_sync_us'):.0f} ms")
+    result(f"bytes written by the library {name}", f"{written / count / COMMAND_BYTES:.2f} times the commands")
+    return max(sample["since_checkpoint"] for sample in samples)
+
+
+def measure_restart(member, rows, backlog):
+    """Kills the leader when its next checkpoint is almost due, which is the worst case."""
+    log("writing until a checkpoint is almost due")
+    while not 0.9 * backlog <= member.call("status")["since_checkpoint"] <= 0.97 * backlog:
+        member.write_random(rows, CHUNK // 2)
+    member.process.kill()
+    member.process.wait()
+    member.start()
+    replayed = member.call("status")["since_checkpoint"]
+    read, calls = member.read(), member.call("status")["calls"]
+    assert read["rows"] == rows and calls["loads"] == 0, (read, calls)
+    result(f"restart with {rows / MIB:g} GiB", f"redb opens in {member.startup['open_s']:.2f} s; then the node starts in "
+           f"{member.startup['start_s']:.2f} s and serves a read after {read['since_open_s']:.2f} s, "
+           f"of which redb takes {calls['apply_us'] / 1e6:.2f} s to apply entries; "
+           f"{replayed * COMMAND_BYTES / MIB:.0f} MiB replayed, of at most {backlog * COMMAND_BYTES / MIB:.0f}")
+
+
+def measure_new_member(data, members, rows):
+    log("adding a member under a load of up to 2,000 writes per second")
+    leader = find_leader(members)
+    writer = next(member for member in members if member is not leader)
+    before = leader.memory_mib("VmRSS"), writer.memory_mib("VmRSS")
+    leader.reset_peak_memory()
+    members.append(new := Member(data, 3, []))
+    started, latencies = time.monotonic(), []
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        change = pool.submit(leader.call, "add", peer=new.address)
+        while not change.done():
+            latencies.append(writer.write_random(rows, 200))
+            time.sleep(max(0, started + len(latencies) / 10 - time.monotonic()))
+        change.result()
+    assert new.read()["rows"] == rows
+    added, saves, loads = time.monotonic(), leader.call("status")["calls"]["saves"], new.call("status")["calls"]["loads"]
+    result("new member", f"added in {added - started:.0f} s; {saves} snapshot saved, {loads} loaded; "
+           f"writes take at most {max(latencies) * 1000:.0f} ms")
+    result("peak memory, including redb's cache of 64 MiB", f"leader {leader.memory_mib('VmHWM'):.0f} MiB "
+           f"({before[0]:.0f} before); new member {new.memory_mib('VmHWM'):.0f} MiB (a follower: {before[1]:.0f})")
+    log("idle for 2 minutes")
+    while any(member.snapshots("snapshot") for member in members) and time.monotonic() < added + 120:
+        time.sleep(1)
+    has_copy = any(member.snapshots("snapshot") for member in members)
+    result("copies of the state", "not deleted" if has_copy else f"deleted after {time.monotonic() - added:.0f} s")
+    time.sleep(max(0, added + 120 - time.monotonic()))
+
+
+def part_group(data):
+    rows = args.mib * 1024
+    members = [Member(data, index, ADDRESSES[:3]) for index in range(3)]
+    fill(find_leader(members), rows)
+    backlog = measure_checkpoints(find_leader(members), rows, 128 * CHUNK, with_ids=False)
+    measure_restart(find_leader(members), rows, backlog)
+    # Enough to fill the table of request IDs before the last checkpoint.
+    measure_checkpoints(find_leader(members), rows, 192 * CHUNK, with_ids=True)
+    measure_new_member(data, members, rows)
+    for name, path in [("data directories", "raft"), ("databases", "redb")]:
+        result(f"{name} at rest", ", ".join(f"{disk_use([member.dir / path]) / MIB:,.0f}" for member in members) + " MiB")
+
+
+def part_restart(data):
+    rows = 4 * args.mib * 1024
+    member = Member(data, 0, ADDRESSES[:1])
+    fill(find_leader([member]), rows)
+    measure_restart(member, rows, measure_checkpoints(member, rows, 128 * CHUNK, with_ids=False))
+
+
+def part_fsync(data):
+    def throughput(flags):
+        for index, address in enumerate(ADDRESSES[:3]):
+            command = [args.programs / "jraft-bench", "--self", address, "--peers", ",".join(ADDRESSES[:3])]
+            command += ["--data", data / "run" / str(index), *"--sync true --inflight 64 --warmup 1 --seconds 3".split()]
+            spawn(command + flags, data / f"{index}.log")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            lines = [pool.submit(process.stdout.readline) for process in processes]
+            line = next(concurrent.futures.as_completed(lines)).result()
+            kill_all()
+        shutil.rmtree(data / "run")
+        return json.loads(line)["ops_per_s"]
+
+    rounds = []
+    for number in range(1, 6):
+        rounds.append((throughput([]), throughput(["--on-disk"])))
+        log(f"round {number} of 5: {rounds[-1][0]} writes/s in memory, {rounds[-1][1]} on disk")
+    memory, disk = (statistics.median(column) for column in zip(*rounds))
+    result("64 writes of 16 bytes in flight", f"{memory:,}/s in memory, {disk:,}/s on disk ({disk / memory - 1:+.0%})")
+
+
+PARTS = {"fsync": part_fsync, "restart": part_restart, "group": part_group}
+parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+parser.add_argument("--only", choices=PARTS, help="run one part")
+parser.add_argument("--mib", type=int, default=1024, help="size of the state (default: 1024)")
+parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set a node option of the store")
+parser.add_argument("--programs", type=pathlib.Path, help="use the binaries in this directory instead of building them")
+args = parser.parse_args()
+if not args.programs:
+    subprocess.run("cargo build --release -p jraft-example -p jraft-bench --bins".split(), cwd=ROOT, check=True)
+    args.programs = TARGET / "release"
+for part in [args.only] if args.only else PARTS:
+    # Not in /tmp, which may be a tmpfs, where fsync does nothing.
+    data = pathlib.Path(tempfile.mkdtemp(prefix="on-disk.", dir=TARGET))
+    try:
+        PARTS[part](data)
+    except Exception:
+        subprocess.run(["tail", "-n", "20", *data.glob("*.log")], stdout=sys.stderr)
+        raise
+    finally:
+        kill_all()
+        shutil.rmtree(data)
