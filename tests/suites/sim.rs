@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use jraft_tests::programs::{root, simulator};
-use jraft_tests::sim::fault::points::CRASH_POINTS;
+use jraft_tests::sim::fault::points::all_crash_points;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sources::files;
 use jraft_tests::{env_setting, print_uncaptured};
@@ -29,7 +29,13 @@ const RARE: [(&str, &str); 2] = [
 ];
 
 /// The faults that a ten-hour simulation must inject at least once.
-const FAULTS: [&str; 45] = [
+const FAULTS: [&str; 51] = [
+    "database lost",
+    "database refused",
+    "database sync error",
+    "old database",
+    "stale database",
+    "transactions lost",
     // A node receives requests from another group with the same name.
     "foreign group",
     "bit flip",
@@ -82,7 +88,10 @@ const FAULTS: [&str; 45] = [
 ];
 
 /// The faults and events that the seeds with several groups per node must cover.
-const GROUP_FAULTS: [&str; 20] = [
+const GROUP_FAULTS: [&str; 23] = [
+    "database lost",
+    "database refused",
+    "stale database",
     "bit flip",
     "block zeroed",
     "copy forward",
@@ -302,7 +311,7 @@ fn string_suffixes_in_source(prefix: &str) -> BTreeSet<String> {
 /// The simulator must be able to crash a node at every `sim_point!`.
 #[test]
 fn crash_points_match_source() {
-    let listed: BTreeSet<String> = CRASH_POINTS.iter().map(|point| (*point).to_owned()).collect();
+    let listed: BTreeSet<String> = all_crash_points().map(str::to_owned).collect();
     let mut named = string_suffixes_in_source("sim_point!(\"");
     // A node's driver has a crash point before and after each effect (an action such as a write or
     // a send). These points are named by `("before x", "after x")` pairs.
@@ -317,8 +326,5 @@ fn crash_points_match_source() {
     named.retain(|point| !point.ends_with(" abandoned"));
     // Only plans with several groups reach this point.
     assert!(named.remove("group removed"));
-    // Only state machines on disk reach these points.
-    named
-        .retain(|point| !point.ends_with("database sync") && !point.ends_with("snapshots cleared"));
     assert_eq!(listed, named);
 }

@@ -12,6 +12,7 @@ use jraft_core::{App, AppHandle, ForwardingStateMachine, GroupTime};
 use crate::sim::app::checker::{AppHash, AppSpec, AppUnderTest, CommandGenerator, hash_bytes};
 use crate::sim::app::sessions::ClientFn;
 use crate::sim::rng::SimRng;
+use crate::sim::storage::file::SimFile;
 use crate::sim::workload::command::{COMMAND_BYTES, Call, Command};
 use crate::value::Value;
 
@@ -50,7 +51,8 @@ pub(crate) fn app_spec<A: App>(
         Clients::Run(client_fn) => (None, Some(client_fn)),
     };
     AppSpec {
-        init: Box::new(move || {
+        is_on_disk: false,
+        init: Box::new(move |_| {
             let (app, invariants) = (StandaloneApp::new(init()), Arc::clone(&invariants));
             Box::new(AppAdapter {
                 app,
@@ -155,7 +157,7 @@ pub(crate) fn previous_app_spec<Old: App, New: App>(
     let init = Arc::new(init);
     let init_old = Arc::clone(&init);
     AppSpec {
-        init: Box::new(move || {
+        init: Box::new(move |_| {
             let app = StandaloneApp::new(init());
             Box::new(PreviousAppAdapter::<Old, New> { app, new: PhantomData })
         }),
@@ -208,16 +210,20 @@ impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
     }
 }
 
-/// Builds the simulator's description of a `StateMachine`.
+/// Builds the simulator's description of a `StateMachine`. The argument of `init` opens its file.
 pub(crate) fn machine_spec<M: ForwardingStateMachine>(
-    init: impl Fn() -> M + Send + Sync + 'static,
+    init: impl Fn(&dyn Fn() -> SimFile) -> M + Send + Sync + 'static,
     generate_command: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     invariants: Vec<Invariant<M>>,
 ) -> AppSpec {
     let invariants = Arc::new(invariants);
     AppSpec {
-        init: Box::new(move || {
-            Box::new(MachineAdapter { machine: init(), invariants: Arc::clone(&invariants) })
+        is_on_disk: false,
+        init: Box::new(move |open_file| {
+            Box::new(MachineAdapter {
+                machine: init(open_file),
+                invariants: Arc::clone(&invariants),
+            })
         }),
         command_generator: Some(Box::new(move |rng| generate_command(rng).into())),
         display: |bytes| format!("\"{}\"", bytes.escape_ascii()),

@@ -120,4 +120,5 @@ pub mod value;
 pub use old_commands::check_old_commands;
 pub use settings::Plan;
 pub use sim::rng::SimRng;
+pub use sim::storage::file::SimFile;
 pub use simulation::Sim;

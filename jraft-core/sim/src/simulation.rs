@@ -14,10 +14,11 @@ use crate::settings::{self, Plan};
 use crate::sim::app::checker::AppSpec;
 use crate::sim::app::stats::AppStats;
 use crate::sim::plan;
-use crate::sim::plan::app::{app_plan, custom_client_plan, upgrade_plan};
+use crate::sim::plan::app::{app_plan, custom_client_plan, on_disk_plan, upgrade_plan};
 use crate::sim::plan::shrink::{Violation, shrink};
 use crate::sim::rng::SimRng;
 use crate::sim::run::{Report, run_app};
+use crate::sim::storage::file::SimFile;
 
 /// Runs the state machine `S` in simulated groups and panics if an invariant is violated.
 ///
@@ -224,7 +225,41 @@ impl<M: ForwardingStateMachine> Sim<M> {
         init: impl Fn() -> M + Send + Sync + 'static,
         generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
     ) -> Self {
-        Self::with_spec_builder(|invariants| machine_spec(init, generate, invariants))
+        Self::with_spec_builder(|invariants| machine_spec(move |_| init(), generate, invariants))
+    }
+
+    /// Creates a simulation of a state machine that keeps its state
+    /// [on disk](jraft_core::guide::on_disk), in one [`SimFile`].
+    ///
+    /// `open` is called at each start of a member, with the file as the last crash has left it. An
+    /// embedded database can run on that file if it has a pluggable storage backend, such as redb's
+    /// `StorageBackend`. It must not use threads or the clock. Each batch has at most one command.
+    ///
+    /// In addition to the checks of [`Sim::machine`], the test fails if, after a crash:
+    ///
+    /// - the state is not the one at the position that `on_open` returns;
+    /// - that position is older than what `on_sync` had to persist;
+    /// - `stored_reply` returns a reply that differs from the original one.
+    ///
+    /// ```
+    #[doc = include_str!("simulation/on_disk_example.rs")]
+    ///
+    /// // #[test]
+    /// fn total_survives_power_failures() {
+    ///     jraft_sim::Sim::on_disk(Total::new, |rng| vec![rng.below(10) as u8])
+    /// #       .seeds(1..2)
+    ///         .run();
+    /// }
+    /// # total_survives_power_failures();
+    /// ```
+    pub fn on_disk(
+        open: impl Fn(SimFile) -> M + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> Vec<u8> + Send + Sync + 'static,
+    ) -> Self {
+        Self::with_spec_builder(|invariants| AppSpec {
+            is_on_disk: true,
+            ..machine_spec(move |open_file| open(open_file()), generate, invariants)
+        })
     }
 }
 
@@ -328,6 +363,7 @@ fn generate_plan(spec: &AppSpec, seed: u64) -> plan::Plan {
     match spec {
         AppSpec { previous: Some(_), .. } => upgrade_plan(seed),
         AppSpec { command_generator: None, .. } => custom_client_plan(seed),
+        AppSpec { is_on_disk: true, .. } => on_disk_plan(seed),
         _ => app_plan(seed),
     }
 }

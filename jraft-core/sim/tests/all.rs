@@ -4,3 +4,4 @@ mod bugs;
 mod clients;
 mod groups;
 mod machines;
+mod on_disk;

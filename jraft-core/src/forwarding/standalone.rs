@@ -10,21 +10,24 @@ use super::hash_check::local_hashes::compute_hash;
 use super::member::AppInfo;
 use crate::cli::StateHash;
 use crate::fsm::{
-    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Positions,
-    Slot, StateMachine,
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Position,
+    Positions, Slot, StateMachine,
 };
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
-/// Applies one command and returns its reply.
+/// Applies a batch with at most one command, and returns the reply. A state machine on disk stores
+/// `position` with the batch.
 ///
 /// # Errors
 /// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
 pub fn apply_standalone(
     machine: &mut dyn StateMachine,
     context: ApplyContext,
-    command: Bytes,
+    command: Option<Bytes>,
+    position: Position,
 ) -> Result<Bytes, ApplyError> {
-    let entry = [LogEntry::data(context.id, command)];
+    let has_command = command.is_some();
+    let entry = [LogEntry::data(context.id, command.unwrap_or_default())];
     // The slot receives the state machine's reply.
     let mut slots = [Slot::default()];
     // In a log, a command follows an envelope, which is the forwarding layer's header. This command
@@ -32,17 +35,13 @@ pub fn apply_standalone(
     let infos = [CommandInfo { start: 0, needs_reply: true, is_local: false }];
     let commands = Commands { infos: &infos, time: context.time, version: context.version };
     let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
-    let positions = Positions::default();
-    machine.on_apply(
-        &mut Entries::new(
-            &entry,
-            &mut slots,
-            &positions,
-            &mut on_commit,
-            &is_past_shutdown_deadline,
-        )
-        .without_envelopes(commands),
-    )?;
+    let positions = Positions::like(position);
+    let mut entries =
+        Entries::new(&entry, &mut slots, &positions, &mut on_commit, &is_past_shutdown_deadline);
+    if !has_command {
+        return machine.on_apply(&mut entries.empty_batch()).map(|()| Bytes::new());
+    }
+    machine.on_apply(&mut entries.without_envelopes(commands))?;
     Ok(take_reply(&mut slots[0])?)
 }
 

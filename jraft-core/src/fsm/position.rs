@@ -109,6 +109,12 @@ impl Positions {
         }
     }
 
+    /// Creates positions in the group and cluster of `template`.
+    #[cfg(feature = "sim")]
+    pub(crate) fn like(template: Position) -> Self {
+        Self { template, ..Self::default() }
+    }
+
     pub(crate) const fn set_conf(&mut self, conf: &ConfigurationEntry) {
         self.template.cluster_id = conf.cluster_id.current;
     }

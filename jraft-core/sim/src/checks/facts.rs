@@ -39,9 +39,13 @@ pub struct NodeFacts {
     pub committed: LogIndex,
     /// Its applied index, which is reset to zero when the node starts.
     pub applied: LogIndex,
+    /// The last index that its database held at the start. Zero if its state is in memory, or once
+    /// it has loaded a snapshot.
+    pub database_index: LogIndex,
     /// The history of its disk writes, which determines what is durable.
     pub durability: Arc<Mutex<DurabilityTracker>>,
-    /// Whether its disk was wiped or corrupted. Raft guarantees nothing about the lost data.
+    /// Whether its disk was wiped or corrupted, or its database replaced. Raft guarantees nothing
+    /// about the lost data.
     pub lost_data: bool,
     /// The simulated time at which it last started or changed its log.
     pub log_changed_at: u64,
@@ -74,6 +78,8 @@ pub struct Facts {
     pub options: NodeOptions,
     /// Whether crashes only kill processes, without power loss.
     pub assumes_no_power_loss: bool,
+    /// Whether the state machines are on disk.
+    pub is_on_disk: bool,
     /// The peer ID of each node.
     pub peers: Vec<PeerId>,
     /// The configurations in the logs.
@@ -110,6 +116,7 @@ impl Facts {
             last: LogId::NONE,
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
+            database_index: LogIndex::ZERO,
             durability,
             lost_data: false,
             log_changed_at: 0,
@@ -124,6 +131,7 @@ impl Facts {
             now: 0,
             options,
             assumes_no_power_loss,
+            is_on_disk: false,
             peers,
             confs,
             nodes,
@@ -250,7 +258,12 @@ impl Facts {
                 self.nodes[*node].up = false;
                 self.nodes[*node].exited_at = self.now;
             }
-            Observation::Corrupted { node } => self.nodes[*node].lost_data = true,
+            Observation::Corrupted { node } | Observation::DatabaseReplaced { node } => {
+                self.nodes[*node].lost_data = true;
+            }
+            Observation::OpensDatabase { node, last } => {
+                self.nodes[*node].database_index = last.index;
+            }
             Observation::Wiped { node } => self.wipe(*node),
             Observation::ForcedConfiguration => self.was_conf_forced = true,
             Observation::Inspected { node, view } => self.inspect(*node, *view),
@@ -262,7 +275,10 @@ impl Facts {
                 }
             }
             // The state machine has loaded a snapshot, whose last included entry is `last`.
-            Observation::LoadsSnapshot { node, last, .. } => self.nodes[*node].applied = last.index,
+            Observation::LoadsSnapshot { node, last, .. } => {
+                let node = &mut self.nodes[*node];
+                (node.applied, node.database_index) = (last.index, LogIndex::ZERO);
+            }
             Observation::ClockJumps { node } => {
                 self.nodes[*node].clock_jumped_at = Some(self.now);
                 self.has_inaccurate_clock = true;
@@ -276,16 +292,7 @@ impl Facts {
                 let confs = entries.iter().filter_map(ConfigurationEntry::from_entry);
                 confs.for_each(|conf| self.confs.record(&conf));
             }
-            Observation::HealthyQuorum { .. }
-            | Observation::StableLeader
-            | Observation::Healed
-            | Observation::Receives { .. }
-            | Observation::Responds { .. }
-            | Observation::ResponseReceived { .. }
-            | Observation::Publishes { .. }
-            | Observation::Sends { .. }
-            | Observation::TimeDelivered { .. }
-            | Observation::ConnectionRefused { .. } => {}
+            _ => {}
         }
     }
 

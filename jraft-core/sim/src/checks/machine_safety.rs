@@ -1,5 +1,6 @@
 //! Checks invariant I-5 of `tests/sim/INVARIANTS.md`: all state machines apply the same entries in
-//! order and without gaps, and apply each entry at most once between restarts.
+//! order and without gaps, and apply each entry at most once between restarts. A state machine on
+//! disk continues after the last entry that its database holds.
 //!
 //! State machines receive only user entries, so a gap in the applied indexes is not always an
 //! error. The check does not know the type of an entry. It therefore reports that a node skipped an
@@ -50,7 +51,8 @@ impl Check for MachineSafety {
 }
 
 fn check_no_gap(node: usize, fingerprint: &Fingerprint, facts: &Facts) -> Verdict {
-    let (index, applied) = (fingerprint.id.index, facts.nodes[node].applied);
+    let index = fingerprint.id.index;
+    let applied = facts.nodes[node].applied.max(facts.nodes[node].database_index);
     if index <= applied {
         return Err(format!("I-5: node {node} applied {index} after {applied}"));
     }

@@ -12,6 +12,7 @@ pub mod completeness;
 pub mod confs;
 pub mod corruption;
 pub mod coverage;
+pub mod database;
 pub mod disk_log;
 pub mod election_safety;
 pub mod facts;
@@ -73,6 +74,39 @@ pub enum Observation<'a> {
     },
     /// A file of a stopped node is about to be corrupted.
     Corrupted {
+        /// The node.
+        node: usize,
+    },
+    /// The database of a stopped node was emptied, or replaced with a stale copy.
+    DatabaseReplaced {
+        /// The node.
+        node: usize,
+    },
+    /// A node's state machine on disk has opened its database.
+    OpensDatabase {
+        /// The node.
+        node: usize,
+        /// The last entry that the database holds.
+        last: LogId,
+    },
+    /// A node's state machine on disk commits a transaction.
+    Stores {
+        /// The node.
+        node: usize,
+        /// The last entry that the database then holds.
+        last: LogId,
+    },
+    /// A node has opened or published a snapshot.
+    HasSnapshot {
+        /// The node.
+        node: usize,
+        /// The last included index.
+        last: LogIndex,
+        /// Whether it is a checkpoint, which lacks the application's files.
+        is_checkpoint: bool,
+    },
+    /// A node is about to delete all its snapshots and checkpoints.
+    ClearsSnapshots {
         /// The node.
         node: usize,
     },
@@ -275,6 +309,7 @@ fn all_checks(nodes: usize) -> Vec<Box<dyn Check + Send>> {
     vec![
         Box::new(recovery::Recovery::new(nodes)),
         Box::new(corruption::Corruption::new(nodes)),
+        Box::new(database::Databases::new(nodes)),
         Box::new(failure::StopOnDiskFailure::new(nodes)),
         Box::new(membership::Membership),
         Box::new(changes::Changes),

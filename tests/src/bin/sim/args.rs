@@ -4,6 +4,10 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
+use jraft_tests::sim::plan::Plan;
+use jraft_tests::sim::plan::groups::plan_with_groups;
+use jraft_tests::sim::plan::on_disk::move_state_to_disk;
+use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 
 const LONG_ABOUT: &str = "\
 Runs Raft groups in a deterministic simulation and checks their invariants
@@ -45,6 +49,7 @@ Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object
   sim run --hours 10                   from seed 1, for ten simulated hours
   sim run --groups                     several groups per node
+  sim run --on-disk                    all state machines keep their state in a database
   sim soak --minutes 60                fresh seeds, for an hour
   sim show 17 > mine.plan              a plan to edit
 
@@ -83,10 +88,37 @@ pub(crate) enum Command {
     Show {
         /// The seed
         seed: u64,
-        /// Print the plan that `run --groups` uses
-        #[arg(long)]
-        groups: bool,
+        #[command(flatten)]
+        variant: PlanVariant,
     },
+}
+
+/// Selects how a plan is generated from a seed.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct PlanVariant {
+    /// Change the membership of each group continuously
+    #[arg(long)]
+    change_members: bool,
+    /// Run five groups on each node, with one log and one port
+    #[arg(long, conflicts_with = "change_members")]
+    groups: bool,
+    /// Keep the state in a database for all seeds, not only for some
+    #[arg(long)]
+    on_disk: bool,
+}
+
+impl PlanVariant {
+    pub(crate) fn plan(self, seed: u64) -> Plan {
+        let mut plan = match self {
+            Self { groups: true, .. } => plan_with_groups(seed),
+            Self { change_members: true, .. } => plan_with_membership_changes(seed),
+            _ => generate_plan(seed),
+        };
+        if self.on_disk {
+            move_state_to_disk(&mut plan);
+        }
+        plan
+    }
 }
 
 #[derive(Args, Debug)]
@@ -124,12 +156,8 @@ pub(crate) struct CommonArgs {
     /// Print a JSON object as the last line
     #[arg(long)]
     pub(crate) json: bool,
-    /// Change the membership of each group continuously
-    #[arg(long)]
-    pub(crate) change_members: bool,
-    /// Run five groups on each node, with one log and one port
-    #[arg(long, conflicts_with = "change_members")]
-    pub(crate) groups: bool,
+    #[command(flatten)]
+    pub(crate) variant: PlanVariant,
     /// Number of parallel runs [default: one per core]
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<NonZeroUsize>,

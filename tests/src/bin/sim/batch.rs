@@ -13,6 +13,7 @@ use jraft_tests::sim::plan::Plan;
 use jraft_tests::sim::run::{Report, run_traced};
 use jraft_tests::sim::trace::Trace;
 
+use crate::args::PlanVariant;
 use crate::progress::Progress;
 use crate::real_time::{Stopwatch, thread_cpu_time};
 use crate::summary::Summary;
@@ -32,7 +33,7 @@ pub(crate) enum Until {
 #[derive(Clone)]
 pub(crate) struct Batch {
     /// Generates the plan of a seed.
-    pub(crate) plan_for_seed: fn(u64) -> Plan,
+    pub(crate) variant: PlanVariant,
     pub(crate) first_seed: u64,
     pub(crate) until: Until,
     pub(crate) threads: usize,
@@ -94,7 +95,7 @@ impl Batch {
             }
             let cpu_start = thread_cpu_time();
             let with_timeline = false;
-            let outcome = run_plan(&(self.plan_for_seed)(seed), with_timeline, &self.trace);
+            let outcome = run_plan(&self.variant.plan(seed), with_timeline, &self.trace);
             let outcome = outcome.map_err(|error| error.to_string());
             let cpu_time = thread_cpu_time().saturating_sub(cpu_start);
             if results.send(RunResult { seed, outcome, cpu_time }).is_err() {

@@ -30,9 +30,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::plan::groups::plan_with_groups;
 use jraft_tests::sim::plan::shrink::{Violation, invariant_name, shrink};
-use jraft_tests::sim::plan::swarm::{generate_plan, plan_with_membership_changes};
 use jraft_tests::sim::trace::Trace;
 
 use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
@@ -62,8 +60,8 @@ fn main() -> ExitCode {
         Command::Replay(args) => replay(&args),
         Command::Shrink(args) => shrink_plan(&args),
         Command::Causes(args) => causes::run(&args, thread_count(args.threads)),
-        Command::Show { seed, groups } => {
-            out!("{}", if groups { plan_with_groups(seed) } else { generate_plan(seed) });
+        Command::Show { seed, variant } => {
+            out!("{}", variant.plan(seed));
             Ok(false)
         }
     };
@@ -100,16 +98,8 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
     let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
     let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
     let trace = create_trace(trace.as_deref())?;
-    let plan_for_seed = plan_generator(common);
-    Ok(Batch { plan_for_seed, first_seed, until, threads, fail_fast: common.fail_fast, trace })
-}
-
-fn plan_generator(common: &CommonArgs) -> fn(u64) -> Plan {
-    match common {
-        CommonArgs { groups: true, .. } => plan_with_groups,
-        CommonArgs { change_members: true, .. } => plan_with_membership_changes,
-        _ => generate_plan,
-    }
+    let CommonArgs { variant, fail_fast, .. } = *common;
+    Ok(Batch { variant, first_seed, until, threads, fail_fast, trace })
 }
 
 fn threads(common: &CommonArgs) -> usize {
@@ -128,14 +118,7 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
     let trace = Trace::off();
     run_batch(
-        &Batch {
-            plan_for_seed: plan_generator(&args.common),
-            first_seed,
-            until,
-            threads,
-            fail_fast,
-            trace,
-        },
+        &Batch { variant: args.common.variant, first_seed, until, threads, fail_fast, trace },
         &args.common,
     )
 }
@@ -152,7 +135,7 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
         if failures <= MAX_REPORTED {
             progress.clear();
             let timeline_lines = if failures == 1 { common.timeline } else { 0 };
-            print_failure(&(batch.plan_for_seed)(result.seed), result, error, &dir, timeline_lines);
+            print_failure(&batch.variant.plan(result.seed), result, error, &dir, timeline_lines);
         }
     });
     progress.clear();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jraft_tests::checks::coverage::Coverage;
 use jraft_tests::sim::fault::armed::FaultCounts;
-use jraft_tests::sim::fault::points::CRASH_POINTS;
+use jraft_tests::sim::fault::points::all_crash_points;
 use jraft_tests::sim::rng::Digest;
 use jraft_tests::sim::run::Report;
 use jraft_tests::sim::workload::history::OperationCounts;
@@ -108,7 +108,8 @@ impl Summary {
         );
         text.push_str(&self.format_counts());
         let missed_crash_points = self.missed_crash_points();
-        let (reached, total) = (CRASH_POINTS.len() - missed_crash_points.len(), CRASH_POINTS.len());
+        let total = all_crash_points().count();
+        let reached = total - missed_crash_points.len();
         row(
             &mut text,
             "crash points reached",
@@ -161,7 +162,7 @@ impl Summary {
     }
 
     fn missed_crash_points(&self) -> Vec<&'static str> {
-        CRASH_POINTS.into_iter().filter(|point| !self.crash_points.contains_key(point)).collect()
+        all_crash_points().filter(|point| !self.crash_points.contains_key(point)).collect()
     }
 
     fn digest(&self) -> String {

@@ -19,13 +19,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use jraft_core::sim::apply_standalone;
 use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime};
+use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime, Position};
+use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 
 use super::sessions::ClientFn;
 use super::stats::AppStats;
 use crate::sim::executor::panics;
 use crate::sim::rng::SimRng;
+use crate::sim::storage::file::SimFile;
 use crate::value::Value;
 
 /// One instance of an application's state machine, with the invariants that its test defines.
@@ -85,10 +87,15 @@ pub type CommandGenerator = Box<dyn Fn(&mut SimRng) -> Bytes + Send + Sync>;
 /// payload cannot be decoded.
 pub type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
 
+/// Creates an instance of an application. Only one that is on disk opens its file.
+pub type InitFn = Box<dyn Fn(&dyn Fn() -> SimFile) -> Box<dyn AppUnderTest> + Send + Sync>;
+
 /// Describes an application to the simulator.
 pub struct AppSpec {
-    /// Creates an instance in its initial state.
-    pub init: Box<dyn Fn() -> Box<dyn AppUnderTest> + Send + Sync>,
+    /// Creates an instance.
+    pub init: InitFn,
+    /// Whether the application keeps its state in a file.
+    pub is_on_disk: bool,
     /// Generates commands. `None` if the test has its own clients; see [`AppUnderTest::client_fn`].
     pub command_generator: Option<CommandGenerator>,
     /// Formats a command or a reply for display.
@@ -101,28 +108,44 @@ pub struct AppSpec {
     pub previous: Option<Box<Self>>,
 }
 
-/// The position of a step: its log index, and whether it is a command. One entry can produce two
-/// steps: a time update, followed by a command.
-type Position = (LogIndex, bool);
+impl AppSpec {
+    /// Creates an instance in its initial state, which belongs to no node.
+    fn new_instance(&self) -> Result<Box<dyn AppUnderTest>, String> {
+        let mut app = (self.init)(&|| SimFile::open(&SimDisk::new(/* seed */ 0)));
+        match (open(&mut *app)?, self.is_on_disk) {
+            (Some(Position::NONE), true) | (None, false) => Ok(app),
+            (Some(_), false) => Err("a state machine on disk needs `Sim::on_disk`".to_owned()),
+            (_, true) => Err("`on_open` must return `Position::NONE` for an empty file".to_owned()),
+        }
+    }
+}
+
+/// The order of a step: its log index, and whether it is a batch. One entry can produce two steps:
+/// a time update, followed by a batch.
+type StepKey = (LogIndex, bool);
 
 /// One input to the state machine.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// The group time advances.
     Time(ApplyContext),
-    /// A command.
-    Command(ApplyContext, Bytes),
+    /// A batch with one command, and the position that a state machine on disk stores with it.
+    Command(ApplyContext, Bytes, Position),
+    /// An empty batch, with which a state machine on disk stores the changes of a time update.
+    EmptyBatch(ApplyContext, Position),
 }
 
 impl Step {
     const fn context(&self) -> &ApplyContext {
         match self {
-            Self::Time(context) | Self::Command(context, _) => context,
+            Self::Time(context) | Self::Command(context, ..) | Self::EmptyBatch(context, _) => {
+                context
+            }
         }
     }
 
-    const fn position(&self) -> Position {
-        (self.context().id.index, matches!(self, Self::Command(..)))
+    const fn key(&self) -> StepKey {
+        (self.context().id.index, !matches!(self, Self::Time(_)))
     }
 }
 
@@ -149,7 +172,7 @@ struct ReferenceInstance {
     /// The instance. `None` while it executes a step.
     app: Option<Box<dyn AppUnderTest>>,
     steps: Vec<Step>,
-    outcomes: BTreeMap<Position, Outcome>,
+    outcomes: BTreeMap<StepKey, Outcome>,
     /// The number of steps whose group time had reached the time requested by `wake_at`.
     wakeups: u64,
 }
@@ -171,16 +194,19 @@ pub struct AppState {
 
 impl AppChecker {
     /// Creates the checker for one run.
-    pub fn new(spec: &Arc<AppSpec>) -> Self {
-        let app = Some((spec.init)());
+    ///
+    /// # Errors
+    /// Returns a message if the application cannot be opened.
+    pub fn new(spec: &Arc<AppSpec>) -> Result<Self, String> {
+        let app = Some(spec.new_instance()?);
         let reference =
             ReferenceInstance { app, steps: Vec::new(), outcomes: BTreeMap::new(), wakeups: 0 };
-        Self {
+        Ok(Self {
             spec: Arc::clone(spec),
             reference: Mutex::new(reference),
             sessions: AtomicU64::new(0),
             upgrades: Mutex::default(),
-        }
+        })
     }
 
     /// Returns the description of the application.
@@ -224,8 +250,9 @@ impl AppChecker {
             self.spec.command_generator.is_none().then(|| self.sessions.load(Ordering::Relaxed));
         let mut stats =
             AppStats { groups: 1, wakeups: reference.wakeups, sessions, ..AppStats::default() };
-        let commands = reference.outcomes.iter().filter(|((_, is_command), _)| *is_command);
-        commands.for_each(|(_, outcome)| stats.record_reply(&(self.spec.display)(&outcome.reply)));
+        let commands = reference.steps.iter().filter(|step| matches!(step, Step::Command(..)));
+        let outcomes = commands.filter_map(|command| reference.outcomes.get(&command.key()));
+        outcomes.for_each(|outcome| stats.record_reply(&(self.spec.display)(&outcome.reply)));
         stats
     }
 
@@ -240,11 +267,11 @@ impl AppChecker {
         step: &Step,
     ) -> Result<(Bytes, AppState), String> {
         let add_context = |error: String| format!("{error}, {}", self.describe(step));
-        let outcome = execute(app, step).map_err(add_context)?;
+        let outcome = execute(app, step, &self.spec).map_err(add_context)?;
         let expected = self.reference_outcome(step).map_err(add_context)?;
         let expected_reply = match step {
             Step::Command(..) => app.convert_reply(&expected.reply).map_err(add_context)?,
-            Step::Time(_) => Bytes::new(),
+            Step::Time(_) | Step::EmptyBatch(..) => Bytes::new(),
         };
         // Replies that differ in their bytes still count as equal if they are displayed the same,
         // because the entries of equal maps may be encoded in different orders.
@@ -259,7 +286,7 @@ impl AppChecker {
                  and for differences between versions"
             )));
         }
-        self.compare_state(app, outcome.state, step.position()).map_err(add_context)?;
+        self.compare_state(app, outcome.state, step.key()).map_err(add_context)?;
         let app_state =
             AppState { last_index: step.context().id.index.0, hash: expected.state.exact };
         Ok((expected.reply, app_state))
@@ -271,15 +298,32 @@ impl AppChecker {
     /// # Errors
     /// Returns a description of the violation if they differ or an invariant does not hold.
     pub fn check_snapshot(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
-        let add_context =
-            |error: String| format!("{error}, after loading the snapshot at index {last}");
-        let state = check_state(app).map_err(add_context)?;
-        // `(last, true)` is the position of a command, which is the final step at its index.
+        self.check_state_at(app, last)
+            .map_err(|error| format!("{error}, after loading the snapshot at index {last}"))
+    }
+
+    /// Opens an instance that is on disk, and returns its position.
+    ///
+    /// # Errors
+    /// Returns a description of the violation if its state differs from the reference state at that
+    /// position.
+    pub fn open_database(&self, app: &mut dyn AppUnderTest) -> Result<Position, String> {
+        let position = open(app)?.ok_or("state machine error: `on_open` returned `None`")?;
+        self.check_state_at(app, position.id().index).map_err(|error| {
+            format!(
+                "{error}, after `on_open` returned {position}; check that each batch stores its \
+                 changes and its position atomically"
+            )
+        })?;
+        Ok(position)
+    }
+
+    fn check_state_at(&self, app: &mut dyn AppUnderTest, last: LogIndex) -> Result<(), String> {
+        let state = check_state(app)?;
+        // `(last, true)` is the key of a batch, which is the final step at its index.
         let expected =
             self.reference.lock().outcomes.range(..=(last, true)).next_back().map(|entry| *entry.0);
-        expected
-            .map_or(Ok(()), |position| self.compare_state(app, state, position))
-            .map_err(add_context)
+        expected.map_or(Ok(()), |key| self.compare_state(app, state, key))
     }
 
     /// Returns the reference instance's result for `step`. The reference instance executes the step
@@ -287,32 +331,32 @@ impl AppChecker {
     fn reference_outcome(&self, step: &Step) -> Result<Outcome, String> {
         let mut app = {
             let mut reference = self.reference.lock();
-            if let Some(expected) = reference.outcomes.get(&step.position()) {
+            if let Some(expected) = reference.outcomes.get(&step.key()) {
                 return Ok(expected.clone());
             }
-            if reference.steps.last().is_some_and(|last| last.position() > step.position()) {
+            if reference.steps.last().is_some_and(|last| last.key() > step.key()) {
                 return Err("I-5: a state machine received an entry that others skipped".to_owned());
             }
             reference.steps.push(step.clone());
             reference.app.take().ok_or("a state machine was called from within another")?
         };
         let is_wakeup_due = app.wake_at().is_some_and(|wakeup| wakeup <= step.context().time);
-        let outcome = execute(&mut *app, step)?;
+        let outcome = execute(&mut *app, step, &self.spec)?;
         let mut reference = self.reference.lock();
         reference.wakeups += u64::from(is_wakeup_due);
         reference.app = Some(app);
-        reference.outcomes.insert(step.position(), outcome.clone());
+        reference.outcomes.insert(step.key(), outcome.clone());
         Ok(outcome)
     }
 
-    /// Compares the state of `app` with the reference state at `position`.
+    /// Compares the state of `app` with the reference state after the step `key`.
     fn compare_state(
         &self,
         app: &mut dyn AppUnderTest,
         state: AppHash,
-        position: Position,
+        key: StepKey,
     ) -> Result<(), String> {
-        let expected = self.reference.lock().outcomes[&position].state;
+        let expected = self.reference.lock().outcomes[&key].state;
         let is_same = expected.exact == state.exact
             || expected.without_order == state.without_order && app.has_hash_sets();
         if is_same {
@@ -323,7 +367,7 @@ impl AppChecker {
         // so try several times.
         let actual = app.state_value().map(|value| value.with_sorted_lists());
         let difference = actual.and_then(|actual| {
-            let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(position)?.state_value());
+            let replays = (0..MAX_REPLAYS).map_while(|_| self.replay(key)?.state_value());
             replays
                 .map(|replayed| replayed.with_sorted_lists())
                 .find_map(|replayed| actual.difference(&replayed))
@@ -336,11 +380,11 @@ impl AppChecker {
     }
 
     /// Returns a new instance that has executed all steps up to `last`.
-    fn replay(&self, last: Position) -> Option<Box<dyn AppUnderTest>> {
+    fn replay(&self, last: StepKey) -> Option<Box<dyn AppUnderTest>> {
         let steps = self.reference.lock().steps.clone();
-        let mut app = (self.spec.init)();
-        for step in steps.iter().take_while(|step| step.position() <= last) {
-            execute(&mut *app, step).ok()?;
+        let mut app = self.spec.new_instance().ok()?;
+        for step in steps.iter().take_while(|step| step.key() <= last) {
+            execute(&mut *app, step, &self.spec).ok()?;
         }
         Some(app)
     }
@@ -348,8 +392,10 @@ impl AppChecker {
     /// Describes `step` for a violation message.
     pub fn describe(&self, step: &Step) -> String {
         match step {
-            Step::Time(context) => format!("after the time update in entry {}", context.id.index),
-            Step::Command(context, command) => {
+            Step::Time(context) | Step::EmptyBatch(context, _) => {
+                format!("after the time update in entry {}", context.id.index)
+            }
+            Step::Command(context, command, _) => {
                 let command = (self.spec.display)(command);
                 format!("after entry {}: {command}", context.id.index)
             }
@@ -364,13 +410,20 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
+fn open(app: &mut dyn AppUnderTest) -> Result<Option<Position>, String> {
+    app.machine().on_open().map_err(|error| format!("state machine error: `on_open`: {error}"))
+}
+
 /// Executes `step` on `app`, and checks the invariants.
-fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
+fn execute(app: &mut dyn AppUnderTest, step: &Step, spec: &AppSpec) -> Result<Outcome, String> {
     let wakeup = app.wake_at();
     // `apply_standalone` passes one command directly to the state machine, without a node.
     let result = catch_unwind(AssertUnwindSafe(|| match step {
-        Step::Command(context, command) => {
-            apply_standalone(app.machine(), *context, command.clone())
+        Step::Command(context, command, position) => {
+            apply_standalone(app.machine(), *context, Some(command.clone()), *position)
+        }
+        Step::EmptyBatch(context, position) => {
+            apply_standalone(app.machine(), *context, /* command */ None, *position)
         }
         Step::Time(context) => {
             app.machine().on_time(context);
@@ -392,6 +445,10 @@ fn execute(app: &mut dyn AppUnderTest, step: &Step) -> Result<Outcome, String> {
             return Err(format!("state machine panic: {message}"));
         }
     };
+    if spec.is_on_disk && matches!(step, Step::Time(_)) {
+        // The changes are not complete until the next batch has stored them.
+        return Ok(Outcome { reply, state: AppHash::default() });
+    }
     if let (Step::Time(context), Some(wakeup)) = (step, wakeup)
         && wakeup <= context.time
         && app.wake_at() == Some(wakeup)

@@ -2,6 +2,7 @@
 
 pub mod checker;
 pub(crate) mod interceptor;
+pub(crate) mod on_disk;
 pub(crate) mod order;
 pub mod sessions;
 pub mod stats;

@@ -20,6 +20,8 @@ pub struct ArmedFaults {
     pub crash_at_op: Option<(u64, CrashMode)>,
     /// If set, the next fsync fails. With `true`, the unsynced data is also lost.
     pub fail_sync: Option<bool>,
+    /// Whether the next sync of the database fails.
+    pub fail_database_sync: bool,
     /// Whether the next write fails.
     pub fail_write: bool,
     /// The number of disk reads until one fails, or 0 if no read error is armed.
@@ -27,7 +29,7 @@ pub struct ArmedFaults {
     /// If set, the state machine fails on its next batch: with a panic if `true`, otherwise with an
     /// error.
     pub fail_state_machine: Option<bool>,
-    /// Counts the read errors and state machine failures that have fired.
+    /// Counts the read errors, and the faults of the state machine and its database.
     pub injected: FaultCounts,
     /// Whether a disk fault has fired since the node last started.
     has_disk_fault: bool,
@@ -94,6 +96,16 @@ impl ArmedFaults {
         if must_fail {
             self.has_disk_fault = true;
             self.injected.increment("read error");
+        }
+        must_fail
+    }
+
+    /// Returns whether this sync of the database must fail.
+    pub fn on_database_sync(&mut self) -> bool {
+        let must_fail = std::mem::take(&mut self.fail_database_sync);
+        if must_fail {
+            self.has_disk_fault = true;
+            self.injected.increment("database sync error");
         }
         must_fail
     }

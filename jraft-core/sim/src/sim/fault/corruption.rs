@@ -14,6 +14,7 @@ use crate::checks::Observation;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::{Action, Damage};
 use crate::sim::rng::KeyedRng;
+use crate::sim::storage::database::Contents;
 use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::World;
 
@@ -141,6 +142,7 @@ impl World {
         if self.plan().changes_members() {
             // All nodes must become members again later, so apply the remedy: an empty disk.
             self.nodes[node].disk.clear();
+            self.nodes[node].database.on_directory_replaced(Contents::default());
             self.observer.observe(&Observation::Wiped { node });
             self.set_corrupt(node, false);
         } else {
@@ -149,7 +151,7 @@ impl World {
     }
 
     /// Returns whether `node` is running with all its data, and counts toward the quorum.
-    fn is_repaired(&self, node: usize) -> bool {
+    pub(super) fn is_repaired(&self, node: usize) -> bool {
         let is_started = !*self.nodes[node].is_corrupt.lock();
         let Some(handle) = self.observer.node(node).filter(|_| is_started) else { return false };
         let conf = handle.inspect(|inspector| inspector.conf().clone());

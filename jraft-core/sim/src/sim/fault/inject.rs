@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jraft_core::GroupTime;
 
+use super::database::BEFORE_CREATION;
 use crate::checks::Observation;
 use crate::checks::facts::MAX_ACCURATE_DRIFT;
 use crate::checks::time_rate::START_WALL_NANOS;
@@ -42,6 +43,8 @@ impl World {
             Action::StallDisk(node, micros) => self.stall_disk_for(*node, *micros),
             Action::Wipe(node) => self.wipe(*node),
             Action::Backup(node) => self.back_up(*node),
+            Action::LoseDatabase(node) => self.revert_database(*node, BEFORE_CREATION),
+            Action::StaleDatabase(node, age) => self.revert_database(*node, *age),
             Action::FlipBit(node, part, selector) => self.flip_bit(*node, part, *selector),
             Action::Corrupt(node, damage, selector) => self.corrupt_file(*node, *damage, *selector),
             Action::DeletePart(node, part) => self.delete_part(*node, part),
@@ -74,6 +77,7 @@ impl World {
                 self.nodes[*node].armed_faults.lock().fail_state_machine = Some(*is_panic);
             }
             Action::FailSync(..)
+            | Action::FailDatabaseSync(_)
             | Action::FailWrite(_)
             | Action::FailRead(..)
             | Action::LimitFreeSpace(..)
@@ -124,9 +128,7 @@ impl World {
         }
         self.crash(node, CrashMode::Kill);
         app_checker.set_upgraded(node, is_upgraded);
-        // Delay the start by 1 ms, so that the old process is dropped first.
-        let world = Arc::clone(self);
-        self.executor.schedule_after(1_000_000, move || world.ensure_running(node));
+        self.start_soon(node);
     }
 
     fn request_snapshot(&self, node: usize) {
@@ -198,6 +200,10 @@ impl World {
         let kind = match *action {
             Action::FailSync(node, loses_data) => {
                 self.nodes[node].armed_faults.lock().fail_sync = Some(loses_data);
+                return;
+            }
+            Action::FailDatabaseSync(node) => {
+                self.nodes[node].armed_faults.lock().fail_database_sync = true;
                 return;
             }
             Action::FailWrite(node) => {

@@ -11,6 +11,7 @@ use jraft_core::storage::LogIndex;
 
 use crate::checks::confs::has_same_members;
 use crate::sim::run::{await_or_fail, restart_down_nodes};
+use crate::sim::storage::database::Contents;
 use crate::sim::world::World;
 
 /// The time limit, in election timeouts, for making all nodes members. It allows for retries,
@@ -67,23 +68,28 @@ impl World {
     /// them has persisted the member's incarnation (the random ID of its data directory). It also
     /// does nothing while an earlier wiped member does not count towards the quorum yet.
     pub(crate) fn wipe(self: &Arc<Self>, node: usize) {
-        if !self.is_wiped_member_readmitted() || !self.do_others_know_incarnation(node) {
-            return;
-        }
-        let Some(old_incarnation) = self.committed_incarnation(node) else { return };
+        let Some(old_incarnation) = self.incarnation_if_expendable(node) else { return };
         self.lose_disk(node, old_incarnation);
+        self.nodes[node].database.on_directory_replaced(Contents::default());
         self.fault_counts.lock().increment("disk wiped");
         self.ensure_running(node);
     }
 
-    /// Returns whether the most recently wiped member counts towards the quorum again. Also returns
-    /// `true` if no member was wiped.
+    /// Returns the incarnation of `node` if the group tolerates the loss of its data now.
+    pub(crate) fn incarnation_if_expendable(&self, node: usize) -> Option<u64> {
+        let is_tolerated =
+            self.is_wiped_member_readmitted() && self.do_others_know_incarnation(node);
+        self.committed_incarnation(node).filter(|_| is_tolerated)
+    }
+
+    /// Returns whether the last member that lost its disk or database counts towards the quorum
+    /// again. Also returns `true` if there is no such member.
     pub(crate) fn is_wiped_member_readmitted(&self) -> bool {
         let wiped = *self.last_wiped.lock();
         wiped.is_none_or(|(node, old_incarnation)| {
             let new_incarnation = self.committed_incarnation(node);
             new_incarnation.is_some_and(|new_incarnation| new_incarnation != old_incarnation)
-        })
+        }) && self.is_database_repaired()
     }
 
     /// Returns the incarnation of a member in the latest committed configuration, or `None` if that

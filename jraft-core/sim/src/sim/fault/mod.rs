@@ -5,6 +5,7 @@
 
 pub mod armed;
 pub(crate) mod corruption;
+pub(crate) mod database;
 pub mod disconnect;
 pub(crate) mod foreign_group;
 pub(crate) mod inject;

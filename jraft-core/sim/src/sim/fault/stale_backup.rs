@@ -15,11 +15,14 @@ use crate::checks::Observation;
 use crate::checks::confs::has_same_members;
 use crate::checks::record::DiskCopy;
 use crate::sim::plan::CrashMode;
+use crate::sim::storage::database::Contents;
+use crate::sim::workload::machine::MachineState;
 use crate::sim::world::World;
 
 /// A copy of a node's disk.
 pub(crate) struct Backup {
     disk: SimDisk,
+    database: Contents<MachineState>,
     /// The checker's record of what the disk contains.
     tracked_contents: DiskCopy,
     /// The node's persisted configuration at the time of the backup.
@@ -42,7 +45,9 @@ impl World {
         // Copy only the synced data, which is what a power failure would leave.
         let disk = self.nodes[node].disk.fork().crash(Crash::LoseUnsynced);
         let tracked_contents = self.nodes[node].durability.lock().backup();
-        *self.nodes[node].backup.lock() = Some(Backup { disk, tracked_contents, members });
+        let database = self.nodes[node].database.durable();
+        *self.nodes[node].backup.lock() =
+            Some(Backup { disk, database, tracked_contents, members });
     }
 
     /// Restores the backup of the first node for which the leader can detect the data loss. Returns
@@ -54,11 +59,13 @@ impl World {
         let Some(node) = stale_node.filter(|_| self.voter_count() > 2) else { return false };
         let restorable =
             self.committed_incarnation(node).zip(self.nodes[node].backup.lock().take());
-        let Some((incarnation, Backup { disk, tracked_contents, .. })) = restorable else {
+        let Some((incarnation, Backup { disk, database, tracked_contents, .. })) = restorable
+        else {
             return false;
         };
         self.lose_disk(node, incarnation);
         self.nodes[node].disk.restore(&disk);
+        self.nodes[node].database.on_directory_replaced(database);
         self.nodes[node].durability.lock().replace_contents(tracked_contents);
         self.fault_counts.lock().increment("stale backup");
         self.ensure_running(node);

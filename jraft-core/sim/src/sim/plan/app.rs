@@ -66,6 +66,22 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan
 }
 
+/// Generates the plan for `seed`, for a state machine on disk. Most crashes are power failures with
+/// torn writes, because only those can split a transaction.
+pub fn on_disk_plan(seed: u64) -> Plan {
+    let mut plan = Plan { on_disk: true, ..app_plan(seed) };
+    let mut rng = SimRng::new(seed, "power failures");
+    for Event { at, action } in &mut plan.events {
+        if let Action::Crash(_, mode) | Action::CrashAt(_, mode, ..) | Action::Blackout(mode) =
+            action
+        {
+            let tear = CrashMode::Tear(*at);
+            *mode = rng.choose(&[CrashMode::Kill, CrashMode::Power, tear, tear, tear]);
+        }
+    }
+    plan
+}
+
 /// Generates the plan for `seed`, for a rolling upgrade. The upgrade does not wait for the other
 /// faults to end, so members are often down or lagging during it.
 pub fn upgrade_plan(seed: u64) -> Plan {

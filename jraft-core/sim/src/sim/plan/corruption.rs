@@ -9,8 +9,8 @@ use crate::sim::rng::SimRng;
 /// destroy data, so that a quorum stays intact.
 pub(super) fn add_file_corruptions(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "corrupt files");
-    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
-    let is_eligible = plan.nodes - plan.learners >= 3 && plan.sofajraft.is_empty() && !is_fsync_off;
+    let is_eligible =
+        plan.nodes - plan.learners >= 3 && plan.sofajraft.is_empty() && !plan.is_fsync_off();
     if !is_eligible || plan.corrupts_disk() || !rng.chance(200) {
         return;
     }

@@ -1,5 +1,6 @@
 //! Generates plans with several groups per node.
 
+use super::on_disk::enable_on_disk;
 use super::{Action, CrashMode, Damage, Event, Plan, Workload};
 use crate::sim::executor::scheduler::Policy;
 use crate::sim::fault::points::SNAPSHOT_POINTS;
@@ -44,6 +45,7 @@ pub fn plan_with_groups(seed: u64) -> Plan {
         at += rng.within(50_000, 1_300_000);
     }
     plan.events.sort_by_key(|event| event.at);
+    enable_on_disk(&mut plan);
     plan
 }
 

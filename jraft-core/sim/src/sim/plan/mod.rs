@@ -2,12 +2,13 @@
 //! machine.
 //!
 //! [`swarm`] generates plans from seeds to test the library, and [`app`] generates them to test an
-//! application. [`groups`] generates plans with several groups per node. [`shrink`] minimizes a
-//! failing plan.
+//! application. [`groups`] generates plans with several groups per node, and [`on_disk`] moves the
+//! state machines of a plan to disk. [`shrink`] minimizes a failing plan.
 
 pub mod app;
 mod corruption;
 pub mod groups;
+pub mod on_disk;
 pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
@@ -105,6 +106,13 @@ pub enum Action {
     /// Backs up the node's data directory. After the fault phase, at most one node is rolled back
     /// to its backup.
     Backup(usize),
+    /// Empties the node's databases, and restarts the node. Skipped whenever [`Self::Wipe`] is.
+    /// Requires [`Plan::on_disk`], like the next two actions.
+    LoseDatabase(usize),
+    /// Like [`Self::LoseDatabase`], but restores a copy from this many syncs ago.
+    StaleDatabase(usize, u64),
+    /// Fails the next sync of the database.
+    FailDatabaseSync(usize),
     /// Requests a snapshot.
     Snapshot(usize),
     /// Requests a leadership transfer to the node. If the node is already the leader, it chooses a
@@ -243,6 +251,8 @@ pub struct Plan {
     pub disk: DiskLatency,
     /// Whether nodes save snapshots and compact their logs.
     pub snapshots: bool,
+    /// Whether the state machines keep their state in a database.
+    pub on_disk: bool,
     /// The log segment size in bytes.
     pub segment_bytes: u64,
     /// Clock drift by node, in parts per million.
@@ -295,6 +305,7 @@ impl Default for Plan {
             net: NetProfile::default(),
             disk: DiskLatency { log: (100, 400), meta: (100, 400) },
             snapshots: false,
+            on_disk: false,
             segment_bytes: 64 << 10,
             drifts: Vec::new(),
             options: Vec::new(),
@@ -332,6 +343,11 @@ impl Plan {
         self.events.iter().all(keeps_unsynced_data)
     }
 
+    /// Returns whether the log is not fsynced.
+    pub(crate) fn is_fsync_off(&self) -> bool {
+        self.options.iter().any(|(name, value)| name == "raft.sync" && value == "false")
+    }
+
     /// Returns whether no clock of a node jumps or drifts noticeably.
     pub(crate) fn has_accurate_clocks(&self) -> bool {
         let changes_clock = |event: &Event| {
@@ -353,10 +369,10 @@ impl Plan {
     }
 
     /// Returns whether the run may involve a membership change. This includes the readmission of a
-    /// node whose disk was wiped or restored from a backup.
+    /// node whose disk or database was replaced.
     pub fn changes_members(&self) -> bool {
         let is_membership_change = |event: &Event| {
-            matches!(event.action, Action::Members(..) | Action::Wipe(_) | Action::Backup(_))
+            matches!(event.action, Action::Members(..)) || event.action.replaces_data()
         };
         self.non_members > 0 || self.events.iter().any(is_membership_change)
     }
@@ -365,6 +381,18 @@ impl Plan {
 impl Action {
     const fn corrupts_disk(&self) -> bool {
         matches!(self, Self::FlipBit(..) | Self::DeletePart(..) | Self::Corrupt(..))
+    }
+
+    /// Returns whether the action may lead to an empty or stale data directory or database.
+    const fn replaces_data(&self) -> bool {
+        matches!(
+            self,
+            Self::Wipe(_) | Self::Backup(_) | Self::LoseDatabase(_) | Self::StaleDatabase(..)
+        )
+    }
+
+    const fn needs_database(&self) -> bool {
+        matches!(self, Self::LoseDatabase(_) | Self::StaleDatabase(..) | Self::FailDatabaseSync(_))
     }
 
     /// Returns the group that the action refers to.
@@ -405,6 +433,9 @@ impl Action {
             | Self::SkewWallClock(node, _)
             | Self::Wipe(node)
             | Self::Backup(node)
+            | Self::LoseDatabase(node)
+            | Self::StaleDatabase(node, _)
+            | Self::FailDatabaseSync(node)
             | Self::Snapshot(node)
             | Self::Transfer(node)
             | Self::Disconnect(node)

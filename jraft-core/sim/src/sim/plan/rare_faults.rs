@@ -6,6 +6,7 @@
 //! microseconds.
 
 use super::corruption::{add_file_corruptions, prevents_corruption};
+use super::on_disk::enable_on_disk;
 use super::wall_clocks::{HOUR_MS, YEAR_MS, add_wall_clock_faults};
 use super::{Action, CrashMode, Event, Plan};
 use crate::sim::fault::corruption::DATA_DIR_PARTS;
@@ -37,6 +38,7 @@ pub(crate) fn add_rare_faults(plan: &mut Plan) {
     enable_id_abuse(plan);
     enable_watchers(plan);
     add_forwarding_clients(plan);
+    enable_on_disk(plan);
 }
 
 /// Saturates the leader's outgoing bandwidth, so that a request can take longer than the lease
@@ -71,13 +73,17 @@ fn numeric_option(plan: &Plan, name: &str) -> Option<u64> {
     plan.options.iter().find(|(option_name, _)| option_name == name)?.1.parse().ok()
 }
 
-/// Enables frequent snapshots and compaction in half of the plans, and adds crashes at the crash
-/// points in the snapshot code.
+/// Calls [`add_snapshots`] for half of the plans.
 fn enable_snapshots(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "snapshots");
-    if !rng.chance(500) {
-        return;
+    if rng.chance(500) {
+        add_snapshots(plan, &mut rng);
     }
+}
+
+/// Enables frequent snapshots and compaction, and adds crashes at the crash points in the snapshot
+/// code.
+pub(super) fn add_snapshots(plan: &mut Plan, rng: &mut SimRng) {
     plan.snapshots = true;
     let mut set = |name: &str, value: u64| plan.options.push((name.to_owned(), value.to_string()));
     set("raft.snapshot_log_bytes", rng.choose(&[1_000, 4_000, 16_000]));
@@ -93,10 +99,8 @@ fn enable_snapshots(plan: &mut Plan) {
         set("raft.max_snapshots", 2);
     }
     // Without fsync, a power failure could leave a log that ends before the snapshot. In a plan
-    // without fsync, every crash is therefore a process kill. If a plan sets `raft.sync` at all,
-    // the value is `false`.
-    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
-    let is_kill_only = is_fsync_off || plan.crashes_keep_unsynced_data();
+    // without fsync, every crash is therefore a process kill.
+    let is_kill_only = plan.is_fsync_off() || plan.crashes_keep_unsynced_data();
     for _ in 0..rng.choose(&[0, 2, 6]) {
         let (at, node) = (rng.within(500_000, plan.fault_ms * 1000), rng.index(plan.nodes));
         let mode = match rng.below(3) {
@@ -197,7 +201,7 @@ pub(crate) fn add_continuous_membership_changes(plan: &mut Plan) {
 
 /// Returns whether `action` may destroy a node's data.
 const fn loses_data(action: &Action) -> bool {
-    action.corrupts_disk() || matches!(action, Action::Wipe(_))
+    action.corrupts_disk() || action.replaces_data() && !matches!(action, Action::Backup(_))
 }
 
 fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
@@ -224,13 +228,12 @@ fn add_random_configurations(plan: &mut Plan, changes: u64, rng: &mut SimRng) {
 /// Wipes the disks of members, which restart under the same ID.
 fn add_wipes(plan: &mut Plan) {
     let mut rng = SimRng::new(plan.seed, "emptied");
-    let is_fsync_off = plan.options.iter().any(|(name, _)| name == "raft.sync");
     let voters = plan.nodes - plan.learners;
     // The voters that are not wiped must still form a quorum, so every configuration needs at least
     // three voters.
     if voters < 3
         || plan.corrupts_disk()
-        || is_fsync_off
+        || plan.is_fsync_off()
         || plan.non_members > 0
         || !rng.chance(700)
     {

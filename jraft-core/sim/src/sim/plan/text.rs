@@ -73,6 +73,9 @@ impl fmt::Display for Action {
             Self::ForeignGroup(node) => write!(f, "foreign-group {node}"),
             Self::Wipe(node) => write!(f, "wipe {node}"),
             Self::Backup(node) => write!(f, "backup {node}"),
+            Self::LoseDatabase(node) => write!(f, "lose-database {node}"),
+            Self::StaleDatabase(node, age) => write!(f, "stale-database {node} {age}"),
+            Self::FailDatabaseSync(node) => write!(f, "fail-database-sync {node}"),
             Self::Snapshot(node) => write!(f, "snapshot {node}"),
             Self::Transfer(node) => write!(f, "transfer {node}"),
             Self::Disconnect(node) => write!(f, "disconnect {node}"),
@@ -101,6 +104,11 @@ impl fmt::Display for Action {
 /// Formats the numbers with a space before each one.
 fn format_numbers<T: fmt::Display>(numbers: &[T]) -> String {
     numbers.iter().map(|number| format!(" {number}")).collect()
+}
+
+/// Writes the name of each flag that is set on its own line.
+fn fmt_flags(f: &mut fmt::Formatter<'_>, flags: &[(bool, &str)]) -> fmt::Result {
+    flags.iter().filter(|(is_set, _)| *is_set).try_for_each(|(_, name)| writeln!(f, "{name}"))
 }
 
 /// Parses `word`, which must be one of two keywords, as a boolean.
@@ -237,6 +245,9 @@ impl FromStr for Action {
             "foreign-group" => Self::ForeignGroup(words.value()?),
             "wipe" => Self::Wipe(words.value()?),
             "backup" => Self::Backup(words.value()?),
+            "lose-database" => Self::LoseDatabase(words.value()?),
+            "stale-database" => Self::StaleDatabase(words.value()?, words.value()?),
+            "fail-database-sync" => Self::FailDatabaseSync(words.value()?),
             "snapshot" => Self::Snapshot(words.value()?),
             "transfer" => Self::Transfer(words.value()?),
             "disconnect" => Self::Disconnect(words.value()?),
@@ -310,9 +321,7 @@ impl fmt::Display for Plan {
             "disk log {}..{} meta {}..{} segment {}",
             log.0, log.1, meta.0, meta.1, self.segment_bytes
         )?;
-        if self.snapshots {
-            writeln!(f, "snapshots")?;
-        }
+        fmt_flags(f, &[(self.snapshots, "snapshots"), (self.on_disk, "on-disk")])?;
         if !self.drifts.is_empty() {
             writeln!(f, "drifts{}", format_numbers(&self.drifts))?;
         }
@@ -368,15 +377,13 @@ impl FromStr for Plan {
 impl Plan {
     /// Writes the settings of a forwarding group.
     fn fmt_forwarding(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let flags = [
+        let flags = &[
             (self.forwarding, "forwarding"),
             (self.watchers, "watchers"),
             (self.id_abuse, "id-abuse"),
             (self.pipelining, "pipelining"),
         ];
-        for (_, name) in flags.iter().filter(|(is_set, _)| *is_set) {
-            writeln!(f, "{name}")?;
-        }
+        fmt_flags(f, flags)?;
         if self.remote_clients > 0 {
             writeln!(f, "remote-clients {}", self.remote_clients)?;
         }
@@ -423,6 +430,7 @@ impl Plan {
                 self.segment_bytes = words.value()?;
             }
             "snapshots" => self.snapshots = true,
+            "on-disk" => self.on_disk = true,
             "drifts" => self.drifts = words.values()?,
             "option" => self.options.push((words.value()?, words.rest())),
             "node-option" => {
@@ -480,14 +488,11 @@ impl Plan {
         // SOFAJRaft counts a member that has lost its data towards the quorum, so data loss in a
         // group with SOFAJRaft members would violate the invariants. `Backup` counts as data loss
         // because the node may later be rolled back to the backup.
-        let is_data_loss =
-            |event: &Event| matches!(event.action, Action::Wipe(_) | Action::Backup(_));
+        let is_data_loss = |event: &Event| event.action.replaces_data();
         if !self.sofajraft.is_empty()
             && (self.survivors > 0 || self.events.iter().any(is_data_loss))
         {
-            return Err(
-                "a plan with SOFAJRaft members cannot use wipe, backup or survivors".to_owned()
-            );
+            return Err("a plan with SOFAJRaft members cannot lose data or a quorum".to_owned());
         }
         if self.groups > 0 && (self.groups < 2 || self.nodes < 3 || !self.real_transport) {
             return Err("`groups` needs two groups, three nodes and `wire`".to_owned());
@@ -496,6 +501,9 @@ impl Plan {
         for Event { action, .. } in &self.events {
             if action.group().is_some_and(|group| group >= self.groups) {
                 return Err(format!("{action}: the plan has {} `groups`", self.groups));
+            }
+            if action.needs_database() && !self.on_disk {
+                return Err(format!("{action}: the plan lacks the line `on-disk`"));
             }
             if action.nodes().into_iter().any(is_out_of_range) {
                 return Err(format!("{action}: node index out of range 0..={}", self.nodes - 1));

@@ -92,8 +92,12 @@ pub fn run_traced(plan: &Plan, with_timeline: bool, trace: &Trace) -> Result<Rep
 /// # Errors
 /// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<Report, String> {
+    if plan.on_disk != spec.is_on_disk {
+        return Err("the line `on-disk` belongs in the plans of `Sim::on_disk` only".to_owned());
+    }
+    let app_checker = AppChecker::new(spec)?;
     let world = World::new(plan, with_timeline, Trace::off())?;
-    world.observer.app_checker.get_or_init(|| AppChecker::new(spec));
+    world.observer.app_checker.get_or_init(|| app_checker);
     run_phases(world, plan)
 }
 

@@ -37,7 +37,7 @@ impl Scenario {
         let (node, mode, count) =
             (self.parse_node(words)?, parse_crash_mode(words)?, words.value()?);
         let point = words.rest().join(" ");
-        if !crate::sim::fault::points::CRASH_POINTS.contains(&point.as_str()) {
+        if !crate::sim::fault::points::all_crash_points().any(|known| known == point) {
             return Err(format!("unknown crash point {point:?}"));
         }
         self.world.inject(&Action::CrashAt(node, mode, count, point));

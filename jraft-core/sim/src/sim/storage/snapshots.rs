@@ -5,18 +5,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use jraft_core::Position;
 use jraft_core::members::GroupId;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_core::storage::StorageError;
+use jraft_core::storage::{LogId, StorageError};
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
+use super::database::{Contents, SimDatabase};
 use super::log::{DATA_DIR, StorageContext};
 use crate::checks::Observation;
 use crate::checks::record::DurabilityTracker;
 use crate::sim::workload::machine::MachineState;
+
+/// The file of a checkpoint that holds the position of the database.
+const CHECKPOINT_FILE: &str = "jraft.checkpoint";
 
 /// Returns the snapshot directory.
 pub fn snapshot_dir() -> PathBuf {
@@ -27,18 +32,40 @@ pub fn snapshot_dir() -> PathBuf {
 pub struct SimSnapshots {
     inner: FileSnapshotStorage,
     context: StorageContext,
+    database: SimDatabase<MachineState>,
 }
 
 impl SimSnapshots {
     /// Creates the storage of `group`, which retains the newest `max_snapshots` snapshots.
     pub fn new(
         context: StorageContext,
+        database: SimDatabase<MachineState>,
         dir: &DataDir,
         group: &GroupId,
         max_snapshots: usize,
     ) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        Self { inner: dir.snapshots(group, max_snapshots, log), context }
+        Self { inner: dir.snapshots(group, max_snapshots, log), context, database }
+    }
+
+    fn observe_kind(&self, table: &SnapshotTable) {
+        let (node, last) = (self.context.pid.node, table.last.id.index);
+        let is_checkpoint = table.is_checkpoint();
+        self.context.observer.observe(&Observation::HasSnapshot { node, last, is_checkpoint });
+    }
+
+    /// Returns the state that a checkpoint refers to, which must be durable in the database (I-64).
+    fn state_of_checkpoint(&self, files: &dyn SnapshotFiles) -> io::Result<MachineState> {
+        let recorded = Position::from_bytes(&read_file(files, CHECKPOINT_FILE)?)
+            .map_err(|error| io::Error::other(error.to_string()))?;
+        let (node, Contents { position, state }) = (self.context.pid.node, self.database.durable());
+        if position != recorded {
+            self.context.executor.fail(format!(
+                "I-64: node {node} has a checkpoint of {recorded}, but its database has persisted \
+                 {position}"
+            ));
+        }
+        Ok(state)
     }
 
     /// Reads the snapshot back and reports it to the invariant checks. `is_from_leader` is true if
@@ -47,7 +74,12 @@ impl SimSnapshots {
         // A snapshot's table holds its file list, and in `last` the ID of the last included entry
         // and the configuration at that entry.
         let (node, last) = (self.context.pid.node, &files.table().last);
-        match MachineState::load(|name| read_file(files, name)) {
+        self.observe_kind(files.table());
+        let state = match files.table().is_checkpoint() {
+            true => self.state_of_checkpoint(files),
+            false => MachineState::load(|name| read_file(files, name)),
+        };
+        match state {
             Ok(machine_state) => {
                 let state_hash = machine_state.hash();
                 self.context.observer.observe(&Observation::Publishes {
@@ -107,6 +139,7 @@ impl SnapshotStorage for SimSnapshots {
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.inner.open()?;
         let last = opened.newest.as_ref().map(|newest| newest.table().last.id);
+        opened.newest.iter().for_each(|newest| self.observe_kind(newest.table()));
         let last_disk_op = self.context.disk.last_op_number();
         self.context.durability.lock().on_snapshot_opened(last.unwrap_or_default(), last_disk_op);
         Ok(opened)
@@ -141,7 +174,17 @@ impl SnapshotStorage for SimSnapshots {
     }
 
     fn clear(&mut self) -> Result<(), StorageError> {
-        self.inner.clear()
+        let StorageContext { executor, observer, pid, disk, durability, .. } = &self.context;
+        if executor.is_alive(*pid) {
+            observer.observe(&Observation::ClearsSnapshots { node: pid.node });
+            // To the tracker, this is the publication of an empty snapshot.
+            durability.lock().on_snapshot_sealed(LogId::NONE);
+        }
+        self.inner.clear()?;
+        if executor.is_alive(*pid) {
+            durability.lock().on_snapshot_published(disk.last_op_number());
+        }
+        Ok(())
     }
 
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {

@@ -334,14 +334,28 @@ impl Client {
     }
 }
 
-/// Returns the state machine's state on `node` after a successful ReadIndex.
-async fn read_index(observer: &Observer, node: usize, timeout_ms: u64) -> Option<MachineState> {
-    let (pid, node) = (observer.executor.pid(node)?, observer.node(node)?);
+/// Returns the state machine's state on `node` after a successful ReadIndex. A state on disk is
+/// read through `read`, because it is incomplete during a snapshot load.
+async fn read_index(
+    observer: &Arc<Observer>,
+    node: usize,
+    timeout_ms: u64,
+) -> Option<MachineState> {
+    let (pid, handle) = (observer.executor.pid(node)?, observer.node(node)?);
     let deadline = observer.executor.sleep(None, Duration::from_millis(timeout_ms));
+    let is_on_disk = observer.checker.lock().facts.is_on_disk;
+    let weak_observer = Arc::downgrade(observer);
+    let copy_state = move || weak_observer.upgrade()?.machine_state(pid);
+    let read = async {
+        match observer.forwarder(node) {
+            _ if !is_on_disk => handle.read_index().await.map(|_| copy_state()),
+            Some((_, member)) => member.read(copy_state).await,
+            None => handle.read(copy_state).await,
+        }
+    };
     tokio::select! {
         biased;
-        index = node.read_index() => drop(index.ok()?),
-        () = deadline => return None,
-    };
-    observer.machine_state(pid)
+        state = read => state.ok()?,
+        () = deadline => None,
+    }
 }

@@ -231,6 +231,9 @@ impl AttemptChecker {
                 );
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
+            Err(ProposeError::ReplyEvicted { at }) => {
+                (requests.check_missing_reply(self.number, at), AttemptOutcome::Unknown)
+            }
             Err(other) => (
                 Err(format!("I-39: request {} has no reply: {other}", self.number)),
                 AttemptOutcome::Unknown,

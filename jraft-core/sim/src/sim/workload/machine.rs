@@ -1,16 +1,20 @@
 //! The state machine of simulated nodes: numbered registers and counters, and optionally the
 //! application under test.
 
+mod on_disk;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
 use jraft_core::storage::{LogEntry, LogId, LogIndex};
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, StateMachine,
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
+    StateMachine, SyncState,
 };
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};
@@ -26,6 +30,7 @@ use crate::sim::fault::armed::ArmedFaults;
 use crate::sim::observer::Observer;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::Digest;
+use crate::sim::storage::database::Connection;
 
 /// The replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +43,8 @@ pub struct MachineState {
     pub alarm: Alarm,
     /// The state of the application under test.
     pub app_state: AppState,
+    /// The number of calls of `on_time`, if the state is on disk.
+    time_updates: u64,
 }
 
 /// A timer that runs on group time, the clock that the group replicates through its log.
@@ -110,7 +117,7 @@ impl MachineState {
 /// The names of the files in a snapshot. Those under `more/` exercise subdirectories.
 const REGISTERS: &str = "registers";
 const COUNTERS: &str = "more/counters";
-/// The file with the remaining fields: `commands_hash`, `alarm` and `app_state`.
+/// The file with the remaining fields.
 const SCALARS: &str = "more/history";
 /// The name of the file with filler bytes, which are derived from the state so that snapshots vary
 /// in size.
@@ -138,13 +145,15 @@ impl MachineState {
         files.write(PADDING, &self.padding())?;
         files.write(REGISTERS, &encode_map(&self.registers))?;
         files.write(COUNTERS, &encode_map(&self.counters))?;
+        let Self { alarm, app_state, .. } = self;
         let mut words = vec![self.commands_hash];
-        if self.alarm != Alarm::default() || self.app_state != AppState::default() {
-            words.extend([self.alarm.deadline, self.alarm.fire_count]);
-        }
-        if self.app_state != AppState::default() {
-            words.extend([self.app_state.last_index, self.app_state.hash]);
-        }
+        let optional = [
+            [alarm.deadline, alarm.fire_count],
+            [app_state.last_index, app_state.hash],
+            [self.time_updates, 0],
+        ];
+        let count = optional.iter().rposition(|pair| *pair != [0, 0]).map_or(0, |last| last + 1);
+        words.extend(optional[..count].as_flattened());
         files.write(SCALARS, &encode_words(words))
     }
 
@@ -154,17 +163,19 @@ impl MachineState {
     /// Returns the error of `read`, or `InvalidData` if the contents are inconsistent.
     pub fn load(read: impl Fn(&str) -> io::Result<Vec<u8>>) -> io::Result<Self> {
         let bytes = read(SCALARS)?;
-        // `save` omits the alarm and the application state if they have their default values. The
-        // file then has too few words, and the missing fields default to zero.
+        // `save` omits trailing fields that have their default values. The file then has too few
+        // words, and the missing fields default to zero.
         let [commands_hash] = decode_words(&bytes).ok_or(io::ErrorKind::InvalidData)?;
         let [_, deadline, fire_count] = decode_words(&bytes).unwrap_or_default();
         let [_, _, _, last_index, app_hash] = decode_words(&bytes).unwrap_or_default();
+        let [_, _, _, _, _, time_updates] = decode_words(&bytes).unwrap_or_default();
         let machine_state = Self {
             registers: decode_map(&read(REGISTERS)?),
             counters: decode_map(&read(COUNTERS)?),
             commands_hash,
             alarm: Alarm { deadline, fire_count },
             app_state: AppState { last_index, hash: app_hash },
+            time_updates,
         };
         if read(PADDING)? == machine_state.padding() {
             Ok(machine_state)
@@ -194,6 +205,12 @@ pub struct SimStateMachine {
     machine_state: MachineState,
     /// This process's instance of the application under test.
     app: Option<Box<dyn AppUnderTest>>,
+    /// Present if the state is on disk.
+    database: Option<Connection<MachineState>>,
+    /// The argument of the last `on_time`, until a transaction has stored its changes.
+    unstored_time: Option<ApplyContext>,
+    /// Whether a sync of the database has failed in this process.
+    has_sync_failed: Arc<AtomicBool>,
     /// The index of the last loaded snapshot.
     loaded_snapshot_index: Option<LogIndex>,
     /// A copy of the state for readers and checks, updated after every batch.
@@ -207,17 +224,19 @@ impl SimStateMachine {
     pub fn new(
         observer: Arc<Observer>,
         pid: ProcessId,
+        (app, database): (Option<Box<dyn AppUnderTest>>, Option<Connection<MachineState>>),
         published_state: Arc<parking_lot::Mutex<MachineState>>,
         armed_faults: Arc<parking_lot::Mutex<ArmedFaults>>,
     ) -> Self {
         *published_state.lock() = MachineState::default();
-        let app =
-            observer.app_checker.get().map(|app_checker| (app_checker.spec_of(pid.node).init)());
         Self {
             observer,
             pid,
             machine_state: MachineState::default(),
             app,
+            database,
+            unstored_time: None,
+            has_sync_failed: Arc::default(),
             loaded_snapshot_index: None,
             published_state,
             armed_faults,
@@ -276,7 +295,7 @@ impl SimStateMachine {
             self.observer.executor.fail(format!("{error} ({})", self.describe()));
             ApplyError::new(error)
         })?;
-        if let Step::Command(context, command) = step {
+        if let Step::Command(context, command, _) = step {
             let display = app_checker.spec().display;
             self.record_event(LineKind::Applied(context.id.index), || {
                 format!(
@@ -326,9 +345,56 @@ impl SimStateMachine {
             self.observer.observe(&Observation::TimeDelivered { node, at, time, sent_at });
         }
     }
+
+    fn apply_entry(&mut self, entry: Entry<'_>, position: Position) -> Result<(), ApplyError> {
+        let fingerprint =
+            Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
+        let command = Command::decode(entry.data())
+            .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
+        let (context, mut app_reply) = (entry.apply_context(), None);
+        if command.call == Call::App {
+            let app_command = entry.data().slice(COMMAND_BYTES..);
+            app_reply = self.step_app(&Step::Command(context, app_command, position))?;
+        } else if self.database.is_some() {
+            self.step_app(&Step::EmptyBatch(context, position))?;
+        }
+        let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
+        let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
+        self.machine_state.commands_hash =
+            self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
+        if self.observer.executor.is_alive(self.pid) {
+            let (node, state_hash) = (self.pid.node, self.machine_state.hash());
+            self.observer.observe(&Observation::Applies { node, fingerprint, state_hash });
+        }
+        let forwards_proposals = self.observer.request_tracker.is_some();
+        if !forwards_proposals {
+            entry.reply((command.number, output));
+            return Ok(());
+        }
+        self.record_applied(command.number, entry.id(), output);
+        self.advance_time(entry.id(), entry.time(), Some(command.number));
+        if matches!(command.call, Call::Add(1..)) {
+            self.machine_state.alarm.set(entry.time());
+        }
+        let reply = match Command::is_remote(entry.data()) {
+            true => output.encode_remote(command.number),
+            false => self.reply(command.number, output, app_reply),
+        };
+        self.database.iter().for_each(|it| it.store_reply(entry.id().index, reply.clone()));
+        entry.reply(reply);
+        Ok(())
+    }
 }
 
 impl StateMachine for SimStateMachine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.open_database()
+    }
+
+    fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
+        self.sync_database(checkpoint)
+    }
+
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         // `Some(true)` injects a panic, and `Some(false)` an error.
         let injected_fault = self.armed_faults.lock().on_apply();
@@ -337,48 +403,23 @@ impl StateMachine for SimStateMachine {
             Some(false) => return Err(ApplyError::new("injected error")),
             None => {}
         }
-        for entry in entries {
-            let fingerprint =
-                Fingerprint::from_entry(&LogEntry::data(entry.id(), entry.data().clone()));
-            let command = Command::decode(entry.data())
-                .ok_or_else(|| ApplyError::new("the entry is not a proposed command"))?;
-            let app_reply = if command.call == Call::App {
-                self.step_app(&Step::Command(
-                    entry.apply_context(),
-                    entry.data().slice(COMMAND_BYTES..),
-                ))?
-            } else {
-                None
-            };
-            let app_output = app_reply.as_ref().map(|app_reply| Output::App(hash_bytes(app_reply)));
-            let output = app_output.unwrap_or_else(|| self.machine_state.execute(&command));
-            self.machine_state.commands_hash =
-                self.machine_state.commands_hash.rotate_left(7) ^ fingerprint.hash;
-            if self.observer.executor.is_alive(self.pid) {
-                let (node, state_hash) = (self.pid.node, self.machine_state.hash());
-                self.observer.observe(&Observation::Applies { node, fingerprint, state_hash });
-            }
-            let forwards_proposals = self.observer.request_tracker.is_some();
-            if !forwards_proposals {
-                entry.reply((command.number, output));
-                continue;
-            }
-            self.record_applied(command.number, entry.id(), output);
-            self.advance_time(entry.id(), entry.time(), Some(command.number));
-            if matches!(command.call, Call::Add(1..)) {
-                self.machine_state.alarm.set(entry.time());
-            }
-            let reply = match Command::is_remote(entry.data()) {
-                true => output.encode_remote(command.number),
-                false => self.reply(command.number, output, app_reply),
-            };
-            entry.reply(reply);
+        let has_app_database = self.app.is_some() && self.database.is_some();
+        if let Some(context) = self.unstored_time.filter(|_| entries.len() == 0) {
+            self.step_app(&Step::EmptyBatch(context, entries.position()))?;
         }
-        self.published_state.lock().clone_from(&self.machine_state);
+        while let Some(entry) = entries.next() {
+            self.apply_entry(entry, entries.position())?;
+            // The application commits a transaction for each entry.
+            if has_app_database && entries.len() > 0 {
+                self.commit(entries.position());
+            }
+        }
+        self.commit(entries.position());
         Ok(())
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        self.check_time_is_stored("on_snapshot_save");
         let machine_state = self.machine_state.clone();
         let Some(app) = &mut self.app else {
             return Some(SaveSnapshot::new(move |files| Ok(machine_state.save(files)?)));
@@ -391,6 +432,10 @@ impl StateMachine for SimStateMachine {
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        if let Some(database) = &self.database {
+            database.clear();
+            *self.published_state.lock() = MachineState::default();
+        }
         self.machine_state = MachineState::load(|name| snapshot.read(name))?;
         self.loaded_snapshot_index = Some(snapshot.last().index);
         if let Some((app, app_checker)) = self.app.as_mut().zip(self.observer.app_checker.get()) {
@@ -415,20 +460,30 @@ impl StateMachine for SimStateMachine {
                 requests.record_snapshot_load(node, self.observer.executor.now());
             }
         }
-        self.published_state.lock().clone_from(&self.machine_state);
+        self.commit(snapshot.position());
         Ok(())
     }
 }
 
 impl ForwardingStateMachine for SimStateMachine {
     fn on_time(&mut self, context: &ApplyContext) {
+        self.check_time_is_stored("on_time");
         if let Some(requests) = &self.observer.request_tracker {
             requests.record_group_time(context.time);
         }
         self.advance_time(context.id, context.time, /* request */ None);
         // Ignore the error: `step_app` has already reported any violation to the executor.
         let _ = self.step_app(&Step::Time(*context));
-        self.published_state.lock().clone_from(&self.machine_state);
+        if self.database.is_some() {
+            self.machine_state.time_updates += 1;
+            self.unstored_time = Some(*context);
+        } else {
+            self.published_state.lock().clone_from(&self.machine_state);
+        }
+    }
+
+    fn stored_reply(&mut self, index: LogIndex) -> Option<Bytes> {
+        self.find_reply(index)
     }
 
     fn wake_at(&self) -> Option<GroupTime> {
@@ -452,10 +507,11 @@ mod tests {
             commands_hash: 0x1234_5678_9abc_def3,
             alarm: Alarm { deadline: 9, fire_count: 1 },
             app_state: AppState { last_index: 5, hash: 6 },
+            time_updates: 7,
         };
         files.insert(REGISTERS, encode_map(&machine_state.registers));
         files.insert(COUNTERS, encode_map(&machine_state.counters));
-        files.insert(SCALARS, encode_words([machine_state.commands_hash, 9, 1, 5, 6]));
+        files.insert(SCALARS, encode_words([machine_state.commands_hash, 9, 1, 5, 6, 7]));
         files.insert(PADDING, machine_state.padding());
         let load =
             |files: &BTreeMap<&str, Vec<u8>>| MachineState::load(|name| Ok(files[name].clone()));

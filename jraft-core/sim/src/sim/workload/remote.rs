@@ -208,6 +208,9 @@ impl RemoteClient {
             Err(ProposeError::Unknown { status }) => {
                 (self.check_unknown_outcome(number, &status, started_at), Completion::Unknown)
             }
+            Err(ProposeError::ReplyEvicted { at }) => {
+                (requests.check_missing_reply(number, at), Completion::Unknown)
+            }
             other => {
                 (Err(format!("I-39: request {number} returned {other:?}")), Completion::Unknown)
             }

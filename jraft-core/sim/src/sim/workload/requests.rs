@@ -5,7 +5,7 @@
 //!
 //! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jraft_core::storage::{LogId, LogIndex};
@@ -39,6 +39,8 @@ struct TrackerState {
     last_attempt_number: u64,
     /// The time of the last snapshot load, by node.
     snapshot_loaded_at: BTreeMap<usize, u64>,
+    /// The entries whose replies a database could not provide after a restart.
+    missing_replies: BTreeSet<LogIndex>,
     /// The time since which the group has been healthy. From then on, a member must be able to
     /// determine the outcome of every new attempt.
     healthy_since: Option<u64>,
@@ -204,6 +206,23 @@ impl RequestTracker {
             )),
             None => Ok(()),
         }
+    }
+
+    /// Records that `stored_reply` has no reply to the entry at `index`.
+    pub fn record_missing_reply(&self, index: LogIndex) {
+        self.0.lock().missing_replies.insert(index);
+    }
+
+    /// Checks the report that `request` was applied at index `at`, but that its reply is gone.
+    ///
+    /// # Errors
+    /// Returns a violation unless that is true, and a database lacked the reply (I-39).
+    pub fn check_missing_reply(&self, request: u64, at: LogIndex) -> CheckResult {
+        let applied = self.applied_entry_id(request).map(|entry| entry.index);
+        if applied == Some(at) && self.0.lock().missing_replies.contains(&at) {
+            return Ok(());
+        }
+        Err(format!("I-39: the reply to request {request} at index {at} was evicted"))
     }
 
     /// Checks that a member had a valid reason to report the outcome of `attempt` as unknown.

@@ -20,6 +20,7 @@ use crate::sim::net::observed::ObservedTransport;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::CrashMode;
 use crate::sim::plan::options::node_options;
+use crate::sim::storage::file::SimFile;
 use crate::sim::storage::log::{SimLogEngine, StorageContext};
 use crate::sim::storage::snapshots::SimSnapshots;
 use crate::sim::workload::machine::SimStateMachine;
@@ -38,14 +39,7 @@ impl World {
             if !self.is_healthy(node) {
                 self.check_halt_is_expected(node, &handle.status());
                 let world = Arc::clone(self);
-                // Delay the restart by 1 ms, so that the old process is dropped first.
-                let restart = move || {
-                    world
-                        .executor
-                        .clone()
-                        .schedule_after(1_000_000, move || world.ensure_running(node))
-                };
-                self.stop_then(node, restart);
+                self.stop_then(node, move || world.start_soon(node));
             }
             return;
         }
@@ -62,6 +56,34 @@ impl World {
         let world = Arc::clone(self);
         let task = async move { world.start(pid).await };
         self.executor.spawn(Some(pid), "boot", Box::pin(task));
+    }
+
+    /// Starts a node after 1 ms, so that its old process is dropped first.
+    pub(crate) fn start_soon(self: &Arc<Self>, node: usize) {
+        let world = Arc::clone(self);
+        self.executor.schedule_after(1_000_000, move || world.ensure_running(node));
+    }
+
+    fn state_machine(&self, pid: ProcessId) -> SimStateMachine {
+        let sim_node = &self.nodes[pid.node];
+        let app = self.observer.app_checker.get().map(|checker| {
+            let spec = checker.spec_of(pid.node);
+            (spec.init)(&|| SimFile::open(&sim_node.app_disk.current_handle()))
+        });
+        SimStateMachine::new(
+            Arc::clone(&self.observer),
+            pid,
+            (app, self.plan.on_disk.then(|| sim_node.database.connect(&self.executor, pid))),
+            Arc::clone(&sim_node.machine_state),
+            Arc::clone(&sim_node.armed_faults),
+        )
+    }
+
+    /// Returns the configuration with which `node` starts. That of a non-member is empty, so it
+    /// waits until a leader adds it.
+    fn initial_conf_of(&self, node: usize) -> Configuration {
+        let is_member = node < self.plan.nodes - self.plan.non_members;
+        if is_member { initial_conf(&self.plan, &self.peers) } else { Configuration::default() }
     }
 
     async fn start(self: Arc<Self>, pid: ProcessId) {
@@ -88,13 +110,6 @@ impl World {
         };
         let Ok(group) = GROUP.parse::<GroupId>() else { return };
         let engine = SimLogEngine::new(context.clone());
-        // A non-member starts with an empty configuration, and waits until a leader adds it.
-        let is_member = pid.node < self.plan.nodes - self.plan.non_members;
-        let conf = if is_member {
-            initial_conf(&self.plan, &self.peers)
-        } else {
-            Configuration::default()
-        };
         let mut snapshots = None;
         if self.plan.snapshots {
             // The snapshot storage does not simulate latency, so delay the snapshot worker by the
@@ -102,17 +117,15 @@ impl World {
             let (_, max_fsync_micros) = context.latency.lock().log;
             self.executor.slow_down(pid.node, "snapshots", max_fsync_micros);
             let max_snapshots = self.options.raft.max_snapshots as usize;
-            snapshots = Some(SimSnapshots::new(context, &engine.dir(), &group, max_snapshots));
+            let (database, dir) = (sim_node.database.clone(), engine.dir());
+            snapshots = Some(SimSnapshots::new(context, database, &dir, &group, max_snapshots));
         }
-        let (published_state, armed_faults) =
-            (Arc::clone(&sim_node.machine_state), Arc::clone(&sim_node.armed_faults));
-        let machine =
-            SimStateMachine::new(Arc::clone(&self.observer), pid, published_state, armed_faults);
+        let machine = self.state_machine(pid);
         // The peer ID omits the election priority, because a node reads its priority from the
         // configuration.
         let peer_id = PeerId::from(self.peers[pid.node].endpoint().clone());
         let builder = RaftGroupService::builder(group, peer_id)
-            .initial_conf(conf)
+            .initial_conf(self.initial_conf_of(pid.node))
             .options(options)
             .runtime(&runtime)
             .rpc(transport)
@@ -140,6 +153,7 @@ impl World {
                 // Invariants I-15 and I-42 check this.
                 self.set_corrupt(pid.node, false);
                 *sim_node.start_error.lock() = None;
+                sim_node.database.on_started();
                 let state = &sim_node.machine_state;
                 service.attach_clients(&self.observer, &self.history, pid, &self.plan, state);
                 *sim_node.service.lock() = Some(service);
@@ -148,12 +162,18 @@ impl World {
         }
     }
 
-    /// Handles a failed start, which is allowed only with a corrupt disk or an injected fault.
-    fn on_start_error(&self, pid: ProcessId, reason: &str) {
+    /// Handles a failed start, which is allowed only with a corrupt disk, an injected fault, or a
+    /// database that belongs to another data directory.
+    fn on_start_error(self: &Arc<Self>, pid: ProcessId, reason: &str) {
         self.record_event(Some(pid.node), LineKind::StartFailed, || {
             format!("cannot start: {reason}")
         });
         let sim_node = &self.nodes[pid.node];
+        if sim_node.database.resolve_refusal(reason) {
+            self.fault_counts.lock().increment("database refused");
+            self.crash(pid.node, CrashMode::Kill);
+            return self.start_soon(pid.node);
+        }
         let is_corrupt = *sim_node.is_corrupt.lock();
         if is_corrupt {
             // Discard any violation found in the recovered state, because the node never used that
@@ -222,6 +242,7 @@ impl World {
             CrashMode::Power => Crash::LoseUnsynced,
             CrashMode::Tear(seed) => Crash::Tear(seed),
         };
+        sim_node.app_disk.crash(crash);
         let disk = sim_node.disk.crash(crash);
         sim_node.durability.lock().process_exited(disk);
         self.observer.observe(&Observation::Exited { node });

@@ -33,6 +33,7 @@ use super::observer::timeline::Timeline;
 use super::plan::options::options_for_checks;
 use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
+use super::storage::database::SimDatabase;
 use super::storage::log::DiskLatency;
 use super::trace::Trace;
 use super::workload::history::History;
@@ -49,6 +50,10 @@ use crate::checks::time_rate::START_WALL_NANOS;
 pub struct SimNode {
     /// The disk. Each process gets a new handle.
     pub disk: SimDisk,
+    /// The database, in a plan whose state machines are on disk.
+    pub(crate) database: SimDatabase<MachineState>,
+    /// The disk on which an application under test keeps its own database.
+    app_disk: SimDisk,
     /// A record of what the node wrote and what is durable, against which recovery is checked.
     pub durability: Arc<Mutex<DurabilityTracker>>,
     /// The disk latency.
@@ -102,6 +107,8 @@ pub struct World {
     /// The last node whose disk was wiped, and its incarnation (the random ID of its data
     /// directory) before the wipe.
     pub(crate) last_wiped: Mutex<Option<(usize, u64)>>,
+    /// The last node whose database was replaced, until it is known to be repaired.
+    pub(crate) unrepaired_database: Mutex<Option<usize>>,
     /// Each membership request holds a clone while it is in flight.
     pub(crate) membership_requests: Arc<()>,
     /// The last node whose disk was corrupted.
@@ -130,6 +137,28 @@ fn initial_conf(plan: &Plan, peers: &[PeerId]) -> Configuration {
     let is_member = |peer: &&PeerId| peers[..plan.nodes - plan.non_members].contains(peer);
     let members = |peers: &[PeerId]| peers.iter().filter(is_member).cloned().collect();
     Configuration::new(members(voters), members(learners))
+}
+
+impl SimNode {
+    fn new(plan: &Plan, node: usize) -> Self {
+        // `0xd15c` is an arbitrary key that selects a separate random stream.
+        let seed = KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number();
+        let disk = SimDisk::new(seed);
+        Self {
+            durability: Arc::new(Mutex::new(DurabilityTracker::new(disk.clone()))),
+            disk,
+            database: SimDatabase::new(seed, "database"),
+            app_disk: SimDisk::new(seed),
+            latency: Arc::new(Mutex::new(plan.disk)),
+            armed_faults: Arc::default(),
+            machine_state: Arc::default(),
+            service: Mutex::new(None),
+            start_error: Mutex::new(None),
+            is_corrupt: Mutex::new(false),
+            backup: Mutex::new(None),
+            server: Arc::default(),
+        }
+    }
 }
 
 /// Receives the faults that a node's disk hook injects. It crashes the node on an injected crash,
@@ -163,24 +192,7 @@ impl World {
         let options = options_for_checks(plan)?;
         let peers = peer_ids(plan)?;
         let executor = Executor::new(plan.seed, plan.nodes, plan.policy.clone());
-        let sim_node = |node: usize| {
-            // `0xd15c` here and `0xc10c` below are arbitrary keys that select separate random
-            // streams.
-            let disk = SimDisk::new(KeyedRng::new(plan.seed, 0xd15c).with(node as u64).number());
-            SimNode {
-                durability: Arc::new(Mutex::new(DurabilityTracker::new(disk.clone()))),
-                disk,
-                latency: Arc::new(Mutex::new(plan.disk)),
-                armed_faults: Arc::default(),
-                machine_state: Arc::default(),
-                service: Mutex::new(None),
-                start_error: Mutex::new(None),
-                is_corrupt: Mutex::new(false),
-                backup: Mutex::new(None),
-                server: Arc::default(),
-            }
-        };
-        let nodes: Vec<SimNode> = (0..plan.nodes).map(sim_node).collect();
+        let nodes: Vec<SimNode> = (0..plan.nodes).map(|node| SimNode::new(plan, node)).collect();
         for node in 0..plan.nodes {
             let drift = plan.drifts.get(node).copied().unwrap_or(0);
             let start = KeyedRng::new(plan.seed, 0xc10c).with(node as u64).within(1, 1 << 40);
@@ -194,6 +206,7 @@ impl World {
         let trackers = nodes.iter().map(|node| Arc::clone(&node.durability)).collect();
         let mut facts = Facts::new(options.clone(), peers.clone(), trackers);
         facts.has_inaccurate_clock = plan.drifts.iter().any(|ppm| ppm.abs() > MAX_ACCURATE_DRIFT);
+        facts.is_on_disk = plan.on_disk;
         facts.confs = Confs::new(initial_conf(plan, &peers));
         let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
         trace.write_header(plan, &peers);
@@ -219,6 +232,7 @@ impl World {
             dead_services: Mutex::default(),
             has_dead_process: Mutex::new(false),
             last_wiped: Mutex::default(),
+            unrepaired_database: Mutex::default(),
             membership_requests: Arc::default(),
             last_corrupted: Mutex::default(),
         });
@@ -265,6 +279,7 @@ impl World {
             self.record_event(Some(pid.node), LineKind::Other, || {
                 format!("reaches crash point {name:?}")
             });
+            self.fault_counts.lock().increment("crash at a point");
             self.crash(pid.node, mode);
         }
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use jraft_core::members::Configuration;
 use jraft_core::status::Role;
 use jraft_core::storage::{DATA_LOSS_REMEDY, Term};
@@ -14,12 +15,14 @@ use tokio::sync::mpsc;
 
 use super::ledger::{History, Ledger};
 use super::member::MemberRecord;
+use crate::sim::app::on_disk::AppService;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::process_env;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::CrashMode;
 use crate::sim::plan::options::node_options;
 use crate::sim::rng::SimRng;
+use crate::sim::storage::database::{Contents, SimDatabase};
 use crate::sim::storage::log::DATA_DIR;
 use crate::sim::workload::history::OperationCounts;
 use crate::sim::world::World;
@@ -49,6 +52,8 @@ pub(super) enum Stop {
 pub(super) struct Cluster {
     pub(super) world: Arc<World>,
     pub(super) histories: Vec<Arc<History>>,
+    /// The databases by node and group. Used only if the state machines are on disk.
+    pub(super) databases: Vec<Vec<SimDatabase<Bytes>>>,
     pub(super) state: Mutex<ClusterState>,
 }
 
@@ -100,7 +105,17 @@ impl Cluster {
             leaders: BTreeMap::new(),
         };
         let histories = (0..groups).map(|group| History::new(world, group)).collect();
-        Arc::new(Self { world: Arc::clone(world), histories, state: Mutex::new(state) })
+        let database = |node, group| {
+            SimDatabase::new(world.executor.seed, &format!("database of {group} on {node}"))
+        };
+        let databases =
+            (0..nodes).map(|node| (0..groups).map(|group| database(node, group)).collect());
+        Arc::new(Self {
+            world: Arc::clone(world),
+            histories,
+            databases: databases.collect(),
+            state: Mutex::new(state),
+        })
     }
 
     /// Returns the handle of a running member.
@@ -194,8 +209,15 @@ impl Cluster {
     ) -> Result<(), Error> {
         let purpose = format!("client of {group} on {}, process {}", pid.node, pid.epoch);
         let mut rng = SimRng::new(self.world.executor.seed, &purpose);
+        let database = &self.databases[pid.node][group];
         loop {
-            let service = self.start_member(pid, group, runtime).await?;
+            let service = match self.start_member(pid, group, runtime).await {
+                Err(error) if database.resolve_refusal(&error.to_string()) => {
+                    self.world.fault_counts.lock().increment("database refused");
+                    continue;
+                }
+                result => result?,
+            };
             let stop = tokio::select! {
                 biased;
                 stop = requests.recv() => stop.unwrap_or(Stop::Exit),
@@ -213,8 +235,12 @@ impl Cluster {
                 }
                 Stop::Recreate(pause) => {
                     let old = self.with_member(pid, group, |it| it.record.on_removing()).flatten();
+                    database.allow_refusal(Contents::default());
                     service.destroy().await?;
-                    self.with_member(pid, group, |member| member.record.on_removed(old));
+                    self.with_member(pid, group, |member| {
+                        member.record.on_removed(old);
+                        database.on_directory_replaced(Contents::default());
+                    });
                     (pause, "member removed")
                 }
             };
@@ -228,7 +254,7 @@ impl Cluster {
         pid: ProcessId,
         group: usize,
         runtime: &Runtime,
-    ) -> Result<RaftGroupService<AppHandle<Ledger>>, Error> {
+    ) -> Result<AppService<Ledger>, Error> {
         let (plan, peers) = (self.world.plan(), self.world.peers());
         let mut options = node_options(plan, pid.node)?;
         options.raft.wal_segment_bytes = plan.segment_bytes;
@@ -241,7 +267,11 @@ impl Cluster {
             .runtime(runtime)
             .data_dir(DATA_DIR);
         self.with_member(pid, group, |member| member.record.on_starting());
-        let service = builder.start_app(Ledger::new(&self.histories[group], pid.node)).await?;
+        let database = &self.databases[pid.node][group];
+        let connection = plan.on_disk.then(|| database.connect(&self.world.executor, pid));
+        let ledger = Ledger::new(&self.histories[group], pid.node);
+        let service = AppService::start(builder, ledger, connection).await?;
+        database.on_started();
         let running = Running { pid, node: service.node().clone(), iterations: None };
         self.with_member(pid, group, |member| member.running = Some(running));
         Ok(service)
@@ -361,6 +391,7 @@ impl Cluster {
     /// Erases the disk of `node`, which must be down.
     pub(super) fn clear_disk(&self, node: usize) {
         self.world.nodes[node].disk.clear();
+        self.databases[node].iter().for_each(|it| it.on_directory_replaced(Contents::default()));
         let mut state = self.state.lock();
         state.corrupt_node = None;
         for Member { record, .. } in &mut state.members[node] {

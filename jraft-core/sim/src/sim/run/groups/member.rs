@@ -14,6 +14,8 @@ pub(super) struct MemberRecord {
     persisted: LogIndex,
     /// The incarnations whose data was removed.
     removed: Vec<u64>,
+    /// Whether its database was replaced, so that it may discard its log until it is repaired.
+    pub(super) has_lost_database: bool,
 }
 
 impl MemberRecord {
@@ -60,7 +62,7 @@ impl MemberRecord {
             return Err("I-60: a member runs with the incarnation of removed data".to_owned());
         }
         self.is_stored = (!is_corrupt).then_some(true);
-        match self.incarnation.replace(incarnation) {
+        match self.incarnation.replace(incarnation).filter(|_| !self.has_lost_database) {
             Some(previous) if previous == incarnation => {}
             Some(_) if !is_corrupt => {
                 return Err("I-42: no file is corrupt, but a member lost its data".to_owned());

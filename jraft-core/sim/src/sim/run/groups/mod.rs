@@ -18,6 +18,7 @@ use jraft_core::Node;
 use jraft_core::storage::LogId;
 
 use self::cluster::{Cluster, QUIET_GROUP, Stop};
+use crate::sim::fault::database::BEFORE_CREATION;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::plan::{Action, CrashMode};
 use crate::sim::rng::SimRng;
@@ -122,6 +123,8 @@ impl Operator {
                     cluster.boot(node);
                 }
             }
+            Action::LoseDatabase(node) => self.revert_databases(node, BEFORE_CREATION),
+            Action::StaleDatabase(node, age) => self.revert_databases(node, age),
             Action::Corrupt(node, damage, selector) => {
                 // After a crash, corruption of the last writes looks like a torn write.
                 let has_exited_cleanly = cluster.state.lock().has_exited_cleanly[node];
@@ -139,6 +142,19 @@ impl Operator {
             _ => return self.world.inject(action),
         }
         self.world.record_event(None, LineKind::Action(action.clone()), || action.to_string());
+    }
+
+    /// Restarts `node` with copies of its databases that are `age` syncs old.
+    fn revert_databases(&mut self, node: usize, age: u64) {
+        if self.may_lose(node, self.groups()) {
+            self.world.crash(node, CrashMode::Kill);
+            self.cluster.databases[node].iter().for_each(|database| database.revert(age));
+            for member in &mut self.cluster.state.lock().members[node] {
+                member.record.has_lost_database = true;
+            }
+            self.world.count_database_loss(age);
+            self.cluster.boot(node);
+        }
     }
 
     /// Delays the disk workers of `node`. The simulated disk itself has no latency.
@@ -307,7 +323,11 @@ impl Operator {
             }
         }
         for group in self.groups() {
-            self.is_intact[group] = self.is_intact[group] || self.are_incarnations_recorded(group);
+            if !self.is_intact[group] && self.are_incarnations_recorded(group) {
+                self.is_intact[group] = true;
+                let members = &mut self.cluster.state.lock().members;
+                members.iter_mut().for_each(|it| it[group].record.has_lost_database = false);
+            }
         }
         self.nodes().for_each(|node| self.count_copies(node));
     }

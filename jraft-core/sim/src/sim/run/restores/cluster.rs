@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use jraft_core::members::{Configuration, GroupId};
 use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
 use jraft_core::status::NodeStatus;
@@ -14,8 +15,10 @@ use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
 use parking_lot::Mutex;
 
 use super::ledger::{Ledger, Version, Versions};
+use crate::sim::app::on_disk::AppService;
 use crate::sim::executor::ProcessId;
 use crate::sim::executor::env::process_env;
+use crate::sim::storage::database::SimDatabase;
 use crate::sim::storage::log::DATA_DIR;
 use crate::sim::world::{GROUP, World};
 
@@ -30,7 +33,20 @@ const BACKUP_DIR: &str = "/backup";
 
 /// A copy of a snapshot.
 pub(super) type Backup = Arc<dyn SnapshotFiles>;
-type Error = Box<dyn std::error::Error>;
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The storage of one member. The database is used only if the state machines are on disk.
+#[derive(Clone)]
+pub(super) struct Volume {
+    pub(super) disk: SimDisk,
+    pub(super) database: SimDatabase<Bytes>,
+}
+
+impl Volume {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { disk: SimDisk::new(seed), database: SimDatabase::new(seed, "database") }
+    }
+}
 
 /// The hosts of the group, each with at most one process.
 pub(super) struct Cluster {
@@ -48,7 +64,7 @@ struct ClusterState {
 }
 
 struct Process {
-    service: RaftGroupService<AppHandle<Ledger>>,
+    service: AppService<Ledger>,
     /// The result of the last linearizable read.
     last_read: Option<Version>,
     /// The result of the first acknowledged command.
@@ -90,17 +106,24 @@ impl Cluster {
         self.state.lock().versions.max_token
     }
 
-    /// Starts `node` on `disk`, unless the node is running.
-    pub(super) fn start(self: &Arc<Self>, node: usize, disk: &SimDisk) {
+    /// Starts `node` on `volume`, unless the node is running.
+    pub(super) fn start(self: &Arc<Self>, node: usize, volume: &Volume) {
         let executor = &self.world.executor;
         if executor.pid(node).is_some() {
             return;
         }
-        let (cluster, pid, disk) = (Arc::clone(self), executor.start(node), disk.current_handle());
+        let (cluster, pid, volume) = (Arc::clone(self), executor.start(node), volume.clone());
         let task = async move {
-            let started = cluster.start_service(pid, disk).await.map_err(|error| error.to_string());
+            let mut started = cluster.start_service(pid, &volume).await;
+            if started.as_ref().is_err_and(|it| volume.database.resolve_refusal(&it.to_string())) {
+                cluster.world.fault_counts.lock().increment("database refused");
+                // The workers of the failed attempt must release the data directory first.
+                cluster.world.executor.sleep(Some(node), THINK_TIME).await;
+                started = cluster.start_service(pid, &volume).await;
+            }
             match started {
                 Ok(service) => {
+                    volume.database.on_started();
                     let handle = service.handle().clone();
                     let process = Process { service, last_read: None, first_write: None };
                     cluster.state.lock().processes[node] = Some(process);
@@ -117,9 +140,10 @@ impl Cluster {
     async fn start_service(
         &self,
         pid: ProcessId,
-        disk: SimDisk,
-    ) -> Result<RaftGroupService<AppHandle<Ledger>>, Error> {
+        volume: &Volume,
+    ) -> Result<AppService<Ledger>, Error> {
         let World { executor, observer, net, .. } = &*self.world;
+        let disk = volume.disk.current_handle();
         let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
         let builder = RaftGroupService::builder(GROUP, self.peer(pid.node))
             .initial_conf(self.members.clone())
@@ -133,7 +157,8 @@ impl Cluster {
             .rpc(net.factory(pid, &env))
             .runtime(&Runtime::builder().env(env).disk(Arc::new(disk)).build()?)
             .data_dir(DATA_DIR);
-        Ok(builder.start_app(Ledger::default()).await?)
+        let database = self.world.plan().on_disk.then(|| volume.database.connect(executor, pid));
+        AppService::start(builder, Ledger::default(), database).await
     }
 
     /// Cuts the power of `node`, which runs on `disk`.
@@ -219,9 +244,13 @@ impl Cluster {
     }
 }
 
-/// Returns a copy of the latest snapshot on `disk`, if there is one.
+/// Returns a copy of the latest full snapshot on `disk`, if there is one.
 pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
-    let (mut engine, group) = (engine(&disk.fork()), GROUP.parse()?);
+    let copy = disk.fork();
+    let is_checkpoint = |path: &Path| path.to_string_lossy().contains("/checkpoint_");
+    let checkpoints = copy.files().into_iter().filter(|(path, _)| is_checkpoint(path));
+    checkpoints.for_each(|(path, _)| copy.remove_file(&path));
+    let (mut engine, group) = (engine(&copy), GROUP.parse()?);
     let _log = engine.open(&group)?;
     engine.sync(SyncCallback::new(drop));
     Ok(engine.dir().snapshots(&group, MAX_SNAPSHOTS, discard_logger()).open()?.newest)

@@ -15,9 +15,8 @@ use std::sync::Arc;
 
 use jraft_core::members::Configuration;
 use jraft_core::{Node, PeerId};
-use jraft_storage::sim_disk::SimDisk;
 
-use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS};
+use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS, Volume};
 use crate::checks::time_rate::START_WALL_NANOS;
 use crate::sim::observer::columns::LineKind;
 use crate::sim::rng::SimRng;
@@ -55,9 +54,9 @@ struct Operator {
     cluster: Arc<Cluster>,
     rng: SimRng,
     /// The current disk of each node.
-    disks: Vec<SimDisk>,
+    disks: Vec<Volume>,
     /// The disks that each node had earlier.
-    old_disks: Vec<Vec<SimDisk>>,
+    old_disks: Vec<Vec<Volume>>,
     backups: Vec<Backup>,
 }
 
@@ -78,7 +77,7 @@ impl Operator {
         Self {
             world: Arc::clone(world),
             cluster: Cluster::new(world, Configuration::new(voters, learners)),
-            disks: (0..size).map(|_| SimDisk::new(rng.below(u64::MAX))).collect(),
+            disks: (0..size).map(|_| Volume::new(rng.below(u64::MAX))).collect(),
             old_disks: vec![Vec::new(); size],
             backups: Vec::new(),
             rng,
@@ -104,6 +103,9 @@ impl Operator {
     /// Takes one random action.
     fn act(&mut self) {
         let node = self.rng.index(self.disks.len());
+        if self.world.plan().on_disk && self.rng.chance(150) {
+            return self.swap_in_old_database(node);
+        }
         match self.rng.below(16) {
             0..3 => self.back_up(node),
             3..5 => self.restore_all(),
@@ -140,7 +142,7 @@ impl Operator {
     fn back_up(&mut self, node: usize) {
         self.call(node, async |handle| drop(handle.snapshot().await));
         self.wait(TIMEOUT_NANOS / 10);
-        match cluster::back_up(&self.disks[node]) {
+        match cluster::back_up(&self.disks[node].disk) {
             Ok(backup) => self.backups.extend(backup),
             Err(error) => self.world.executor.fail(format!("I-21: unreadable snapshot: {error}")),
         }
@@ -176,6 +178,15 @@ impl Operator {
         if let Some(old_disk) = old_disks.iter_mut().rev().nth(skipped) {
             std::mem::swap(old_disk, &mut self.disks[node]);
         }
+    }
+
+    /// Restarts `node` with its current data directory, but the database of one of its old disks.
+    fn swap_in_old_database(&mut self, node: usize) {
+        self.record_action("old database", Some(node));
+        self.crash(node);
+        let old_disk = &self.old_disks[node][self.rng.index(self.old_disks[node].len())];
+        self.disks[node].database.swap_in(old_disk.database.durable());
+        self.start(node);
     }
 
     /// Picks a random configuration that contains `node`, and forces it on `node` and on some of
@@ -228,13 +239,17 @@ impl Operator {
         }
     }
 
-    /// Stops `node`, and gives it a new disk that is empty or restored from `backup`.
+    /// Stops `node`, and gives it a new disk that is empty or restored from `backup`. Sometimes the
+    /// operator forgets to empty the database.
     fn replace_disk(&mut self, node: usize, backup: Option<&Backup>) {
         self.crash(node);
-        let disk = SimDisk::new(self.rng.below(u64::MAX));
+        let disk = Volume::new(self.rng.below(u64::MAX));
+        if self.world.plan().on_disk && self.rng.chance(300) {
+            disk.database.swap_in(self.disks[node].database.durable());
+        }
         if let Some(backup) = backup {
             self.record_action("restore", Some(node));
-            if let Err(error) = self.cluster.restore(&disk, backup) {
+            if let Err(error) = self.cluster.restore(&disk.disk, backup) {
                 self.world.executor.fail(format!("I-46: cannot restore a backup: {error}"));
             }
         }
@@ -257,7 +272,7 @@ impl Operator {
     }
 
     fn crash(&self, node: usize) {
-        self.cluster.crash(node, &self.disks[node]);
+        self.cluster.crash(node, &self.disks[node].disk);
     }
 
     /// Runs `call` in the process of `node`, if the node has started.

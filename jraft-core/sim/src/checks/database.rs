@@ -1,0 +1,196 @@
+//! Invariants I-63, I-65 and I-66 of `tests/sim/INVARIANTS.md`, which concern state machines on
+//! disk, and the part of I-5 that forbids repeating `on_time`.
+
+use std::collections::BTreeSet;
+
+use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteResponse};
+use jraft_core::storage::{LogId, LogIndex};
+
+use super::facts::Facts;
+use super::node_view::NodeView;
+use super::{Check, Observation, Verdict};
+
+/// Checks that a database is never ahead of the log (I-63), that only full snapshots are sent
+/// (I-65), and the repair of a lost database (I-66). Holds the current process of each node.
+pub struct Databases(Vec<Process>);
+
+#[derive(Clone, Default)]
+struct Process {
+    was_inspected: bool,
+    /// The last index of the latest checkpoint.
+    checkpoint: LogIndex,
+    full_snapshots: BTreeSet<LogIndex>,
+    /// Set if the process has started with a lost database.
+    repair: Option<Repair>,
+}
+
+#[derive(Clone, Copy)]
+struct Repair {
+    old_incarnation: u64,
+    has_received_from_leader: bool,
+}
+
+impl Databases {
+    /// Creates the check for `nodes` nodes.
+    pub fn new(nodes: usize) -> Self {
+        Self(vec![Process::default(); nodes])
+    }
+
+    fn check_start(&mut self, node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
+        let (process, meta) = (&mut self.0[node], facts.durable_meta(node));
+        process.was_inspected = true;
+        let (database, last) = (facts.nodes[node].database_index, view.last_log());
+        // A node ignores its checkpoint if it considers the database lost.
+        if view.snapshot().index < process.checkpoint {
+            if !facts.nodes[node].lost_data {
+                return Err(format!("I-66: node {node} treats its intact database as lost"));
+            }
+            let old_incarnation = meta.incarnation;
+            process.repair = Some(Repair { old_incarnation, has_received_from_leader: false });
+        } else if database > last.index && !meta.lost_data {
+            return Err(format!(
+                "I-63: node {node} started with a database at {database}, but its log ends at {last}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Fails if `node` has a lost database, and no leader has contacted it.
+    fn check_leader_appeared(&self, node: usize, action: &str) -> Verdict {
+        match self.0[node].repair {
+            Some(repair) if !repair.has_received_from_leader => Err(format!(
+                "I-66: node {node} has lost its database, and {action} before a leader appeared"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_deletion(&self, node: usize, action: &str, facts: &Facts) -> Verdict {
+        self.check_leader_appeared(node, action)?;
+        match self.0[node].repair {
+            Some(repair) if facts.durable_meta(node).incarnation == repair.old_incarnation => {
+                Err(format!("I-66: node {node} {action} before its new incarnation was durable"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_transaction(node: usize, last: LogId, facts: &Facts) -> Verdict {
+    let mut disk = facts.nodes[node].durability.lock();
+    if facts.holds_durably(&mut disk, last) {
+        return Ok(());
+    }
+    let disk = disk.describe();
+    Err(format!("I-63: the database of node {node} holds {last}, which is not durable: {disk}"))
+}
+
+impl Check for Databases {
+    fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict {
+        match *observation {
+            Observation::Started { node, .. } => self.0[node] = Process::default(),
+            Observation::HasSnapshot { node, last, is_checkpoint: true } => {
+                self.0[node].checkpoint = last;
+            }
+            Observation::HasSnapshot { node, last, .. } => {
+                self.0[node].full_snapshots.insert(last);
+            }
+            Observation::Inspected { node, view } if !self.0[node].was_inspected => {
+                return self.check_start(node, view, facts);
+            }
+            Observation::Stores { node, last } => return check_transaction(node, last, facts),
+            Observation::TimeDelivered { node, at, .. }
+                if at.index <= facts.nodes[node].database_index =>
+            {
+                return Err(format!("I-5: node {node} received the time of entry {at} again"));
+            }
+            Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
+                if !self.0[node].full_snapshots.contains(&install.last.id.index) =>
+            {
+                let last = install.last.id;
+                return Err(format!("I-65: node {node} has no full snapshot at {last} to send"));
+            }
+            Observation::Receives {
+                node,
+                request: RaftRequest::AppendEntries(_) | RaftRequest::InstallSnapshot(_),
+            } => self.0[node].repair.iter_mut().for_each(|it| it.has_received_from_leader = true),
+            Observation::Sends { node, request: RaftRequest::RequestVote(_) }
+            | Observation::Responds {
+                node,
+                response: RaftResponse::RequestVote(RequestVoteResponse { granted: true, .. }),
+                ..
+            } => return self.check_leader_appeared(node, "voted"),
+            Observation::Resets { node, .. }
+            | Observation::Truncates { node, .. }
+            | Observation::Compacts { node, .. } => {
+                return self.check_deletion(node, "deleted entries", facts);
+            }
+            Observation::ClearsSnapshots { node } => {
+                return self.check_deletion(node, "deleted its checkpoint", facts);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_core::GroupTime;
+    use jraft_core::status::Role;
+
+    use super::super::support::{FakeNode, World, append, assert_violates, id, install, vote};
+    use super::*;
+
+    /// Returns a group whose node 0 has two durable entries, a checkpoint at index 1, and a
+    /// database at index `database`.
+    fn world(database: u64) -> World<Databases> {
+        let mut world = World::new(Databases::new(3));
+        world.persist_entries(/* node */ 0, /* terms */ &[1, 1]);
+        let checkpoint =
+            Observation::HasSnapshot { node: 0, last: LogIndex(1), is_checkpoint: true };
+        world.observe(&checkpoint).unwrap();
+        world.observe(&Observation::OpensDatabase { node: 0, last: id(database, 1) }).unwrap();
+        world
+    }
+
+    #[test]
+    fn detects_database_ahead_of_log_and_repeated_time() {
+        let follower = FakeNode { snapshot: id(1, 1), ..FakeNode::new(Role::Follower, 1, &[1, 1]) };
+        world(2).inspect(0, &follower).unwrap();
+        assert_violates(&world(3).inspect(0, &follower), "I-63");
+        world(1).observe(&Observation::Stores { node: 0, last: id(2, 1) }).unwrap();
+        assert_violates(
+            &world(1).observe(&Observation::Stores { node: 0, last: id(3, 1) }),
+            "I-63",
+        );
+        let time =
+            Observation::TimeDelivered { node: 0, at: id(2, 1), time: GroupTime(5), sent_at: None };
+        world(1).observe(&time).unwrap();
+        assert_violates(&world(2).observe(&time), "I-5");
+    }
+
+    #[test]
+    fn detects_sent_checkpoint() {
+        let mut world = world(1);
+        assert_violates(&world.sends(0, &install(0, 1, (1, 1))), "I-65");
+        let full = Observation::HasSnapshot { node: 0, last: LogIndex(1), is_checkpoint: false };
+        world.observe(&full).unwrap();
+        world.sends(0, &install(0, 1, (1, 1))).unwrap();
+    }
+
+    #[test]
+    fn detects_premature_repair() {
+        let (mut world, empty) = (world(0), FakeNode::new(Role::Follower, 1, &[]));
+        assert_violates(&self::world(1).inspect(0, &empty), "I-66");
+        world.observe(&Observation::DatabaseReplaced { node: 0 }).unwrap();
+        world.inspect(0, &empty).unwrap();
+        assert_violates(&world.sends(0, &vote(0, 2, (0, 0), /* pre_vote */ true)), "I-66");
+        let reset = Observation::Resets { node: 0, next: LogIndex(1) };
+        assert!(world.observe(&reset).unwrap_err().ends_with("before a leader appeared"));
+        world.receives(0, &append(1, 1, (2, 1), &[])).unwrap();
+        for deletion in [reset, Observation::ClearsSnapshots { node: 0 }] {
+            assert!(world.observe(&deletion).unwrap_err().ends_with("incarnation was durable"));
+        }
+    }
+}
