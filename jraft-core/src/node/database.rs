@@ -6,7 +6,7 @@
 //! | the database | action |
 //! | --- | --- |
 //! | holds the position that the checkpoint or snapshot records | resume |
-//! | holds a later entry of the log | resume |
+//! | holds a later entry of the log | commit that entry, and resume |
 //! | belongs to another group or cluster | refuse to start |
 //! | is behind a full snapshot | load the snapshot |
 //! | is behind a checkpoint | wait for a leader to repair this node |
@@ -151,7 +151,7 @@ fn compare(
         Some(_) if is_behind => Ok(DatabaseState::Lost(format!(
             "the database is lost or stale: it holds {found}, but it has held {expected}"
         ))),
-        _ if is_after_snapshot && meta.lost_data => Ok(DatabaseState::Current),
+        _ if is_after_snapshot && meta.lost_data => Ok(DatabaseState::AheadOfLog),
         _ => Err(format!(
             "its database holds {found}, which its data directory does not have: the latest \
              checkpoint or snapshot records {expected}, and the log ends at index {}",

@@ -311,7 +311,7 @@ fn restore_command(snapshot: &OpenedSnapshot) -> Option<FsmCommand> {
         None | Some(DatabaseState::BehindSnapshot) => {
             Some(FsmCommand::LoadSnapshot(JobId::default()))
         }
-        Some(DatabaseState::Current) => Some(FsmCommand::Resume),
+        Some(DatabaseState::Current | DatabaseState::AheadOfLog) => Some(FsmCommand::Resume),
         Some(DatabaseState::Lost(_)) => None,
     }
 }

@@ -53,6 +53,11 @@ impl NodeState {
         self.change_role(Role::Follower, self.term, Reason::Started, step);
         self.election.last_leader_contact = step.now;
         self.finish_interrupted_install(step);
+        // No snapshot can be saved until the replay has reached the database. If that had to wait
+        // for a quorum, a leader whose followers all need a snapshot could never commit.
+        if let Some(checkpoints) = &self.snapshots.checkpoints {
+            self.commit_as_follower(checkpoints.committed_at_start, step);
+        }
         // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
         // this node had committed.
         if self.report_if_log_diverged(step) || self.report_if_database_lost(step) {

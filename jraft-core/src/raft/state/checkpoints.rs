@@ -19,8 +19,10 @@ pub(crate) struct Database {
 /// How a database relates to the latest checkpoint or snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DatabaseState {
-    /// It holds everything that the checkpoint or snapshot covers.
+    /// It holds everything that the checkpoint or snapshot covers, and only entries of this log.
     Current,
+    /// It holds entries that the log has lost, and that a leader must send again.
+    AheadOfLog,
     /// It must be replaced by the snapshot.
     BehindSnapshot,
     /// It lacks entries that only a checkpoint covers. The text names both positions.
@@ -70,6 +72,8 @@ pub(crate) struct Checkpoints {
     /// Nothing can be saved until this index is applied, because the database is ahead of the
     /// library's state.
     pub(crate) replay_until: LogIndex,
+    /// The last entry that the database held at startup, if the log has it too. Otherwise zero.
+    pub(crate) committed_at_start: LogIndex,
     /// Whether the latest snapshot is a full one, which a checkpoint must replace.
     pub(crate) is_due: bool,
     /// The latest full snapshot, while it is kept.
@@ -92,8 +96,10 @@ impl Checkpoints {
     /// `last` and `bytes` describe the latest checkpoint or snapshot.
     pub(crate) fn new(database: &Database, last: LogId, bytes: u64, now: MonoTime) -> Self {
         let is_full = last != LogId::NONE && !database.has_checkpoint;
+        let is_in_log = database.state == DatabaseState::Current;
         Self {
             replay_until: database.index,
+            committed_at_start: if is_in_log { database.index } else { LogIndex::ZERO },
             is_due: is_full,
             full: is_full.then_some(FullSnapshot { last, keep_until: now }),
             full_bytes: if is_full { bytes } else { 0 },
