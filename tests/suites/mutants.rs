@@ -56,7 +56,7 @@ fn failure_message(
     detector: &Detector,
     mutant: Option<&str>,
 ) -> Option<String> {
-    let Programs { sim, scripts, core, storage, sim_tests } = programs;
+    let Programs { sim, scripts, core, integration, storage, sim_tests } = programs;
     match detector.kind {
         DetectorKind::Plan => {
             replay_violation(sim, &format!("tests/sim/corpus/{}.plan", detector.name), mutant)
@@ -64,6 +64,7 @@ fn failure_message(
         DetectorKind::Script => panic_message(scripts, &detector.name, mutant),
         DetectorKind::Test => match detector.name.split_once("::") {
             Some(("jraft_storage", test)) => panic_message(storage, test, mutant),
+            Some(("integration", test)) => panic_message(integration, test, mutant),
             Some(("jraft_sim", test)) => panic_message(sim_tests, test, mutant),
             _ => panic_message(core, &test_path(&detector.name), mutant),
         },

@@ -245,6 +245,106 @@ fn groups_that_share_a_log_pass_with_full_coverage() {
     }
 }
 
+/// A group whose state is on disk, and that saves several checkpoints per second.
+const ON_DISK_PLAN: &str = "seed 1
+forwarding
+snapshots
+on-disk
+option election_timeout_ms 200
+option raft.max_election_delay_ms 100
+option raft.snapshot_log_bytes 1000
+option raft.log_retention_bytes 0
+option raft.log_retention_for_peer_bytes 0
+load clients 1 keys 1 think 20000..40000 payload 200 timeout 500 read-index
+fault-ms 3000";
+
+/// The crash points of a checkpoint and the compaction after it, each with the number of its hit.
+const CHECKPOINT_STEPS: [&str; 9] = [
+    "1 before snapshot capture",
+    "1 before database sync",
+    "1 after database sync",
+    "1 snapshot files written",
+    "1 snapshot written",
+    "1 before snapshot publish",
+    "1 after snapshot publish",
+    "1 before compact",
+    "1 after compact",
+];
+
+/// Runs `events`, which start a procedure on node 2 at 2 s. Crashes the node once at each of the
+/// crash points `steps`, and once before each disk operation up to the crash point `end`.
+fn crash_at_each_step(events: &str, steps: &[&str], end: &str) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    // Returns whether a crash point was reached. The node restarts only when the faults end.
+    let run = |crashes: &[String]| {
+        let crashes: String = crashes.iter().map(|crash| format!("at 2000001 {crash}\n")).collect();
+        fs::write(file.path(), format!("{ON_DISK_PLAN}\n{events}\n{crashes}")).unwrap();
+        let output = sim(&["replay", file.path().to_str().unwrap()]);
+        assert_eq!(exit_code(&output), 0, "{crashes}{}", text(&output));
+        text(&output).contains("fault: crash at a point")
+    };
+    for mode in ["kill", "power"] {
+        for step in steps {
+            assert!(run(&[format!("crash-at 2 {mode} {step}")]), "`{step}` was not reached");
+        }
+        let reaches_end = |op: &u32| {
+            run(&[format!("crash-at-op 2 {mode} {op}"), format!("crash-at 2 {mode} {end}")])
+        };
+        let op_count = (1..500).find(reaches_end);
+        assert!(op_count > Some(20), "`{end}` was reached after {op_count:?} disk operations");
+    }
+}
+
+#[test]
+#[ignore = "builds the simulator"]
+fn crash_at_each_step_of_checkpoint() {
+    // From the start of one checkpoint to the start of the next.
+    crash_at_each_step("", &CHECKPOINT_STEPS, "2 before snapshot capture");
+}
+
+#[test]
+#[ignore = "builds the simulator"]
+fn crash_at_each_step_of_install() {
+    let steps = [
+        "1 snapshot file fetched",
+        "1 snapshot written",
+        "1 before snapshot publish",
+        "1 after snapshot publish",
+        "1 before snapshot load",
+        "1 after snapshot load",
+        "1 before snapshot capture",
+        "1 before database sync",
+        "1 after database sync",
+        "2 before snapshot publish",
+        "2 after snapshot publish",
+    ];
+    // The files of the snapshot are removed before the second checkpoint.
+    crash_at_each_step(
+        "at 1000000 isolate 2\nat 2000000 heal",
+        &steps,
+        "2 before snapshot capture",
+    );
+}
+
+#[test]
+#[ignore = "builds the simulator"]
+fn crash_at_each_step_of_database_repair() {
+    let steps = [
+        "1 node opened",
+        "1 before meta save",
+        "1 after meta save",
+        "1 before snapshots cleared",
+        "1 after snapshots cleared",
+        "1 before snapshot publish",
+        "1 before snapshot load",
+        "1 after snapshot load",
+        "1 before database sync",
+        // Clears `lost_data`.
+        "2 before meta save",
+    ];
+    crash_at_each_step("at 2000000 lose-database 2", &steps, "2 after meta save");
+}
+
 /// Injects one known fault into the leader in each of 500 runs, and checks that the reported cause
 /// of the leader change matches the fault.
 #[test]

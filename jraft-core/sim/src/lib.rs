@@ -62,6 +62,8 @@
 //!
 //! [`Sim::client`] runs your own client code instead, such as request handlers and retry loops.
 //!
+//! [`Sim::machine`] runs a `StateMachine`, and [`Sim::on_disk`] one that keeps its state in a file.
+//!
 //! [`Sim::upgrade`] runs a rolling upgrade between two versions of your application.
 //! [`check_old_commands`] needs only the new version: it tests that recorded commands still have
 //! the same effect.
@@ -76,6 +78,7 @@
 //! | The state machine panics or fails. | an index out of bounds |
 //! | An invariant given to [`Sim::always`] is violated. | a negative balance |
 //! | Two versions disagree ([`Sim::upgrade`]). | a new field without a new `App::VERSION` |
+//! | A database is inconsistent after a crash ([`Sim::on_disk`]). | a position stored outside the transaction |
 //! | Client code panics ([`Sim::client`]). | a payment retried without an ID is applied twice |
 //! | A command is lost or duplicated, or a read is stale. | a bug in jraft |
 //!
@@ -99,9 +102,10 @@
 //! # Limitations
 //!
 //! The simulation covers the state machine, and client code that depends only on an `AppHandle`. It
-//! does not cover your server or your files. Access to the clock, entropy and environment variables
-//! is detected on Linux only. If `apply` depends on other properties of the host, such as its name,
-//! files or CPU count, this goes undetected, because all simulated members share one host.
+//! does not cover your server, or any file other than a [`SimFile`]. Access to the clock, entropy
+//! and environment variables is detected on Linux only. If `apply` depends on other properties of
+//! the host, such as its name, files or CPU count, this goes undetected, because all simulated
+//! members share one host.
 
 mod adapters;
 #[doc(hidden)]

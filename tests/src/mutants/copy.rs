@@ -34,6 +34,8 @@ pub struct Programs {
     pub scripts: PathBuf,
     /// The unit tests of `jraft-core`.
     pub core: PathBuf,
+    /// The integration tests of `jraft-core`.
+    pub integration: PathBuf,
     /// The unit tests of `jraft-storage`.
     pub storage: PathBuf,
     /// The unit tests of `jraft-sim`.
@@ -58,7 +60,7 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
     write(&dir, &mutated).map_err(|error| format!("{}: {error}", dir.display()))?;
     let packages =
         ["-p", "jraft-core", "-p", "jraft-storage", "-p", "jraft-sim", "-p", "jraft-tests"];
-    let targets = ["--lib", "--test", "scripts"];
+    let targets = ["--lib", "--test", "scripts", "--test", "all"];
     let arguments = [
         &["test", "--no-run", "--message-format=json-render-diagnostics"],
         &packages[..],
@@ -72,24 +74,24 @@ pub fn build(mutants: &[Mutant]) -> Result<Programs, String> {
         ));
     }
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let program = |kind: &str, name: &str| {
-        let program = stdout.lines().find_map(|line| executable(line, kind, name));
-        program.ok_or_else(|| format!("Cargo did not build the {kind} target {name}"))
+    let program = |source: &str| {
+        let program = stdout.lines().find_map(|line| executable(line, source));
+        program.ok_or_else(|| format!("Cargo did not build {source}"))
     };
     Ok(Programs {
-        sim: program("bin", "sim")?,
-        scripts: program("test", "scripts")?,
-        core: program("lib", "jraft_core")?,
-        storage: program("lib", "jraft_storage")?,
-        sim_tests: program("lib", "jraft_sim")?,
+        sim: program("tests/src/bin/sim/main.rs")?,
+        scripts: program("tests/suites/scripts.rs")?,
+        core: program("jraft-core/src/lib.rs")?,
+        integration: program("jraft-core/tests/all.rs")?,
+        storage: program("jraft-storage/src/lib.rs")?,
+        sim_tests: program("jraft-core/sim/src/lib.rs")?,
     })
 }
 
-/// Returns the executable in a Cargo JSON message, if it matches `kind` and `name`.
-fn executable(line: &str, kind: &str, name: &str) -> Option<PathBuf> {
+/// Returns the executable in a Cargo JSON message, if its root file is `source`.
+fn executable(line: &str, source: &str) -> Option<PathBuf> {
     let message: Value = serde_json::from_str(line).ok()?;
-    let target = &message["target"];
-    let is_match = target["name"] == name && target["kind"][0] == kind;
+    let is_match = Path::new(message["target"]["src_path"].as_str()?).ends_with(source);
     message["executable"].as_str().filter(|_| is_match).map(PathBuf::from)
 }
 

@@ -3,7 +3,7 @@
 //! leader has committed.
 
 use jraft_core::PeerId;
-use jraft_core::storage::{LogId, Term};
+use jraft_core::storage::{LogId, LogIndex, Term};
 
 use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;
@@ -41,6 +41,13 @@ impl Check for CommitRule {
         } else {
             return Err(format!("I-10: node {node} committed {id}, which no leader has committed"));
         };
+        // If the state is on disk, the commit index also waits for the leader's own disk. It can
+        // then stop short of the entry that the quorum has persisted.
+        let own_entries = (committed.0..=view.last_log().index.0).map(LogIndex);
+        let first_own = own_entries
+            .take_while(|_| facts.is_on_disk)
+            .find(|index| view.term_at(*index) == Some(leader_term));
+        let id = first_own.map_or(id, |index| LogId::new(index, leader_term));
         check_quorum(*node, id, leader_term, *view, facts)
     }
 }

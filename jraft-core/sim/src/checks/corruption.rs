@@ -19,9 +19,9 @@ struct NodeHistory {
     /// The last durable entry and the persisted incarnation when the disk was corrupted. Set until
     /// the node has started again.
     before_corruption: Option<(LogId, u64)>,
-    /// The incarnation that the node generated after a loss, while the node's configuration does
-    /// not contain that incarnation yet.
-    unrecorded_incarnation: Option<u64>,
+    /// Whether the node has generated an incarnation after a loss, which its configuration does not
+    /// contain yet.
+    is_incarnation_unrecorded: bool,
     /// Whether the node has been inspected since it last started.
     was_inspected: bool,
 }
@@ -43,9 +43,7 @@ impl Corruption {
         let history = &mut self.0[node];
         if !std::mem::replace(&mut history.was_inspected, true) {
             let meta = facts.durable_meta(node);
-            if meta.lost_data {
-                history.unrecorded_incarnation = Some(meta.incarnation);
-            }
+            history.is_incarnation_unrecorded |= meta.lost_data;
             // A node with nothing left starts as on a new disk.
             let is_empty = meta.term == Term::ZERO && view.last_log() == LogId::NONE;
             if let Some((last, old_incarnation)) = history.before_corruption.take()
@@ -58,14 +56,18 @@ impl Corruption {
                 ));
             }
         }
-        let recorded = || view.conf().incarnation(&facts.peers[node]);
-        history.unrecorded_incarnation.take_if(|incarnation| recorded() == Some(*incarnation));
+        // The repair of a lost database generates yet another incarnation, so use the latest.
+        if history.is_incarnation_unrecorded {
+            let recorded = view.conf().incarnation(&facts.peers[node]);
+            history.is_incarnation_unrecorded =
+                recorded != Some(facts.durable_meta(node).incarnation);
+        }
         Ok(())
     }
 
     /// Checks a vote request that `node` has sent or granted.
     fn check_vote(&self, node: usize, request: &RequestVoteRequest) -> Verdict {
-        if request.needs_all_votes || self.0[node].unrecorded_incarnation.is_none() {
+        if request.needs_all_votes || !self.0[node].is_incarnation_unrecorded {
             return Ok(());
         }
         Err(format!("I-44: node {node} has lost data, but supports {}", request.server))

@@ -78,7 +78,8 @@ impl Databases {
 
 fn check_transaction(node: usize, last: LogId, facts: &Facts) -> Verdict {
     let mut disk = facts.nodes[node].durability.lock();
-    if facts.holds_durably(&mut disk, last) {
+    // The log may still have another entry at the last index of an installed snapshot.
+    if disk.durable_snapshot() == last || facts.holds_durably(&mut disk, last) {
         return Ok(());
     }
     let disk = disk.describe();
