@@ -93,11 +93,10 @@ fn check_against_disk(
         ));
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
-    // A checkpoint and a full snapshot can end at the same entry, which may be compacted by then.
-    let follows_snapshot =
-        disk.durable_snapshot() == id && disk.durable_log().first == id.index.next();
+    // A checkpoint and a full snapshot can end at the same entry, which the log need not have.
+    let is_durable = log_id == Some(id) || disk.durable_snapshot() == id;
     // Durability is not guaranteed if fsync is disabled and power can fail.
-    if is_from_leader || !facts.guarantees_durability() || log_id == Some(id) || follows_snapshot {
+    if is_from_leader || !facts.guarantees_durability() || is_durable {
         return Ok(());
     }
     let disk = disk.describe();
