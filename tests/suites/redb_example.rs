@@ -1,6 +1,6 @@
 //! Runs the state machine of the `on_disk` example in the simulator, with redb on a simulated file.
 
-#[allow(dead_code, reason = "the test uses only the example's state machine")]
+#[allow(dead_code, unreachable_pub, reason = "the test uses only the example's state machine")]
 #[path = "../../jraft-example/examples/on_disk.rs"]
 mod example;
 

@@ -1,3 +1,5 @@
+//! A state machine that keeps one number on disk.
+
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::LogIndex;
