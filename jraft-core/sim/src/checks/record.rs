@@ -54,10 +54,11 @@ pub trait Durability: Send {
 impl Durability for SimDisk {
     fn is_durable(&self, target: &Path, op: u64) -> bool {
         // Ignore preallocated and temporary files. They hold no data yet, and a full disk can leave
-        // them unsynced.
+        // them unsynced. Also ignore quarantined snapshots, which are never read again.
         let holds_data = |path: &Path| {
             let kind = path.extension().and_then(OsStr::to_str);
             !matches!(kind, Some("new" | "spare" | "tmp"))
+                && !path.to_string_lossy().contains("/damaged_")
         };
         // The first comparison is only a fast path that avoids examining each file.
         op < self.oldest_unsynced_op_under(target)
