@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use jraft_spi::{ConfigurationEntry, GroupId, LogEntry, LogId, LogIndex, Term};
+use jraft_spi::{ClusterId, ConfigurationEntry, GroupId, LogEntry, LogId, LogIndex, Term};
 
 use super::error::ApplyError;
 
@@ -65,6 +65,21 @@ impl Position {
 
     pub(crate) const fn is_in_group_of(self, other: Self) -> bool {
         self.group_hash == other.group_hash
+    }
+
+    /// Fails if this entry was lost in the recovery with which the history `cluster_id` began. A
+    /// database that holds it may have the only copy of those writes, and must not be replaced.
+    pub(crate) fn check_not_after_fork(self, cluster_id: ClusterId) -> Result<(), String> {
+        let ClusterId { current, parent, fork } = cluster_id;
+        // Without a current ID, the fork is provisional.
+        if current == 0 || parent == 0 || parent != self.cluster_id || self.id <= fork {
+            return Ok(());
+        }
+        Err(format!(
+            "the database holds {self}, which the group lost when it was recovered at index {}, so \
+             they are from different histories",
+            fork.index
+        ))
     }
 
     /// Returns whether both name the same entry. An unknown cluster ID matches any other, because a
@@ -160,8 +175,6 @@ impl fmt::Debug for SyncState {
 
 #[cfg(test)]
 mod tests {
-    use jraft_spi::ClusterId;
-
     use super::*;
 
     #[test]

@@ -8,6 +8,7 @@
 //! | holds the position that the checkpoint or snapshot records | resume |
 //! | holds a later entry of the log | commit that entry, and resume |
 //! | belongs to another group or cluster | refuse to start |
+//! | holds entries that the group lost in a recovery | refuse to start |
 //! | is behind a full snapshot | load the snapshot |
 //! | is behind a checkpoint | wait for a leader to repair this node |
 //! | is ahead of a log that has lost data | resume as the entries arrive |
@@ -137,6 +138,7 @@ fn compare(
         return Err(format!("its database belongs to another group, and holds {found}"));
     }
     let own_ids = [stored.latest_conf().cluster_id, meta.cluster_id];
+    own_ids.iter().try_for_each(|own_id| found.check_not_after_fork(*own_id))?;
     let own_ids: Vec<u64> =
         own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
     if let Some(own_id) = own_ids.first()

@@ -3,6 +3,7 @@
 
 mod applying;
 mod database;
+mod second_faults;
 mod snapshots;
 mod startup;
 

@@ -185,7 +185,7 @@ fn member_with_last_database_recovers_group_by_reset_peers() {
     });
 }
 
-fn corrupt_checkpoint(cluster: &Cluster, i: usize) {
+pub(super) fn corrupt_checkpoint(cluster: &Cluster, i: usize) {
     fs::write(cluster.saved(i, "checkpoint_")[0].join("jraft.checkpoint"), [1; 32]).unwrap();
 }
 

@@ -282,7 +282,8 @@ impl FsmWorker {
     /// Describes a halt at `index`, with the ways to recover from it.
     pub(super) fn halted_at_entry(&self, index: LogIndex, cause: &str) -> Halted {
         let reset = match self.positions.is_on_disk {
-            true => "with an empty database",
+            // With its log, the member could replay the entry and halt again.
+            true => "without its data for this group, and with an empty database",
             false => "without its data for this group",
         };
         let text = format!(

@@ -9,7 +9,7 @@
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::{FsmWorker, replaced_by_snapshot_status};
-use crate::fsm::{Position, SnapshotReader};
+use crate::fsm::{ApplyError, Position, SnapshotReader};
 use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::SnapshotEvent;
 use crate::raft::state::event::Event;
@@ -77,7 +77,12 @@ impl FsmWorker {
         let position = self.positions.of_snapshot(&last);
         let reader = SnapshotReader::new(snapshot, position);
         sim_point!("before snapshot load");
-        let result = self.call("on_snapshot_load", |machine| machine.on_snapshot_load(&reader));
+        let stored = self.positions.stored.get();
+        let result = self.call("on_snapshot_load", |machine| {
+            // A node that has lost its log follows a recovered group, whatever its database holds.
+            stored.check_not_after_fork(last.cluster_id).map_err(ApplyError::new)?;
+            machine.on_snapshot_load(&reader)
+        });
         let failure = match result {
             Ok(Ok(())) if self.positions.is_on_disk && !reader.was_position_read() => {
                 Some("on_snapshot_load did not call `snapshot.position()`".to_owned())

@@ -1,0 +1,119 @@
+//! Lost and swapped databases, combined with a recovery of the group or a halt.
+
+use super::startup::corrupt_checkpoint;
+use super::*;
+use crate::support::{FAIL, in_virtual_time};
+
+impl Cluster {
+    /// Deletes the data directory and the database of member `i`.
+    fn wipe(&self, i: usize) {
+        fs::remove_dir_all(self.dir(i)).unwrap();
+        self.databases[i].set_rows(Rows::default());
+    }
+
+    /// Saves a snapshot on member `i`, and returns the directory of a copy.
+    async fn back_up(&self, i: usize) -> PathBuf {
+        let index = self.node(i).snapshot().await.unwrap().index;
+        let backup = self.dirs.path().join(format!("backup_{index}"));
+        copy_dir(&self.saved(i, "snapshot_")[0], &backup);
+        backup
+    }
+}
+
+#[test]
+fn database_from_before_restore_is_replaced_only_if_backup_covers_it() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        let (backup, covered_rows) = (cluster.back_up(B).await, cluster.databases[B].rows());
+        cluster.add(A, 5).await;
+        cluster.stop(&ALL).await;
+        let later_rows = cluster.databases[B].rows();
+        for i in ALL {
+            cluster.wipe(i);
+            cluster.try_start(i, cluster.builder(i).recover_from(&backup)).await.unwrap();
+        }
+        // The restored group passes the index of the old databases, so both look stale.
+        cluster.add(A, 20).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[B]).await;
+        cluster.databases[B].set_rows(later_rows);
+        let error = cluster.refused_start(B).await;
+        assert!(error.contains("they are from different histories"), "{error}");
+        cluster.databases[B].set_rows(covered_rows);
+        cluster.start(&[B]).await;
+        cluster.assert_sum(22).await;
+    });
+}
+
+#[test]
+fn restores_newest_backup_although_other_members_have_older_data() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        let old_backup = cluster.back_up(B).await;
+        cluster.stop(&[C]).await;
+        cluster.add(A, 3).await;
+        let new_backup = cluster.back_up(A).await;
+        cluster.stop(&[A, B]).await;
+        for (i, backup) in [(A, new_backup), (B, old_backup)] {
+            cluster.wipe(i);
+            cluster.try_start(i, cluster.builder(i).recover_from(backup)).await.unwrap();
+        }
+        // A checkpoint replaces the restored snapshot before the group has a leader.
+        wait_until(|| cluster.saved(A, "snapshot_").is_empty()).await;
+        cluster.kill(&[A]).await;
+        cluster.start(&[A, C]).await;
+        cluster.assert_sum(5).await;
+    });
+}
+
+#[test]
+fn snapshot_does_not_replace_database_with_writes_that_reset_peers_lost() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[C]).await;
+        cluster.add(A, 5).await;
+        cluster.stop(&[B, A]).await;
+        // Without its log, B has no reason to reject the recovered group.
+        corrupt_checkpoint(&cluster, B);
+        cluster.start(&[C]).await;
+        cluster.node(C).reset_peers(PEERS[C].parse().unwrap()).await.unwrap();
+        cluster.add(C, 20).await;
+        cluster.start(&[B]).await;
+        let error = cluster.node(C).add_peer(PEERS[B].parse().unwrap()).await.unwrap_err();
+        assert!(error.to_string().contains("they are from different histories"), "{error}");
+        cluster.stop(&[B]).await;
+        let error = cluster.refused_start(B).await;
+        assert!(error.contains("they are from different histories"), "{error}");
+        assert_eq!(cluster.databases[B].rows().sum, 7);
+    });
+}
+
+#[test]
+fn halted_member_without_checkpoint_recovers_as_its_message_says() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        cluster.handle(A).propose(encode_number(FAIL)).await.unwrap();
+        wait_until(|| cluster.node(B).status().halted.is_some()).await;
+        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
+        assert!(reason.contains("without its data for this group, and with an empty"), "{reason}");
+        cluster.stop(&[B]).await;
+        cluster.wipe(B);
+        cluster.start(&[B]).await;
+        cluster.assert_sum(5 + FAIL).await;
+    });
+}
+
+#[test]
+fn empty_members_do_not_bootstrap_beside_lost_database() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.stop(&ALL).await;
+        [A, C].iter().for_each(|&i| cluster.wipe(i));
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.start(&ALL).await;
+        sleep_ms(10_000).await;
+        assert_eq!(ALL.map(|i| cluster.node(i).leader()), [None, None, None]);
+    });
+}
