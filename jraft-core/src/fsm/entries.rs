@@ -106,6 +106,8 @@ impl<'a> Entries<'a> {
     ///
     /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
     /// In an empty batch, this is the position of the entry that advanced the group time.
+    ///
+    /// A state machine halts if it calls this although `on_open` has returned `None`.
     // With `&self`, a call on `&mut Entries` would resolve to `Iterator::position` instead.
     pub fn position(&mut self) -> Position {
         if let Some(id) = self.position_id {
@@ -141,19 +143,24 @@ impl<'a> Entries<'a> {
         if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
     }
 
-    /// Fails if the state machine returned without consuming all available entries, or is on disk
-    /// and cannot have stored their position.
+    /// Fails if the state machine returned without consuming all available entries, or if it uses
+    /// their position although it is in memory, or does not although it is on disk.
     pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
         if !self.entries.is_empty() && !(self.is_past_shutdown_deadline)() {
             let message = format!("on_apply returned with {} entries left", self.entries.len());
             return Err(ApplyError::new(message).roll_back(0));
         }
-        let stored = self.positions.stored.get().id();
-        if self.is_on_disk() && self.position_id.is_some_and(|id| id != stored) {
-            let message = "on_apply did not call `entries.position()` after taking the last entry";
-            return Err(ApplyError::new(message));
+        let Some(last) = self.position_id else { return Ok(()) };
+        match (self.is_on_disk(), self.positions.stored.get().id() == last) {
+            (true, false) => Err(ApplyError::new(
+                "on_apply did not call `entries.position()` after taking the last entry",
+            )),
+            (false, true) => Err(ApplyError::new(
+                "on_apply called `entries.position()`, but `on_open` returned `None`, so a restart \
+                 would apply the entries again",
+            )),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Returns an iterator over the next commands, without their envelopes. Does not advance

@@ -204,12 +204,8 @@ pub trait StateMachine: Send + 'static {
     /// Return an [`ApplyError`] if the snapshot cannot be loaded. The default implementation always
     /// returns an error. During startup, an error makes the node fail. In a running node, it only
     /// halts the state machine.
-    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
-        let last = snapshot.last();
-        Err(ApplyError::new(format!(
-            "cannot load the snapshot at {last}: the state machine does not implement \
-             `on_snapshot_load`"
-        )))
+    fn on_snapshot_load(&mut self, _snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        Err(ApplyError::new("the state machine does not implement `on_snapshot_load`"))
     }
 
     /// Called when the node fails or this state machine halts. In both cases, no more entries are
@@ -337,7 +333,7 @@ pub trait ForwardingStateMachine: StateMachine {
     /// Called only for a state machine [on disk](crate::guide::on_disk), after a restart, for the
     /// commands with a request ID that it applied since the last checkpoint. The default returns
     /// `None`. A retry of such a command is still not applied again, but on this member it fails
-    /// with [`ReplyEvicted`](crate::ProposeError::ReplyEvicted).
+    /// with [`ReplyEvicted`](crate::ProposeError::ReplyEvicted). Return `None` for a read error too.
     fn stored_reply(&mut self, _index: LogIndex) -> Option<Bytes> {
         None
     }

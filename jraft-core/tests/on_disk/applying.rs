@@ -63,6 +63,21 @@ fn batch_without_position_halts() {
     });
 }
 
+#[test]
+fn position_without_on_open_halts() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(0).await;
+        cluster.kill(&[B]).await;
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.databases[B].lock().lacks_on_open = true;
+        cluster.start(&[B]).await;
+        cluster.add(A, 1).await;
+        wait_until(|| cluster.node(B).status().halted.is_some()).await;
+        let reason = cluster.node(B).status().halted.unwrap().reason.to_string();
+        assert!(reason.contains("`on_open` returned `None`"), "{reason}");
+    });
+}
+
 /// Uses `start`, which also covers a group without forwarding.
 #[test]
 fn leader_with_stalled_log_applies_nothing_and_steps_down() {

@@ -36,6 +36,7 @@ pub(super) struct Contents {
     pub(super) fails_to_load: bool,
     pub(super) accepts_all_commands: bool,
     pub(super) ignores_positions: bool,
+    pub(super) lacks_on_open: bool,
 }
 
 #[derive(Clone, Default)]
@@ -67,7 +68,8 @@ pub(super) struct Machine {
 
 impl StateMachine for Machine {
     fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
-        Ok(Some(self.database.rows().position))
+        let contents = self.database.lock();
+        Ok(Some(contents.rows.position).filter(|_| !contents.lacks_on_open))
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {

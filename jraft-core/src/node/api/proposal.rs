@@ -41,7 +41,9 @@ pub enum ProposeError {
         expected: &'static str,
     },
     /// An earlier [`propose_once`](crate::task::RawHandle::propose_once) with this request ID was
-    /// applied, but its reply is no longer stored.
+    /// applied, but its reply is no longer stored. After a crash, a state machine on disk has the
+    /// recent replies only if it implements
+    /// [`stored_reply`](crate::ForwardingStateMachine::stored_reply).
     #[error("already applied at index {at}, but the reply was evicted")]
     ReplyEvicted {
         /// The index at which the command was applied.

@@ -404,17 +404,21 @@ impl StateMachine for SimStateMachine {
             None => {}
         }
         let has_app_database = self.app.is_some() && self.database.is_some();
+        let is_on_disk = self.database.is_some();
+        let position = |entries: &mut Entries<'_>| {
+            if is_on_disk { entries.position() } else { Position::NONE }
+        };
         if let Some(context) = self.unstored_time.filter(|_| entries.len() == 0) {
-            self.step_app(&Step::EmptyBatch(context, entries.position()))?;
+            self.step_app(&Step::EmptyBatch(context, position(entries)))?;
         }
         while let Some(entry) = entries.next() {
-            self.apply_entry(entry, entries.position())?;
+            self.apply_entry(entry, position(entries))?;
             // The application commits a transaction for each entry.
             if has_app_database && entries.len() > 0 {
                 self.commit(entries.position());
             }
         }
-        self.commit(entries.position());
+        self.commit(position(entries));
         Ok(())
     }
 

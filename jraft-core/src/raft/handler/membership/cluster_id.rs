@@ -115,7 +115,7 @@ impl NodeState {
         }
         // The log of a lost database is still on disk, and may be the last copy of its entries.
         let last_log = self.membership.lost_database.as_ref().map(|lost| lost.last_log);
-        let last_log = last_log.unwrap_or(self.log.last());
+        let last_log = last_log.unwrap_or_else(|| self.log.last());
         check_history(self.cluster_id(), last_log, self.committed(), sender_id)
     }
 

@@ -53,7 +53,7 @@ impl NodeState {
     pub(in crate::raft::handler) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.membership.divergence else { return false };
         let reason = Reason::CommittedConflict(divergence.clone()).status();
-        self.election.no_leader.set_diagnosis(reason.clone());
+        self.election.no_leader.set_diagnosis(&reason);
         step.record(LogEvent::NoLeader(reason, Cause::Unknown));
         true
     }

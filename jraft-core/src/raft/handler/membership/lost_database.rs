@@ -28,7 +28,7 @@ impl NodeState {
     /// Reports a lost database at startup. Returns whether the database is lost.
     pub(in crate::raft::handler) fn report_if_database_lost(&mut self, step: &mut Step) -> bool {
         let Some(reason) = self.lost_database_reason() else { return false };
-        self.election.no_leader.set_diagnosis(reason.status());
+        self.election.no_leader.set_diagnosis(&reason.status());
         step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
         true
     }

@@ -35,7 +35,7 @@ impl NodeState {
         if self.can_save_full_snapshot(step.now) && self.snapshots.can_capture(applied) {
             Some(existing.filter(|_| !self.peer_awaits_snapshot(applied, step)).unwrap_or(applied))
         } else {
-            existing.or(Some(LogIndex::ZERO).filter(is_followed_by_log))
+            existing.or_else(|| Some(LogIndex::ZERO).filter(is_followed_by_log))
         }
     }
 

@@ -59,7 +59,7 @@ impl NodeState {
             () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
             () if !snapshots.supported => Err(Reason::SnapshotsUnsupported),
             // A shutdown does not wait for another job.
-            () if !is_full && !(can_capture && snapshots.is_idle()) => Ok(last),
+            () if !is_full && (!can_capture || !snapshots.is_idle()) => Ok(last),
             () if is_installing => Err(Reason::InstallingSnapshot),
             () if !can_capture => Err(Reason::Replaying),
             () if is_covered && snapshots.is_idle() => {

@@ -116,8 +116,9 @@ impl NoLeader {
     }
 
     /// Sets a diagnosis that does not depend on the voters.
-    pub(crate) fn set_diagnosis(&mut self, reason: Status) {
-        self.diagnosis = Some(reason);
+    pub(crate) fn set_diagnosis(&mut self, reason: &Status) {
+        let message = format!("no leader since it started: {}", reason.message());
+        self.diagnosis = Some(Status::new(reason.error(), message));
     }
 
     /// Records that this node rejected a request of `leader` for `reason`. That explains the

@@ -93,7 +93,9 @@ impl StateMachine for BenchMachine {
         for entry in &mut *entries {
             applied.add(entry.data());
         }
-        self.position = entries.position();
+        if self.database.is_some() {
+            self.position = entries.position();
+        }
         Ok(())
     }
 
