@@ -296,7 +296,7 @@ fn replacement_preserves_concurrent_membership_change() {
             let mut replacement = std::pin::pin!(cluster.replace("c:1", "d:1").fuse());
             let mut results = None;
             for _ in 0..steps {
-                results = results.or((&mut replacement).now_or_never());
+                results = results.or_else(|| (&mut replacement).now_or_never());
                 sleep_ms(1).await;
             }
             let leader = cluster.services[0].node();

@@ -1,4 +1,5 @@
 //! Tests of the public API. They share one binary, so that they link once and run in parallel.
+#![allow(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod bugs;
 mod clients;
