@@ -229,7 +229,7 @@ impl<M: ForwardingStateMachine> Sim<M> {
     }
 
     /// Creates a simulation of a state machine that keeps its state
-    /// [on disk](jraft_core::guide::on_disk), in one [`SimFile`].
+    /// [on disk](jraft_core::StateMachine::on_open), in one [`SimFile`].
     ///
     /// `open` is called at each start of a member, with the file as the last crash has left it. An
     /// embedded database can run on that file if it has a pluggable storage backend, such as redb's
