@@ -47,9 +47,9 @@ impl SingleNode {
 }
 
 #[test]
-fn checkpoint_is_due_after_64_mib_but_not_during_replay() {
-    assert_eq!(saved_kind(&follower(3, 0).iterate_after(1, 20)), None);
-    let mut node = follower(4, 15);
+fn checkpoint_is_due_after_32_mib_but_not_during_replay() {
+    assert_eq!(saved_kind(&follower(1, 0).iterate_after(1, 20)), None);
+    let mut node = follower(2, 15);
     assert_eq!(saved_kind(&node.iterate_after(1, 14)), None);
     assert!(matches!(
         node.request_backup(14)[..],
@@ -60,7 +60,7 @@ fn checkpoint_is_due_after_64_mib_but_not_during_replay() {
 
 #[test]
 fn backup_requested_during_checkpoint_follows_it_and_is_kept_for_an_hour() {
-    let mut node = follower(4, 0);
+    let mut node = follower(2, 0);
     let checkpoint = node.iterate_after(1, 20);
     assert!(node.request_backup(20).is_empty());
     let full = node.publish(&checkpoint);
