@@ -61,7 +61,7 @@ impl NodeState {
         }
     }
 
-    /// Deletes the full snapshot once a checkpoint covers it and nobody needs it.
+    /// Deletes the full snapshot once a checkpoint covers it and its retention has expired.
     pub(super) fn release_unused_snapshot(&mut self, step: &mut Step) {
         let Some(checkpoints) = &self.snapshots.checkpoints else { return };
         if self.leadership.as_ref().is_some_and(|leader| leader.is_sending_snapshot(step.now)) {
