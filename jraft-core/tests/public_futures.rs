@@ -78,6 +78,7 @@ fn every_public_future_runs_without_tokio() {
     drive! { driver,
         RawProposal::with_index(raw.handle().propose(""));
         RawHandle::read_barrier(raw.handle());
+        RawHandle::read_local(raw.handle(), || ());
         RawHandle::read(raw.handle(), || ());
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
         Runtime::listen_in_memory(&runtime, "f:1", &network);

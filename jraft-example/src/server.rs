@@ -204,7 +204,7 @@ async fn start_on_disk(
     let query = move |()| {
         let (handle, ledger) = (handle.clone(), ledger.clone());
         async move {
-            let value = handle.read(move || ledger.value()).await?;
+            let value = handle.read_local(move || ledger.value()).await?;
             value.map_err(|error| Rejection::Failed(read_error(error)))
         }
     };

@@ -59,7 +59,8 @@ impl RaftGroupService<RawHandle> {
     ///
     /// The state machine receives each command as MessagePack, and must reply with `P::Out` as
     /// MessagePack. `query` is called after a [read barrier](RawHandle::read_barrier), so it can
-    /// read the local state directly. Its future is polled on the event loop and must not block.
+    /// read the local state directly. Its future is polled on the event loop and must not block:
+    /// read a database in [`read_local`](RawHandle::read_local).
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.

@@ -34,6 +34,29 @@ impl RawHandle {
         self.node().inner().read_at(self.read_barrier().await?, f).await
     }
 
+    /// Runs `f` between two calls of the state machine, without contacting the leader.
+    ///
+    /// The state may be stale, unless a [`read_barrier`](Self::read_barrier) has completed before
+    /// the call. That is the case in the `query` closure of
+    /// [`serve`](crate::RaftGroupService::serve), where [`read`](Self::read) would cost a second
+    /// round trip. `f` runs on the state machine's thread, so it may wait for the disk.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::ShuttingDown`] if the node has stopped, [`Rejection::Failed`] if its
+    /// state machine has halted, and [`Rejection::Timeout`] if that is busy for 2 s.
+    ///
+    /// # Panics
+    /// A panic in `f` is propagated to the caller.
+    ///
+    /// # Cancel safety
+    /// Cancel safe, although `f` may still run.
+    pub async fn read_local<R: Send + 'static>(
+        &self,
+        f: impl FnOnce() -> R + Send + 'static,
+    ) -> Result<R, Rejection> {
+        self.node().inner().read_at(LogIndex::ZERO, f).await
+    }
+
     /// Waits until this member has applied everything that was committed before the call.
     ///
     /// A read of this member's state machine that starts afterwards is linearizable, even if the

@@ -261,6 +261,15 @@ impl Node {
         result.map_err(|status| AdminError::from_submitted_request(self.inner.rejection(status)))
     }
 
+    /// Returns this member's estimate of the current [group time](crate::guide::time), or `None`
+    /// until it has received one from a leader.
+    ///
+    /// Use it to display the time until a deadline. The estimates of the members differ by a few
+    /// milliseconds, so only the timestamps in the log may decide whether a deadline has passed.
+    pub fn group_time(&self) -> Option<crate::GroupTime> {
+        self.inner.group_time()
+    }
+
     /// Waits until this node knows a leader that accepts proposals, and returns its ID.
     ///
     /// # Examples
