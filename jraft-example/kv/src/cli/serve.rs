@@ -1,0 +1,117 @@
+//! Runs one machine: opens its ports and storage, serves until it must stop, and shuts down.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use jraft_core::Runtime;
+use jraft_core::status::StatusPort;
+use slog::{Drain, Level, Logger, info, o};
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::task::block_in_place;
+use tokio::time::timeout;
+
+use super::common::{say, shutdown_signal};
+use super::enroll::Enrollment;
+use super::options::ServeArgs;
+use crate::Result;
+use crate::frontend::{self, Server};
+use crate::placement::{Directory, Host};
+use crate::router::Router;
+use crate::shard::Database;
+
+/// The memory for log entries that are not yet applied, or that a follower still needs.
+const LOG_MEMORY_BYTES: usize = 96 << 20;
+/// How long a shutdown waits for the commands in flight, and then for the Raft groups. Acknowledged
+/// writes are durable, so an incomplete shutdown loses nothing.
+const CLIENT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(7);
+
+pub(super) async fn run(args: ServeArgs) -> Result<()> {
+    args.validate()?;
+    let (options, config) = (args.node_options()?, args.frontend_config()?);
+    let (signal, log) = (shutdown_signal()?, logger());
+    let listener = TcpListener::bind(args.listen.to_string()).await;
+    let listener =
+        listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;
+    let database = block_in_place(|| open_database(&args, &log))?;
+    let runtime = args.tls.runtime_builder().logger(log.clone());
+    let runtime = runtime.log_memory_bytes(LOG_MEMORY_BYTES).build()?;
+    let directory = Directory::open(&runtime, &args.data, args.raft.clone())?;
+    runtime.listen_with(args.raft_listen().to_string(), &options.rpc).await?;
+    let _status_port = serve_status(&args, &runtime).await?;
+
+    let server = Arc::new(Server::new(config, &runtime, &directory, &log));
+    let (stop_clients, stopped) = oneshot::channel::<()>();
+    let stopped = async { drop(stopped.await) };
+    let clients = tokio::spawn(frontend::serve(Arc::clone(&server), listener, stopped));
+    let mut host = Host::new(&runtime, &directory, database, args.data.join("raft"), options, &log);
+    let enrollment =
+        Enrollment { args: &args, runtime: &runtime, directory: &directory, log: &log };
+    let result = tokio::select! {
+        result = serve(&enrollment, &mut host, &server) => result,
+        () = signal => Ok(()),
+        () = stdin_closed(), if args.exit_on_eof => Ok(()),
+    };
+
+    info!(log, "Shutting down");
+    drop(stop_clients);
+    drop(timeout(CLIENT_SHUTDOWN_TIMEOUT, clients).await);
+    drop(timeout(RAFT_SHUTDOWN_TIMEOUT, runtime.shutdown()).await);
+    result
+}
+
+/// Returns once this machine is drained, or has failed.
+async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) -> Result<()> {
+    let Enrollment { args, runtime, directory, .. } = *enrollment;
+    enrollment.enter_cluster(host).await?;
+    let router = Arc::new(Router::start(runtime, &directory.subscribe(), args.timeout())?);
+    let open = async {
+        enrollment.finish_restore(&router).await?;
+        server.open(Arc::clone(&router));
+        say(format_args!("ready for clients at {}", args.listen));
+        enrollment.show_incoming_shards().await;
+        std::future::pending().await
+    };
+    let address = args.client_address();
+    tokio::select! {
+        biased;
+        result = host.run() => result?,
+        result = directory.follow(&address) => return result,
+        result = open => return result,
+    }
+    let (me, dir) = (&args.raft, args.data.display());
+    say(format_args!("{me} is drained and has no data. To join again, first delete {dir}"));
+    Ok(())
+}
+
+fn open_database(args: &ServeArgs, log: &Logger) -> Result<Database> {
+    fs_err::create_dir_all(&args.data)?;
+    let path = args.data.join("database");
+    Database::open(&path, u64::from(args.cache_mib) << 20, log).map_err(|error| match error {
+        fjall::Error::Locked => format!("another process uses {}", args.data.display()).into(),
+        error => format!("cannot open the database {}: {error}", path.display()).into(),
+    })
+}
+
+async fn serve_status(args: &ServeArgs, runtime: &Runtime) -> Result<Option<StatusPort>> {
+    let Some(address) = args.status.as_ref().map(ToString::to_string) else { return Ok(None) };
+    let port = match args.tls.cert {
+        Some(_) => runtime.serve_status_with_tls(&address).await?,
+        None => runtime.serve_status(&address).await?,
+    };
+    say(format_args!("status page at {}", port.url()));
+    Ok(Some(port.watch_cluster(vec![args.raft.clone()])))
+}
+
+fn logger() -> Logger {
+    let lines =
+        slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(io::stderr())).build();
+    Logger::root(slog::LevelFilter::new(Mutex::new(lines), Level::Info).ignore_res(), o!())
+}
+
+async fn stdin_closed() {
+    let discard = || io::copy(&mut io::stdin().lock(), &mut io::sink());
+    drop(tokio::task::spawn_blocking(discard).await);
+}

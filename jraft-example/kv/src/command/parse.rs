@@ -1,0 +1,292 @@
+//! The parsers of the commands with options. The number of arguments is already checked.
+
+use bytes::Bytes;
+
+use super::arguments::{Arguments, Parsed, Unit, excerpt, syntax_error};
+use super::{Command, Global, Session};
+use crate::limits::MAX_PATTERN_BYTES;
+use crate::resp::{Protocol, Reply, parse_float, parse_integer};
+use crate::shard::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};
+
+/// Redis stops matching, and finds nothing, if a pattern has more `*` than this.
+const MAX_PATTERN_STARS: usize = 1000;
+const MAX_CLIENT_NAME_BYTES: usize = 256;
+
+fn ttl_unit(option: &str) -> Option<Unit> {
+    match option {
+        "ex" => Some(Unit::Seconds),
+        "px" => Some(Unit::Millis),
+        "exat" => Some(Unit::UnixSeconds),
+        "pxat" => Some(Unit::UnixMillis),
+        _ => None,
+    }
+}
+
+pub(super) fn set(args: &mut Arguments) -> Parsed<Write> {
+    let (key, value) = (args.next()?, args.next()?);
+    if args.len() == 0 {
+        return Ok(Write::Put(key, value));
+    }
+    let (mut condition, mut ttl, mut reply) =
+        (Condition::Always, TtlChange::Clear, SetReply::Status);
+    while let Some(option) = args.option() {
+        match (option.as_str(), &condition, ttl) {
+            ("nx", Condition::Always | Condition::Absent, _) => condition = Condition::Absent,
+            ("xx", Condition::Always | Condition::Present, _) => condition = Condition::Present,
+            ("ifeq", Condition::Always, _) => condition = Condition::Equal(args.next()?),
+            ("get", ..) => reply = SetReply::Previous,
+            ("keepttl", _, TtlChange::Clear | TtlChange::Keep) => ttl = TtlChange::Keep,
+            (option, _, TtlChange::Clear) => {
+                ttl =
+                    TtlChange::Set(args.positive_ttl(ttl_unit(option).ok_or_else(syntax_error)?)?);
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    Ok(Write::Set { key, value, condition, ttl, reply })
+}
+
+pub(super) fn set_if(args: &mut Arguments, condition: Condition, reply: SetReply) -> Parsed<Write> {
+    Ok(Write::Set {
+        key: args.next()?,
+        value: args.next()?,
+        condition,
+        ttl: TtlChange::Clear,
+        reply,
+    })
+}
+
+pub(super) fn set_expiring(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
+    let (key, ttl, value) = (args.next()?, TtlChange::Set(args.positive_ttl(unit)?), args.next()?);
+    Ok(Write::Set { key, value, condition: Condition::Always, ttl, reply: SetReply::Status })
+}
+
+pub(super) fn set_many(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write> {
+    if !args.len().is_multiple_of(2) {
+        return Err(args.wrong_number());
+    }
+    let pairs = (0..args.len() / 2).map(|_| Ok((args.next()?, args.next()?)));
+    Ok(Write::SetMany { pairs: pairs.collect::<Parsed<_>>()?, only_if_absent })
+}
+
+pub(super) fn get_expire(args: &mut Arguments) -> Parsed<Write> {
+    let key = args.next()?;
+    let ttl = match args.option().as_deref() {
+        None => TtlChange::Keep,
+        Some("persist") => TtlChange::Clear,
+        Some(option) => {
+            TtlChange::Set(args.positive_ttl(ttl_unit(option).ok_or_else(syntax_error)?)?)
+        }
+    };
+    if args.len() > 0 { Err(syntax_error()) } else { Ok(Write::GetExpire(key, ttl)) }
+}
+
+pub(super) fn get_range(args: &mut Arguments) -> Parsed<Read> {
+    Ok(Read::GetRange { key: args.next()?, start: args.integer()?, end: args.integer()? })
+}
+
+pub(super) fn set_range(args: &mut Arguments) -> Parsed<Write> {
+    let key = args.next()?;
+    let offset = args.integer()?.try_into().map_err(|_| Reply::error("offset is out of range"))?;
+    Ok(Write::SetRange { key, offset, value: args.next()? })
+}
+
+pub(super) fn decrement(args: &mut Arguments) -> Parsed<Write> {
+    let (key, amount) = (args.next()?, args.integer()?.checked_neg());
+    Ok(Write::Increment(key, amount.ok_or_else(|| Reply::error("decrement would overflow"))?))
+}
+
+pub(super) fn increment_float(args: &mut Arguments) -> Parsed<Write> {
+    let (key, amount) = (args.next()?, parse_float(&args.next()?));
+    Ok(Write::IncrementFloat(
+        key,
+        amount.ok_or_else(|| Reply::error("value is not a valid float"))?,
+    ))
+}
+
+pub(super) fn rename(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write> {
+    Ok(Write::Rename { from: args.next()?, to: args.next()?, only_if_absent })
+}
+
+pub(super) fn expire(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
+    use ExpireCondition::{Earlier, Expiring, Later, Permanent};
+    let (key, ttl, mut conditions) = (args.next()?, args.ttl(unit)?, Vec::new());
+    for option in args.rest() {
+        let condition = match excerpt(&option).to_ascii_lowercase().as_str() {
+            "nx" => Permanent,
+            "xx" => Expiring,
+            "gt" => Later,
+            "lt" => Earlier,
+            _ => return Err(Reply::error(format!("Unsupported option {}", excerpt(&option)))),
+        };
+        if !conditions.contains(&condition) {
+            conditions.push(condition);
+        }
+    }
+    if conditions.contains(&Permanent) && conditions.len() > 1 {
+        Err(Reply::error("NX and XX, GT or LT options at the same time are not compatible"))
+    } else if conditions.contains(&Later) && conditions.contains(&Earlier) {
+        Err(Reply::error("GT and LT options at the same time are not compatible"))
+    } else {
+        Ok(Write::Expire(key, ttl, conditions))
+    }
+}
+
+pub(super) fn ttl(args: &mut Arguments, unit: Unit) -> Parsed<Read> {
+    let absolute = matches!(unit, Unit::UnixSeconds | Unit::UnixMillis);
+    let in_seconds = matches!(unit, Unit::Seconds | Unit::UnixSeconds);
+    Ok(Read::Ttl { key: args.next()?, absolute, in_seconds })
+}
+
+/// Returns the pattern, or `None` if it can match nothing.
+fn pattern(args: &mut Arguments) -> Parsed<Option<Bytes>> {
+    let pattern = args.next()?;
+    if pattern.iter().filter(|byte| **byte == b'*').count() > MAX_PATTERN_STARS {
+        Ok(None)
+    } else if pattern.len() > MAX_PATTERN_BYTES {
+        Err(Reply::error(format!("the pattern exceeds the limit of {MAX_PATTERN_BYTES} bytes")))
+    } else {
+        Ok(Some(pattern))
+    }
+}
+
+pub(super) fn keys(args: &mut Arguments) -> Parsed {
+    let no_keys = Command::Constant(Reply::Array(Vec::new()));
+    Ok(pattern(args)?.map_or(no_keys, |pattern| Command::Global(Global::Keys(pattern))))
+}
+
+pub(super) fn scan(args: &mut Arguments) -> Parsed {
+    let cursor = parse_integer(&args.next()?).and_then(|cursor| cursor.try_into().ok());
+    let cursor = cursor.ok_or_else(|| Reply::error("invalid cursor"))?;
+    let (mut count, mut matching, mut can_match) = (10, None, true);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "count" => count = args.integer()?.try_into().map_err(|_| syntax_error())?,
+            "type" => can_match &= args.next()?.eq_ignore_ascii_case(b"string"),
+            "match" => {
+                matching = pattern(args)?;
+                can_match &= matching.is_some();
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    match (count, can_match) {
+        (0, _) => Err(syntax_error()),
+        (_, true) => Ok(Command::Global(Global::Scan { cursor, count, pattern: matching })),
+        (_, false) => {
+            Ok(Command::Constant(Reply::Array(vec![Reply::string(0), Reply::Array(Vec::new())])))
+        }
+    }
+}
+
+pub(super) fn flush(args: &mut Arguments) -> Parsed {
+    match (args.option().as_deref(), args.len()) {
+        (None | Some("sync" | "async"), 0) => Ok(Command::Global(Global::FlushAll)),
+        _ => Err(syntax_error()),
+    }
+}
+
+pub(super) fn ping(args: &mut Arguments) -> Parsed {
+    match args.len() {
+        0 => Ok(Command::Constant(Reply::Status("PONG".into()))),
+        1 => Ok(Command::Constant(Reply::Bulk(args.next()?))),
+        _ => Err(args.wrong_number()),
+    }
+}
+
+pub(super) fn hello(args: &mut Arguments) -> Parsed {
+    let protocol = match args.option().as_deref() {
+        None => None,
+        Some("2") => Some(Protocol::Resp2),
+        Some("3") => Some(Protocol::Resp3),
+        Some(_) => return Err(Reply::Error("NOPROTO unsupported protocol version".into())),
+    };
+    let (mut credentials, mut name) = (None, None);
+    while let Some(option) = args.option() {
+        match option.as_str() {
+            "auth" => credentials = Some((args.next()?, args.next()?)),
+            "setname" => name = Some(client_name(args)?),
+            _ => return Err(Reply::error(format!("Syntax error in HELLO option '{option}'"))),
+        }
+    }
+    Ok(Command::Session(Session::Hello { protocol, credentials, name }))
+}
+
+pub(super) fn auth(args: &mut Arguments) -> Parsed {
+    let user = match args.len() {
+        1 => Bytes::from_static(b"default"),
+        2 => args.next()?,
+        _ => return Err(syntax_error()),
+    };
+    Ok(Command::Session(Session::Auth((user, args.next()?))))
+}
+
+pub(super) fn select(args: &mut Arguments) -> Parsed {
+    match args.integer()? {
+        0 => Ok(Command::Constant(Reply::Ok)),
+        _ => Err(Reply::error("SELECT is not allowed in cluster mode")),
+    }
+}
+
+fn client_name(args: &mut Arguments) -> Parsed<Bytes> {
+    let name = args.next()?;
+    if name.len() > MAX_CLIENT_NAME_BYTES || !name.iter().all(u8::is_ascii_graphic) {
+        return Err(Reply::error(format!(
+            "Client names cannot contain spaces, newlines or special characters, or exceed \
+             {MAX_CLIENT_NAME_BYTES} bytes."
+        )));
+    }
+    Ok(name)
+}
+
+pub(super) fn unknown_subcommand(name: &str) -> Reply {
+    Reply::error(format!("unknown subcommand or wrong number of arguments for '{name}'"))
+}
+
+pub(super) fn client(args: &mut Arguments) -> Parsed {
+    match (args.option().unwrap_or_default().as_str(), args.len()) {
+        ("id", 0) => Ok(Command::Session(Session::ClientId)),
+        ("getname", 0) => Ok(Command::Session(Session::ClientGetName)),
+        ("setname", 1) => Ok(Command::Session(Session::ClientSetName(client_name(args)?))),
+        ("setinfo", 2) => Ok(Command::Constant(Reply::Ok)),
+        (name, _) => Err(unknown_subcommand(name)),
+    }
+}
+
+pub(super) fn cluster(args: &mut Arguments) -> Parsed {
+    Ok(Command::Global(match (args.option().unwrap_or_default().as_str(), args.len()) {
+        ("info", 0) => Global::ClusterInfo,
+        ("myid", 0) => Global::ClusterMyId,
+        ("nodes", 0) => Global::ClusterNodes,
+        ("shards", 0) => Global::ClusterShards,
+        ("slots", 0) => Global::ClusterSlots,
+        ("keyslot", 1) => {
+            let slot = resp_rs::cluster::hash_slot(&args.next()?);
+            return Ok(Command::Constant(Reply::count(slot)));
+        }
+        (name, _) => return Err(unknown_subcommand(name)),
+    }))
+}
+
+/// Knows the settings that `redis-benchmark` and `redis-cli` ask for.
+pub(super) fn config(args: &mut Arguments) -> Parsed {
+    let name = args.option().unwrap_or_default();
+    if name != "get" || args.len() == 0 {
+        return Err(unknown_subcommand(&name));
+    }
+    let settings =
+        [("save", ""), ("appendonly", "yes"), ("appendfsync", "always"), ("databases", "1")];
+    let wanted = args.rest();
+    let is_wanted =
+        |name: &str| wanted.iter().any(|it| it == "*" || it.eq_ignore_ascii_case(name.as_bytes()));
+    let found = settings.into_iter().filter(|(name, _)| is_wanted(name));
+    Ok(Command::Constant(Reply::map(found.map(|(name, value)| (name, Reply::string(value))))))
+}
+
+/// There are no functions, so flushing them succeeds.
+pub(super) fn function(args: &mut Arguments) -> Parsed {
+    match args.option().unwrap_or_default().as_str() {
+        "flush" => Ok(Command::Constant(Reply::Ok)),
+        name => Err(unknown_subcommand(name)),
+    }
+}

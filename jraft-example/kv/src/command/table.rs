@@ -1,0 +1,162 @@
+//! The supported commands, with the properties that `COMMAND` reports.
+
+use bytes::Bytes;
+
+use self::Keys::{All, First, NoKeys, Pairs, Two};
+use self::Parser::{Other, Reads, Writes};
+use super::arguments::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
+use super::arguments::{Arguments, Parsed};
+use super::{Command, Global, Session, parse};
+use crate::resp::Reply;
+use crate::shard::api::{Condition, Read, SetReply, Write};
+
+/// The description of a command.
+pub struct Spec {
+    /// The name in lower case.
+    pub name: &'static str,
+    /// The number of words, including the name. A negative number is a minimum.
+    arity: i8,
+    keys: Keys,
+    pub(super) parser: Parser,
+}
+
+/// Which arguments are keys.
+#[derive(Clone, Copy)]
+enum Keys {
+    NoKeys,
+    First,
+    Two,
+    All,
+    Pairs,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Parser {
+    Reads(fn(&mut Arguments) -> Parsed<Read>),
+    Writes(fn(&mut Arguments) -> Parsed<Write>),
+    Other(fn(&mut Arguments) -> Parsed),
+}
+
+const fn spec(name: &'static str, arity: i8, keys: Keys, parser: Parser) -> Spec {
+    Spec { name, arity, keys, parser }
+}
+
+const OK: Parser = Other(|_| Ok(Command::Constant(Reply::Ok)));
+
+/// All commands. Lookup is linear, so the most frequent come first.
+#[rustfmt::skip]
+pub static COMMANDS: &[Spec] = &[
+    spec("get", 2, First, Reads(|it| Ok(Read::Get(it.next()?)))),
+    spec("set", -3, First, Writes(parse::set)),
+    spec("incr", 2, First, Writes(|it| Ok(Write::Increment(it.next()?, 1)))),
+    spec("del", -2, All, Writes(|it| Ok(Write::Delete(it.rest())))),
+    spec("setnx", 3, First, Writes(|it| parse::set_if(it, Condition::Absent, SetReply::Flag))),
+    spec("getset", 3, First, Writes(|it| parse::set_if(it, Condition::Always, SetReply::Previous))),
+    spec("setex", 4, First, Writes(|it| parse::set_expiring(it, Seconds))),
+    spec("psetex", 4, First, Writes(|it| parse::set_expiring(it, Millis))),
+    spec("getdel", 2, First, Writes(|it| Ok(Write::GetDelete(it.next()?)))),
+    spec("getex", -2, First, Writes(parse::get_expire)),
+    spec("append", 3, First, Writes(|it| Ok(Write::Append(it.next()?, it.next()?)))),
+    spec("strlen", 2, First, Reads(|it| Ok(Read::Length(it.next()?)))),
+    spec("getrange", 4, First, Reads(parse::get_range)),
+    spec("substr", 4, First, Reads(parse::get_range)),
+    spec("setrange", 4, First, Writes(parse::set_range)),
+    spec("mget", -2, All, Reads(|it| Ok(Read::GetMany(it.rest())))),
+    spec("mset", -3, Pairs, Writes(|it| parse::set_many(it, /* only_if_absent */ false))),
+    spec("msetnx", -3, Pairs, Writes(|it| parse::set_many(it, /* only_if_absent */ true))),
+    spec("incrby", 3, First, Writes(|it| Ok(Write::Increment(it.next()?, it.integer()?)))),
+    spec("decr", 2, First, Writes(|it| Ok(Write::Increment(it.next()?, -1)))),
+    spec("decrby", 3, First, Writes(parse::decrement)),
+    spec("incrbyfloat", 3, First, Writes(parse::increment_float)),
+    spec("unlink", -2, All, Writes(|it| Ok(Write::Delete(it.rest())))),
+    spec("delifeq", 3, First, Writes(|it| Ok(Write::DeleteIfEqual(it.next()?, it.next()?)))),
+    spec("exists", -2, All, Reads(|it| Ok(Read::Exists(it.rest())))),
+    spec("type", 2, First, Reads(|it| Ok(Read::Type(it.next()?)))),
+    spec("rename", 3, Two, Writes(|it| parse::rename(it, /* only_if_absent */ false))),
+    spec("renamenx", 3, Two, Writes(|it| parse::rename(it, /* only_if_absent */ true))),
+    spec("expire", -3, First, Writes(|it| parse::expire(it, Seconds))),
+    spec("pexpire", -3, First, Writes(|it| parse::expire(it, Millis))),
+    spec("expireat", -3, First, Writes(|it| parse::expire(it, UnixSeconds))),
+    spec("pexpireat", -3, First, Writes(|it| parse::expire(it, UnixMillis))),
+    spec("ttl", 2, First, Reads(|it| parse::ttl(it, Seconds))),
+    spec("pttl", 2, First, Reads(|it| parse::ttl(it, Millis))),
+    spec("expiretime", 2, First, Reads(|it| parse::ttl(it, UnixSeconds))),
+    spec("pexpiretime", 2, First, Reads(|it| parse::ttl(it, UnixMillis))),
+    spec("persist", 2, First, Writes(|it| Ok(Write::Persist(it.next()?)))),
+    spec("scan", -2, NoKeys, Other(parse::scan)),
+    spec("keys", 2, NoKeys, Other(parse::keys)),
+    spec("dbsize", 1, NoKeys, Other(|_| Ok(Command::Global(Global::DbSize)))),
+    spec("flushdb", -1, NoKeys, Other(parse::flush)),
+    spec("flushall", -1, NoKeys, Other(parse::flush)),
+    spec("ping", -1, NoKeys, Other(parse::ping)),
+    spec("echo", 2, NoKeys, Other(|it| Ok(Command::Constant(Reply::Bulk(it.next()?))))),
+    spec("hello", -1, NoKeys, Other(parse::hello)),
+    spec("auth", -2, NoKeys, Other(parse::auth)),
+    spec("select", 2, NoKeys, Other(parse::select)),
+    spec("quit", -1, NoKeys, Other(|_| Ok(Command::Session(Session::Quit)))),
+    spec("client", -2, NoKeys, Other(parse::client)),
+    spec("command", -1, NoKeys, Other(describe_commands)),
+    spec("info", -1, NoKeys, Other(|it| Ok(Command::Global(Global::Info(it.rest()))))),
+    spec("cluster", -2, NoKeys, Other(parse::cluster)),
+    // Clients and test suites send these, and nothing needs to happen.
+    spec("config", -2, NoKeys, Other(parse::config)),
+    spec("function", -2, NoKeys, Other(parse::function)),
+    spec("readonly", 1, NoKeys, OK),
+    spec("readwrite", 1, NoKeys, OK),
+    spec("asking", 1, NoKeys, OK),
+];
+
+fn describe_commands(args: &mut Arguments) -> Parsed {
+    let describe = |name: &Bytes| Spec::find(name).map_or(Reply::Null, Spec::describe);
+    Ok(Command::Constant(match (args.option().as_deref(), args.len()) {
+        (None | Some("info"), 0) => Reply::Array(COMMANDS.iter().map(Spec::describe).collect()),
+        (Some("info"), 1..=256) => Reply::Array(args.rest().iter().map(describe).collect()),
+        (Some("count"), 0) => Reply::count(COMMANDS.len()),
+        (name, _) => return Err(parse::unknown_subcommand(name.unwrap_or_default())),
+    }))
+}
+
+impl Spec {
+    /// Looks up a command by its name, in any case.
+    pub fn find(name: &[u8]) -> Option<&'static Self> {
+        COMMANDS.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+
+    pub(super) fn accepts(&self, words: usize) -> bool {
+        let arity = usize::from(self.arity.unsigned_abs());
+        words == arity || (self.arity < 0 && words > arity)
+    }
+
+    pub(super) fn keys<'a>(&self, request: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+        let (count, step) = match self.keys {
+            NoKeys => (0, 1),
+            First => (1, 1),
+            Two => (2, 1),
+            All => (usize::MAX, 1),
+            Pairs => (usize::MAX, 2),
+        };
+        request.iter().skip(1).step_by(step).take(count)
+    }
+
+    /// Returns the entry of `COMMAND`, from which cluster clients learn the positions of the keys.
+    fn describe(&self) -> Reply {
+        let flags = match self.parser {
+            Reads(_) => vec![Reply::Status("readonly".into())],
+            Writes(_) => vec![Reply::Status("write".into())],
+            Other(_) => Vec::new(),
+        };
+        let first_last_step = match self.keys {
+            NoKeys => [0, 0, 0],
+            First => [1, 1, 1],
+            Two => [1, 2, 1],
+            All => [1, -1, 1],
+            Pairs => [1, -1, 2],
+        };
+        let mut entry =
+            vec![Reply::string(self.name), Reply::Integer(self.arity.into()), Reply::Array(flags)];
+        entry.extend(first_last_step.map(Reply::Integer));
+        // The ACL categories, tips, key specifications and subcommands.
+        entry.resize(10, Reply::Array(Vec::new()));
+        Reply::Array(entry)
+    }
+}

@@ -1,0 +1,111 @@
+//! Describes the cluster in the formats of Redis Cluster.
+//!
+//! Each machine appears as a master of the slots whose shards it leads. Any machine serves any key,
+//! so an outdated description costs a client only one more hop, and it never gets `MOVED`.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use jraft_core::members::Endpoint;
+use sha2::{Digest, Sha256};
+
+use crate::placement::{Group, Placement, SLOTS, Survey};
+use crate::resp::Reply;
+
+/// Returns the 40 hexadecimal digits that identify a machine.
+pub(super) fn node_id(machine: &Endpoint) -> String {
+    Sha256::digest(machine.to_string())[..20].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+pub(super) struct Topology<'a> {
+    placement: &'a Placement,
+    survey: &'a Survey,
+    me: &'a Endpoint,
+    /// The slots of each machine that is up and has any.
+    owners: BTreeMap<&'a Endpoint, Vec<RangeInclusive<usize>>>,
+}
+
+impl<'a> Topology<'a> {
+    pub(super) fn new(placement: &'a Placement, survey: &'a Survey, me: &'a Endpoint) -> Self {
+        let mut owners = BTreeMap::<_, Vec<_>>::new();
+        for (shard, assignment) in (0..).zip(&placement.shards) {
+            // Clients fail if a slot has no owner, so name one even during an election.
+            let owner = survey.leaders.get(&Group::Shard(shard));
+            let owner = owner.or_else(|| assignment.hosts().find(|id| survey.is_up(id)));
+            owners.entry(owner.unwrap_or(me)).or_default().push(placement.slots(shard.into()));
+        }
+        // This machine may just have been drained.
+        owners.retain(|id, _| placement.machines.contains_key(*id));
+        Self { placement, survey, me, owners }
+    }
+
+    fn address(&self, machine: &Endpoint) -> (&str, i32) {
+        let address = &self.placement.machines[machine].address;
+        (address.host().trim_matches(['[', ']']), address.port())
+    }
+
+    pub(super) fn info(&self) -> Reply {
+        let has_leader = |shard: &u16| self.survey.leaders.contains_key(&Group::Shard(*shard));
+        let shards = (0..).take(self.placement.shards.len()).filter(has_leader);
+        let ok: usize = shards.map(|shard| self.placement.slots(shard.into()).count()).sum();
+        Reply::Text(format!(
+            "cluster_state:{}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\n\
+             cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\n\
+             cluster_size:{}\r\ncluster_current_epoch:{}\r\n",
+            if ok == SLOTS { "ok" } else { "fail" },
+            SLOTS - ok,
+            self.placement.machines.len(),
+            self.owners.len(),
+            self.placement.version,
+        ))
+    }
+
+    /// Omits the machines that are down, because `redis-benchmark` connects to every master.
+    pub(super) fn nodes(&self) -> Reply {
+        let line = |id: &Endpoint| {
+            let ((host, port), version) = (self.address(id), self.placement.version);
+            let flags = if id == self.me { "myself,master" } else { "master" };
+            let ranges = self.owners.get(id).into_iter().flatten();
+            let slots: String = ranges.map(|it| format!(" {}-{}", it.start(), it.end())).collect();
+            let (name, raft_port) = (node_id(id), id.port());
+            format!("{name} {host}:{port}@{raft_port} {flags} - 0 0 {version} connected{slots}\n")
+        };
+        let machines = self.placement.machines.keys();
+        Reply::Text(
+            machines.filter(|id| *id == self.me || self.survey.is_up(id)).map(line).collect(),
+        )
+    }
+
+    pub(super) fn slots(&self) -> Reply {
+        let mut entries = BTreeMap::new();
+        for (id, ranges) in &self.owners {
+            let (host, port) = self.address(id);
+            let node = vec![Reply::string(host), Reply::count(port), Reply::string(node_id(id))];
+            for (start, end) in ranges.iter().map(|range| (*range.start(), *range.end())) {
+                let entry =
+                    vec![Reply::count(start), Reply::count(end), Reply::Array(node.clone())];
+                entries.insert(start, Reply::Array(entry));
+            }
+        }
+        Reply::Array(entries.into_values().collect())
+    }
+
+    pub(super) fn shards(&self) -> Reply {
+        let shard = |(id, ranges): (&&Endpoint, &Vec<RangeInclusive<usize>>)| {
+            let (host, port) = self.address(id);
+            let node = Reply::map([
+                ("id", Reply::string(node_id(id))),
+                ("port", Reply::count(port)),
+                ("ip", Reply::string(host)),
+                ("endpoint", Reply::string(host)),
+                ("role", Reply::string("master")),
+                ("replication-offset", Reply::Integer(0)),
+                ("health", Reply::string("online")),
+            ]);
+            let bounds = ranges.iter().flat_map(|range| [*range.start(), *range.end()]);
+            let slots = Reply::Array(bounds.map(Reply::count).collect());
+            Reply::map([("slots", slots), ("nodes", Reply::Array(vec![node]))])
+        };
+        Reply::Array(self.owners.iter().map(shard).collect())
+    }
+}

@@ -1,0 +1,31 @@
+//! A sharded, durable key-value server that speaks the Redis protocol. The README of this package
+//! describes it for users. This library exists for the binary, its tests and its fuzz target.
+//!
+//! A command passes through these modules:
+//!
+//! 1. [`frontend`] reads it from a connection, with [`resp`] and [`command`].
+//! 2. [`router`] batches it with the commands of other connections, and sends it to its shard.
+//! 3. [`shard`] applies it to the database on each replica, once a quorum has persisted it.
+//!
+//! [`placement`] decides which machines store which shards, and [`cli`] assembles the program.
+
+pub mod backup;
+pub mod cli;
+pub mod command;
+pub mod frontend;
+pub mod limits;
+pub mod memory;
+pub mod placement;
+pub mod resp;
+pub mod router;
+pub mod shard;
+
+use std::time::SystemTime;
+
+/// A result whose error is a message for the operator.
+pub type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Returns the wall clock in Unix milliseconds.
+fn unix_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as i64)
+}

@@ -1,0 +1,53 @@
+//! Finds out which machines are up, and which of them lead the groups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use jraft_core::Runtime;
+use jraft_core::admin::CliService;
+use jraft_core::members::Endpoint;
+
+use super::state::{Group, Placement};
+
+/// How long a machine may take to respond before it counts as down.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the machines reported at one moment. It may be outdated at once.
+#[derive(Debug, Default)]
+pub struct Survey {
+    /// The machines that responded, each with the number of its replicas that are not ready.
+    pub up: BTreeMap<Endpoint, usize>,
+    /// The leader of each group that has one.
+    pub leaders: BTreeMap<Group, Endpoint>,
+}
+
+impl Survey {
+    /// Queries all machines concurrently, which takes at most a second.
+    pub async fn take(runtime: &Runtime, placement: &Placement) -> Self {
+        let cli = CliService::new(runtime);
+        let list = |id| tokio::time::timeout(TIMEOUT, cli.list_groups(id));
+        let lists = join_all(placement.machines.keys().map(list).collect::<Vec<_>>()).await;
+        let groups: BTreeMap<_, _> =
+            placement.groups().map(|(group, _)| (placement.name(group), group)).collect();
+        let (mut up, mut leaders) = (BTreeMap::new(), Vec::new());
+        for (id, list) in placement.machines.keys().zip(lists) {
+            let Ok(Ok(nodes)) = list else { continue };
+            up.insert(id.clone(), nodes.iter().filter(|node| !node.is_ready()).count());
+            for node in nodes.iter().filter(|node| node.is_leader()) {
+                leaders.extend(groups.get(&node.group).map(|group| (node.term, *group, id)));
+            }
+        }
+        // If two machines claim to lead a group, the later term wins.
+        leaders.sort();
+        Self {
+            up,
+            leaders: leaders.into_iter().map(|(_, group, id)| (group, id.clone())).collect(),
+        }
+    }
+
+    /// Returns whether `machine` responded.
+    pub fn is_up(&self, machine: &Endpoint) -> bool {
+        self.up.contains_key(machine)
+    }
+}

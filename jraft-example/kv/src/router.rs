@@ -1,0 +1,226 @@
+//! Sends operations to their shards, in batches.
+//!
+//! Each shard has one worker for writes and one for reads. A worker has one batch in flight, and
+//! the operations that arrive meanwhile form the next. So operations take effect in the order in
+//! which they were queued, and those of all connections share a log entry or a read barrier.
+//!
+//! Workers use the library's remote client, even if this process has a replica. The client finds
+//! the leader, and retries on another member without applying a batch twice. A failover and a
+//! moving replica therefore need no code here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jraft_core::client::GroupClient;
+use jraft_core::{ProposeError, Runtime};
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::memory::Charge;
+use crate::placement::{self, Assignment, Group, Placement, SLOTS};
+use crate::resp::Reply;
+use crate::shard::api::{Answer, Query, Read, ShardApi, Write};
+
+/// The maximum number of operations in a batch, and their size. A larger operation is sent alone.
+const MAX_BATCH_LEN: usize = 1024;
+const MAX_BATCH_BYTES: usize = 512 << 10;
+
+/// The reply to an operation, with the memory that it occupies.
+pub type Response = oneshot::Receiver<(Reply, Charge)>;
+
+/// The workers of all shards.
+pub struct Router {
+    writes: Vec<Queue<Write>>,
+    reads: Vec<Queue<Read>>,
+}
+
+/// Each operation holds a [`Charge`], so the memory budget bounds the queue.
+type Queue<O> = mpsc::UnboundedSender<Queued<O>>;
+
+struct Queued<O> {
+    operation: O,
+    charge: Charge,
+    queued_at: Instant,
+    reply: oneshot::Sender<(Reply, Charge)>,
+}
+
+impl Router {
+    /// Spawns the workers. A batch fails if its shard does not respond within `timeout`.
+    ///
+    /// # Errors
+    /// Fails if the placement has an invalid address.
+    pub fn start(
+        runtime: &Runtime,
+        placements: &watch::Receiver<Arc<Placement>>,
+        timeout: Duration,
+    ) -> crate::Result<Self> {
+        let shards = placements.borrow().shards.len();
+        let (mut writes, mut reads) = (Vec::new(), Vec::new());
+        for shard in (0..).take(shards) {
+            let route = || Route::new(runtime, placements.clone(), shard, timeout);
+            writes.push(spawn_worker(route()?));
+            reads.push(spawn_worker(route()?));
+        }
+        Ok(Self { writes, reads })
+    }
+
+    /// Returns the number of shards.
+    pub const fn shards(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Returns the shard that stores a hash slot.
+    pub fn shard_of(&self, slot: u16) -> usize {
+        usize::from(slot) * self.shards() / SLOTS
+    }
+
+    /// Queues a write. `charge` must cover its size.
+    pub fn write(&self, shard: usize, write: Write, charge: Charge) -> Response {
+        enqueue(&self.writes[shard], write, charge)
+    }
+
+    /// Queues a read. It is not ordered with queued writes.
+    pub fn read(&self, shard: usize, read: Read, charge: Charge) -> Response {
+        enqueue(&self.reads[shard], read, charge)
+    }
+}
+
+fn enqueue<O>(queue: &Queue<O>, operation: O, charge: Charge) -> Response {
+    let (reply, response) = oneshot::channel();
+    // If the worker has ended, the caller sees that `reply` was dropped.
+    drop(queue.send(Queued { operation, charge, queued_at: Instant::now(), reply }));
+    response
+}
+
+fn spawn_worker<O: Operation>(route: Route) -> Queue<O> {
+    let (queue, receiver) = mpsc::unbounded_channel();
+    tokio::spawn(run_worker(route, receiver));
+    queue
+}
+
+async fn run_worker<O: Operation>(mut route: Route, mut queue: mpsc::UnboundedReceiver<Queued<O>>) {
+    let (mut waiting, mut max_len) = (VecDeque::new(), MAX_BATCH_LEN);
+    loop {
+        if waiting.is_empty() {
+            let Some(first) = queue.recv().await else { return };
+            waiting.push_back(first);
+        }
+        waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(max_len));
+        while let Some(late) = waiting.pop_front_if(|it| it.queued_at.elapsed() >= route.timeout) {
+            late.complete(not_executed("the shard did not respond to earlier commands"));
+        }
+        let batch = next_batch(&waiting, max_len);
+        let len = batch.len();
+        if len == 0 {
+            continue;
+        }
+        let replies = O::send(route.client(), batch).await.unwrap_or_else(|error| vec![error; len]);
+        // The rest of a batch that was executed in part is sent again, so keep that rest short.
+        max_len =
+            (2 * if replies.len() < len { replies.len() } else { max_len }).clamp(1, MAX_BATCH_LEN);
+        for (queued, reply) in waiting.drain(..len.min(replies.len())).zip(replies) {
+            queued.complete(reply);
+        }
+    }
+}
+
+fn next_batch<O: Clone>(waiting: &VecDeque<Queued<O>>, max_len: usize) -> Vec<O> {
+    let (mut batch, mut bytes) = (Vec::with_capacity(waiting.len().min(max_len)), 0);
+    for queued in waiting.iter().take(max_len) {
+        bytes += queued.charge.bytes();
+        if bytes > MAX_BATCH_BYTES && !batch.is_empty() {
+            break;
+        }
+        batch.push(queued.operation.clone());
+    }
+    batch
+}
+
+impl<O> Queued<O> {
+    fn complete(mut self, mut reply: Reply) {
+        /// A reply of this size is always delivered.
+        const SMALL_REPLY_BYTES: usize = 1024;
+        if reply.size() > SMALL_REPLY_BYTES && self.charge.budget().is_exhausted() {
+            let message = "OOM the command was executed, but there is no memory for its reply";
+            reply = Reply::Error(message.into());
+        }
+        self.charge.set(reply.size());
+        // The connection may have closed.
+        drop(self.reply.send((reply, self.charge)));
+    }
+}
+
+/// A kind of operation, and how a batch of them is sent.
+trait Operation: Clone + Send + Sync + 'static {
+    /// Returns the replies to a prefix of `batch`, or the error for all of it.
+    fn send(
+        client: &GroupClient<ShardApi>,
+        batch: Vec<Self>,
+    ) -> impl Future<Output = Result<Vec<Reply>, Reply>> + Send;
+}
+
+impl Operation for Write {
+    async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
+        client.propose(batch).await.map_err(|error| match error {
+            ProposeError::Rejected(rejection) => not_executed(rejection),
+            // Even an evicted reply leaves it open how much of the batch was executed.
+            other => Reply::Error(format!("UNKNOWN the write may or may not take effect: {other}")),
+        })
+    }
+}
+
+impl Operation for Read {
+    async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
+        match client.query(Query::Read(batch)).await.map_err(not_executed)? {
+            Answer::Replies(replies) => Ok(replies),
+            _ => Err(not_executed("unexpected response")),
+        }
+    }
+}
+
+/// Returns the error for a command that is safe to retry. Cluster clients do so by themselves.
+fn not_executed(reason: impl std::fmt::Display) -> Reply {
+    Reply::Error(format!("CLUSTERDOWN the command was not executed: {reason}"))
+}
+
+/// The client of one shard.
+struct Route {
+    runtime: Runtime,
+    placements: watch::Receiver<Arc<Placement>>,
+    shard: u16,
+    timeout: Duration,
+    /// The replicas from which `client` started.
+    seeds: Assignment,
+    client: GroupClient<ShardApi>,
+}
+
+impl Route {
+    fn new(
+        runtime: &Runtime,
+        mut placements: watch::Receiver<Arc<Placement>>,
+        shard: u16,
+        timeout: Duration,
+    ) -> crate::Result<Self> {
+        let placement = Arc::clone(&placements.borrow_and_update());
+        let seeds = placement.shards[usize::from(shard)].clone();
+        let name = placement.name(Group::Shard(shard));
+        let client = placement::client(runtime, seeds.hosts())?.timeout(timeout);
+        let client = client.group(name.as_str())?;
+        Ok(Self { runtime: runtime.clone(), placements, shard, timeout, seeds, client })
+    }
+
+    /// Returns the client. It follows a moving shard by itself, but is replaced after a move, in
+    /// case it was cut off while all replicas moved.
+    fn client(&mut self) -> &GroupClient<ShardApi> {
+        let has_moved = self.placements.has_changed().unwrap_or(false)
+            && self.placements.borrow_and_update().shards[usize::from(self.shard)].replicas
+                != self.seeds.replicas;
+        if has_moved
+            && let Ok(route) =
+                Self::new(&self.runtime, self.placements.clone(), self.shard, self.timeout)
+        {
+            *self = route;
+        }
+        &self.client
+    }
+}

@@ -1,0 +1,116 @@
+//! The Raft state machine of a shard. The guide of `jraft-core` has the rules for state on disk.
+
+use bytes::Bytes;
+use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
+use jraft_core::storage::LogIndex;
+use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, Position, SyncState};
+use jraft_core::{ForwardingStateMachine, StateMachine};
+
+use super::api::Record;
+use super::database::Database;
+use super::layout::{Header, Item, header_key};
+use super::transaction::Transaction;
+use super::view::View;
+
+/// The file of a snapshot. In MessagePack: the time and the number of keys, then each [`Record`].
+const SNAPSHOT_FILE: &str = "records.v1";
+/// The size of the batches in which a snapshot is loaded.
+const LOAD_BATCH_BYTES: usize = 256 << 10;
+
+/// Applies the log of one shard to the database.
+pub(super) struct ShardMachine {
+    database: Database,
+    shard: u16,
+    transaction: Transaction,
+    /// Whether `on_time` was called since the last batch. Replicas divide the log into different
+    /// batches, but call `on_time` for the same entries.
+    has_time_advanced: bool,
+}
+
+impl ShardMachine {
+    pub(super) fn new(database: Database, shard: u16) -> Self {
+        let transaction = Transaction::new(database.clone(), shard);
+        Self { database, shard, transaction, has_time_advanced: false }
+    }
+}
+
+impl StateMachine for ShardMachine {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        self.transaction.reload()?;
+        Ok(Some(self.transaction.header.position))
+    }
+
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        if std::mem::take(&mut self.has_time_advanced) {
+            self.transaction.delete_expired()?;
+        }
+        for entry in &mut *entries {
+            let replies = self.transaction.execute_batch(rmp_serde::from_slice(entry.data())?)?;
+            entry.reply(Bytes::from(rmp_serde::to_vec(&replies)?));
+        }
+        Ok(self.transaction.commit(entries.position())?)
+    }
+
+    fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
+        let database = self.database.clone();
+        SyncState::new(move || Ok(database.sync()?))
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        let view = View::new(&self.database, self.shard);
+        Some(SaveSnapshot::new(move |writer| save(&view?, writer)))
+    }
+
+    /// Loads the records into a new table. Readers see the old one until the last batch.
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        let (database, rows) = (&self.database, &self.database.rows);
+        let mut file = snapshot.open(SNAPSHOT_FILE)?;
+        let (time, count) = rmp_serde::from_read(&mut file)?;
+        let table = database.create_unreferenced_table()?;
+        let (mut batch, mut bytes) = (database.batch(), 0);
+        for _ in 0..count {
+            let Record(key, value, expiry) = rmp_serde::from_read(&mut file)?;
+            bytes += size_of::<Record>() + key.len() + value.len();
+            if let Some(expiry) = expiry {
+                batch.insert(rows, table.expiry_key(expiry.deadline, &key), []);
+            }
+            batch.insert(rows, table.item_key(&key), Item { value, expiry }.encode());
+            if bytes >= LOAD_BATCH_BYTES {
+                database.commit(batch, &[])?;
+                (batch, bytes) = (database.batch(), 0);
+            }
+        }
+        let header = Header { table, time, count, position: snapshot.position() };
+        batch.insert(rows, header_key(self.shard), header.encode());
+        batch.remove(rows, table.unreferenced_key());
+        database.commit(batch, &[self.transaction.header.table])?;
+        Ok(self.transaction.reload()?)
+    }
+}
+
+impl ForwardingStateMachine for ShardMachine {
+    fn on_time(&mut self, context: &ApplyContext) {
+        self.transaction.header.time = context.time.0;
+        self.has_time_advanced = true;
+    }
+
+    fn wake_at(&self) -> Option<GroupTime> {
+        // The library wakes less often if the time stays the same, as it would while many keys with
+        // one deadline are deleted.
+        let next = self.transaction.next_deadline()?;
+        Some(GroupTime(next.max(self.transaction.header.time.saturating_add(1))))
+    }
+}
+
+fn save(view: &View, writer: &mut SnapshotWriter<'_>) -> Result<(), ApplyError> {
+    let mut file = writer.create(SNAPSHOT_FILE)?;
+    rmp_serde::encode::write(&mut file, &(view.header.time, view.header.count))?;
+    let mut page = view.page(None)?;
+    while let Some(Record(last_key, ..)) = page.last() {
+        for record in &page {
+            rmp_serde::encode::write(&mut file, record)?;
+        }
+        page = view.page(Some(last_key))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! Starts the local replica of a shard, and answers its queries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use jraft_core::rpc::{Access, Identity};
+use jraft_core::task::RawHandle;
+use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Rejection, StartError, Status};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::api::{Answer, Query, Read, ShardApi};
+use super::database::Database;
+use super::machine::ShardMachine;
+use super::view::View;
+use crate::resp::Reply;
+
+/// The maximum number of concurrent backups of a replica. Each keeps old rows from being compacted.
+const MAX_EXPORTS: usize = 4;
+/// How long the view of a backup is kept after its last use.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// An empty batch of writes in MessagePack.
+const EMPTY_BATCH: [u8; 1] = [0x90];
+
+/// Returns whether a peer may use the cluster. Without TLS there is no identity, and anyone may.
+pub fn is_trusted(identity: Option<&Identity>) -> bool {
+    identity.is_none_or(|identity| identity.has_access(Access::MemberOrAdmin))
+}
+
+/// Starts the local replica of `shard`, and serves [`ShardApi`] on the Raft port.
+///
+/// # Errors
+/// Fails if the node cannot start, for example because the database does not match its log.
+pub async fn start(
+    builder: RaftGroupBuilder,
+    database: &Database,
+    shard: u16,
+) -> Result<RaftGroupService<RawHandle>, StartError> {
+    let service = builder.start_forwarding(ShardMachine::new(database.clone(), shard)).await?;
+    let reader = Arc::new(Reader {
+        handle: service.handle().clone(),
+        database: database.clone(),
+        shard,
+        tokio: Handle::current(),
+        exports: Mutex::default(),
+    });
+    let answer = move |query| Arc::clone(&reader).answer(query);
+    service.serve::<ShardApi, _>(|identity, _| is_trusted(identity), answer)?;
+    Ok(service)
+}
+
+struct Reader {
+    handle: RawHandle,
+    database: Database,
+    shard: u16,
+    tokio: Handle,
+    /// The views of the running backups by their ID, each with the time of its last use.
+    exports: Mutex<BTreeMap<u64, (Arc<View>, Instant)>>,
+}
+
+impl Reader {
+    /// Answers a query. The library calls this after a read barrier, on its event loop.
+    async fn answer(self: Arc<Self>, query: Query) -> Result<Answer, Rejection> {
+        match query {
+            Query::Read(batch) => self.read(batch.into()).await.map(Answer::Replies),
+            Query::Export { id, after } => self.export(id, after).await,
+        }
+    }
+
+    async fn read(self: Arc<Self>, batch: Arc<[Read]>) -> Result<Vec<Reply>, Rejection> {
+        // Without an estimate, assume that any key may have expired.
+        let now = self.handle.node().group_time().map_or(u64::MAX, |time| time.0);
+        let first_attempt = Arc::clone(&batch);
+        let (replies, is_outdated) =
+            self.with_view(move |view| view.execute_batch(&first_attempt, now)).await?;
+        if !is_outdated {
+            return Ok(replies);
+        }
+        // This entry gets a timestamp from after the start of the query, so one is enough.
+        self.handle.propose(EMPTY_BATCH).await.map_err(failed)?;
+        Ok(self.with_view(move |view| view.execute_batch(&batch, view.header.time)).await?.0)
+    }
+
+    async fn export(self: Arc<Self>, id: u64, after: Option<Bytes>) -> Result<Answer, Rejection> {
+        if after.is_none() {
+            self.begin_export(id, self.with_view(Ok).await?)?;
+        }
+        let touch = |(view, used_at): &mut (Arc<View>, Instant)| {
+            *used_at = Instant::now();
+            Arc::clone(view)
+        };
+        let Some(view) = self.exports.lock().get_mut(&id).map(touch) else {
+            return Ok(Answer::ViewLost);
+        };
+        let page = self.tokio.spawn_blocking(move || view.page(after.as_deref())).await;
+        let page = page.map_err(failed)?.map_err(failed)?;
+        if page.is_empty() {
+            self.exports.lock().remove(&id);
+        }
+        Ok(Answer::Page(page))
+    }
+
+    fn begin_export(self: &Arc<Self>, id: u64, view: View) -> Result<(), Rejection> {
+        let mut exports = self.exports.lock();
+        if exports.len() >= MAX_EXPORTS {
+            return Err(failed(format!("{MAX_EXPORTS} other backups are running")));
+        }
+        // A late copy of the first request must not replace the view.
+        exports.entry(id).or_insert_with(|| (Arc::new(view), Instant::now()));
+        let reader = Arc::clone(self);
+        self.tokio.spawn(async move {
+            while reader.exports.lock().contains_key(&id) {
+                tokio::time::sleep(EXPORT_TIMEOUT / 10).await;
+                reader.exports.lock().retain(|_, (_, used_at)| used_at.elapsed() < EXPORT_TIMEOUT);
+            }
+        });
+        Ok(())
+    }
+
+    /// Runs `f` on the state machine's thread, between two batches of writes.
+    async fn with_view<T: Send + 'static>(
+        &self,
+        f: impl FnOnce(View) -> fjall::Result<T> + Send + 'static,
+    ) -> Result<T, Rejection> {
+        let (database, shard) = (self.database.clone(), self.shard);
+        self.handle.read_local(move || f(View::new(&database, shard)?)).await?.map_err(failed)
+    }
+}
+
+/// Returns an error after which the client tries another replica.
+fn failed(error: impl ToString) -> Rejection {
+    Rejection::Failed(Status::new(RaftError::EIO, error.to_string()))
+}

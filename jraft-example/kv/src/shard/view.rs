@@ -1,0 +1,184 @@
+//! A consistent view of a shard, and the reads on it.
+
+use std::cell::Cell;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use fjall::{Keyspace, Readable, Result, Snapshot};
+
+use super::api::{Read, Record};
+use super::database::Database;
+use super::layout::{Header, Item, header_key, split_row_key};
+use super::pattern;
+use crate::limits::MAX_MESSAGE_BYTES;
+use crate::resp::Reply;
+
+/// A batch of reads, a page of `SCAN` and a page of records end once they have read this much.
+const PAGE_BYTES: usize = 1 << 20;
+/// A page of `SCAN` also ends once matching may have taken this many steps.
+const MAX_MATCH_STEPS: usize = 16 << 20;
+
+/// The state of a shard after one log entry. Later writes do not affect it. All methods block.
+pub(super) struct View {
+    snapshot: Snapshot,
+    rows: Keyspace,
+    pub(super) header: Header,
+}
+
+impl View {
+    pub(super) fn new(database: &Database, shard: u16) -> Result<Self> {
+        let (snapshot, rows) = (database.snapshot(), database.rows.clone());
+        let header = snapshot.get(&rows, header_key(shard))?;
+        let header = header.map_or_else(|| Ok(Header::empty()), |row| Header::decode(&row))?;
+        Ok(Self { snapshot, rows, header })
+    }
+
+    /// Returns the records that follow the key `after`, including expired ones. The page is empty
+    /// only at the end.
+    pub(super) fn page(&self, after: Option<&[u8]>) -> Result<Vec<Record>> {
+        let table = self.header.table;
+        let start = after.map_or_else(
+            || Bound::Included(table.items_from(0)),
+            |key| Bound::Excluded(table.item_key(key)),
+        );
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for row in self.snapshot.range(&self.rows, (start, Bound::Excluded(table.items_end()))) {
+            let (row_key, row) = row.into_inner()?;
+            bytes += size_of::<Record>() + row_key.len() + row.len();
+            let Item { value, expiry } = Item::decode(row)?;
+            records.push(Record(Bytes::copy_from_slice(split_row_key(&row_key)?.1), value, expiry));
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok(records)
+    }
+
+    /// Executes a prefix of `batch`. `now` is this replica's estimate of the group time.
+    ///
+    /// Only the time in the log expires a key, so that a key that one client has seen expire cannot
+    /// reappear for another. The second result is whether a key has expired by `now` only. The
+    /// caller must then advance the time in the log, and read again.
+    pub(super) fn execute_batch(&self, batch: &[Read], now: u64) -> Result<(Vec<Reply>, bool)> {
+        let reads = Reads { view: self, now, bytes: Cell::new(0), is_outdated: Cell::new(false) };
+        let mut replies = Vec::with_capacity(batch.len());
+        for read in batch {
+            replies.push(reads.execute(read)?);
+            if reads.bytes.get() >= PAGE_BYTES {
+                break;
+            }
+        }
+        Ok((replies, reads.is_outdated.get()))
+    }
+}
+
+/// The execution of one batch of reads.
+struct Reads<'a> {
+    view: &'a View,
+    now: u64,
+    /// The bytes read so far.
+    bytes: Cell<usize>,
+    is_outdated: Cell<bool>,
+}
+
+impl Reads<'_> {
+    fn execute(&self, read: &Read) -> Result<Reply> {
+        Ok(match read {
+            Read::Get(key) => self.value(key)?.into(),
+            Read::GetMany(keys) => self.get_many(keys)?,
+            Read::GetRange { key, start, end } => {
+                Reply::Bulk(substring(&self.value(key)?.unwrap_or_default(), *start, *end))
+            }
+            Read::Length(key) => Reply::count(self.value(key)?.map_or(0, |value| value.len())),
+            Read::Exists(keys) => {
+                let exists = |key: &Bytes| Ok(i64::from(self.item(key)?.is_some()));
+                Reply::Integer(keys.iter().map(exists).sum::<Result<_>>()?)
+            }
+            Read::Type(key) => Reply::Status(self.item(key)?.map_or("none", |_| "string").into()),
+            Read::Ttl { key, absolute, in_seconds } => self.ttl(key, *absolute, *in_seconds)?,
+            Read::Scan { from, count, pattern } => self.scan(*from, *count, pattern.as_deref())?,
+            Read::Count => Reply::count(self.view.header.count),
+        })
+    }
+
+    fn item(&self, key: &[u8]) -> Result<Option<Item>> {
+        let View { snapshot, rows, header } = self.view;
+        self.bytes.update(|bytes| bytes + key.len() + size_of::<Reply>());
+        snapshot.get(rows, header.table.item_key(key))?.map_or(Ok(None), |row| self.decode(row))
+    }
+
+    fn value(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        Ok(self.item(key)?.map(|item| item.value))
+    }
+
+    /// Returns the item in `row`, unless it has expired.
+    fn decode(&self, row: fjall::Slice) -> Result<Option<Item>> {
+        self.bytes.update(|bytes| bytes + row.len());
+        let item = Some(Item::decode(row)?).filter(|item| !item.is_expired(self.view.header.time));
+        if item.as_ref().is_some_and(|item| item.is_expired(self.now)) {
+            self.is_outdated.set(true);
+        }
+        Ok(item)
+    }
+
+    fn get_many(&self, keys: &[Bytes]) -> Result<Reply> {
+        let (mut values, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        for key in keys {
+            // A value can share its allocation with a whole block of the database.
+            let value = self.value(key)?.map(|value| Bytes::copy_from_slice(&value));
+            bytes += value.as_ref().map_or(0, Bytes::len);
+            if bytes > MAX_MESSAGE_BYTES {
+                let message = format!("the reply exceeds the limit of {MAX_MESSAGE_BYTES} bytes");
+                return Ok(Reply::error(message));
+            }
+            values.push(value.into());
+        }
+        Ok(Reply::Array(values))
+    }
+
+    fn ttl(&self, key: &[u8], absolute: bool, in_seconds: bool) -> Result<Reply> {
+        let Some(item) = self.item(key)? else { return Ok(Reply::Integer(-2)) };
+        let Some(expiry) = item.expiry else { return Ok(Reply::Integer(-1)) };
+        let remaining = expiry.deadline.saturating_sub(self.now.max(self.view.header.time));
+        let ms = if absolute { expiry.unix_ms.try_into().unwrap_or(0) } else { remaining };
+        Ok(Reply::count(if in_seconds { ms.saturating_add(500) / 1000 } else { ms }))
+    }
+
+    fn scan(&self, from: u64, count: u64, pattern: Option<&[u8]>) -> Result<Reply> {
+        let View { snapshot, rows, header: Header { table, .. } } = self.view;
+        let mut reply = vec![Reply::Integer(0)];
+        let (mut steps, mut previous_hash) = (0, None);
+        let range = table.items_from(from)..table.items_end();
+        for (examined, row) in (0..).zip(snapshot.range(rows, range)) {
+            let (row_key, row) = row.into_inner()?;
+            let (hash, key) = split_row_key(&row_key)?;
+            let is_full =
+                examined >= count || self.bytes.get() >= PAGE_BYTES || steps >= MAX_MATCH_STEPS;
+            // A cursor cannot point between two keys with the same hash.
+            if is_full && previous_hash.is_some_and(|previous| previous != hash) {
+                reply[0] = Reply::count(hash);
+                break;
+            }
+            previous_hash = Some(hash);
+            steps += key.len() * pattern.map_or(0, <[u8]>::len);
+            self.bytes.update(|bytes| bytes + key.len() + size_of::<Reply>());
+            if self.decode(row)?.is_some() && pattern.is_none_or(|it| pattern::matches(it, key)) {
+                reply.push(Reply::Bulk(Bytes::copy_from_slice(key)));
+            }
+        }
+        // Matching counts towards the batch too.
+        self.bytes.update(|bytes| bytes + steps / (MAX_MATCH_STEPS / PAGE_BYTES));
+        Ok(Reply::Array(reply))
+    }
+}
+
+/// Returns the bytes from `start` to `end` inclusive, as `GETRANGE` does.
+fn substring(value: &Bytes, start: i64, end: i64) -> Bytes {
+    let index = |offset: i64| {
+        let distance = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
+        if offset < 0 { value.len().saturating_sub(distance) } else { distance }
+    };
+    let range = index(start)..index(end).saturating_add(1).min(value.len());
+    let is_reversed = start < 0 && end < 0 && start > end;
+    if range.is_empty() || is_reversed { Bytes::new() } else { value.slice(range) }
+}
