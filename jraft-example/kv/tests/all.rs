@@ -1,0 +1,5 @@
+//! Tests that run real `jraft-kv` processes. `JRAFT_KV_BIN` selects another build of the program.
+#![expect(clippy::unwrap_used, reason = "a helper fails its test by panicking")]
+
+mod faults;
+mod support;

@@ -1,0 +1,71 @@
+//! Processes stop and lose their disks while clients write.
+
+use rustix::process::Signal;
+
+use crate::support::{Cluster, Load, SMALL_LOG};
+
+/// Stops the machine that leads the most shards, while clients use the other two.
+fn fail_over(signal: Signal) {
+    let mut cluster = Cluster::start(3, &[]);
+    let status = cluster.wait_until_balanced();
+    let victim =
+        cluster.index_of(&status.machines.iter().max_by_key(|it| it.leaders).unwrap().raft);
+    let mut load = Load::default();
+    (0..3).filter(|index| *index != victim).for_each(|index| load.add_clients(&cluster[index]));
+    load.wait_for_progress();
+
+    cluster[victim].signal(signal);
+    assert_eq!(cluster[victim].wait_for_exit().success(), signal == Signal::TERM);
+    load.wait_for_progress();
+
+    cluster[victim].start();
+    load.wait_for_progress();
+    load.verify(&cluster[victim]);
+}
+
+#[test]
+fn clients_of_other_machines_see_no_error_after_sigkill() {
+    fail_over(Signal::KILL);
+}
+
+#[test]
+fn clients_of_other_machines_see_no_error_after_sigterm() {
+    fail_over(Signal::TERM);
+}
+
+#[test]
+fn killing_all_machines_loses_no_acknowledged_write() {
+    let mut cluster = Cluster::start(3, SMALL_LOG);
+    let mut load = Load::default();
+    for _ in 0..2 {
+        cluster.machines.iter().for_each(|machine| load.add_clients(machine));
+        load.wait_for_progress();
+        cluster.machines.iter().for_each(|machine| machine.signal(Signal::KILL));
+        for machine in &mut cluster.machines {
+            load.allow_errors(machine);
+            machine.wait_for_exit();
+        }
+        cluster.start_all();
+    }
+    load.verify(&cluster[0]);
+}
+
+/// No original disk remains at the end, so each repair must have copied all data.
+#[test]
+#[ignore = "slow"]
+fn repairs_each_wiped_machine_that_restarts_with_its_original_arguments() {
+    let mut cluster = Cluster::start(3, SMALL_LOG);
+    let mut load = Load::default();
+    for index in 0..3 {
+        load.add_clients(&cluster[(index + 1) % 3]);
+        load.wait_for_progress();
+        load.allow_errors(&cluster[index]);
+        cluster[index].kill();
+        cluster[index].wipe();
+        cluster[index].start();
+        cluster.wait_until_replicated();
+    }
+    load.wait_for_progress();
+    load.verify(&cluster[2]);
+    assert!(cluster.count_in_logs("installed snapshot") > 0);
+}

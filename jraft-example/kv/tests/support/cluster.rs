@@ -1,0 +1,128 @@
+//! A cluster of processes in a temporary directory.
+
+use std::ops::{Index, IndexMut};
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+
+use super::{Machine, program};
+
+/// The number of lines of each log that a failing test prints.
+const LOG_TAIL_LINES: usize = 25;
+
+/// The machines of a cluster, indexed in the order in which they were added. If the test fails,
+/// their logs are printed in part, and kept.
+pub(crate) struct Cluster {
+    pub(crate) machines: Vec<Machine>,
+    /// Further arguments of `status`, `drain` and `backup`, such as those for TLS.
+    pub(crate) admin_args: Vec<String>,
+    /// The arguments that all machines share, including those that join later.
+    serve_args: Vec<String>,
+    pub(crate) dir: TempDir,
+}
+
+impl Cluster {
+    /// Starts a cluster with 8 shards, and waits until it is balanced. `args` are passed to `serve`.
+    pub(crate) fn start(machines: usize, args: &[&str]) -> Self {
+        let mut cluster = Self::new(machines, 8, args);
+        cluster.start_all();
+        cluster.wait_until_balanced();
+        cluster
+    }
+
+    /// Prepares a cluster without starting it, so that the caller can change single machines.
+    pub(crate) fn new(machines: usize, shards: usize, args: &[&str]) -> Self {
+        let dir = tempfile::Builder::new().prefix("jraft-kv-test-").tempdir().unwrap();
+        let serve_args = ["--set", "wal_segment_bytes=1048576"].iter().chain(args);
+        let serve_args = serve_args.map(|arg| (*arg).to_owned()).collect();
+        let mut cluster = Self { machines: Vec::new(), admin_args: Vec::new(), serve_args, dir };
+        let peers: Vec<_> = (0..machines).map(|_| cluster.push_machine().raft.clone()).collect();
+        for machine in &mut cluster.machines {
+            machine.add_args(&["--peers", &peers.join(","), "--shards", &shards.to_string()]);
+        }
+        cluster
+    }
+
+    /// Starts all machines, and waits until they are ready.
+    pub(crate) fn start_all(&mut self) {
+        self.machines.iter_mut().for_each(Machine::spawn);
+        self.machines.iter_mut().for_each(Machine::wait_until_ready);
+    }
+
+    /// Adds a machine that joins the running ones once it is started. Returns its index.
+    pub(crate) fn add_machine(&mut self) -> usize {
+        let peers = self.peers();
+        self.push_machine().add_args(&["--join", &peers]);
+        self.machines.len() - 1
+    }
+
+    fn push_machine(&mut self) -> &mut Machine {
+        let index = self.machines.len();
+        self.machines.push(Machine::new(self.dir.path(), index));
+        self.machines[index].args.clone_from(&self.serve_args);
+        &mut self.machines[index]
+    }
+
+    /// Returns the indexes of the machines that were started, and not stopped since.
+    pub(crate) fn running(&self) -> Vec<usize> {
+        (0..self.machines.len()).filter(|index| self[*index].pid().is_some()).collect()
+    }
+
+    /// Returns the index of the machine with this Raft address.
+    pub(crate) fn index_of(&self, raft: &str) -> usize {
+        self.machines.iter().position(|machine| machine.raft == raft).unwrap()
+    }
+
+    /// Returns how often `text` occurs in the logs of all machines.
+    pub(crate) fn count_in_logs(&self, text: &str) -> usize {
+        self.machines.iter().map(|machine| machine.log().matches(text).count()).sum()
+    }
+
+    /// Returns the Raft addresses of the running machines, separated by commas.
+    fn peers(&self) -> String {
+        let peers: Vec<_> = self.running().into_iter().map(|index| &*self[index].raft).collect();
+        peers.join(",")
+    }
+
+    /// Returns `jraft-kv ARGS --peers ...`, for `status`, `drain` or `backup`.
+    pub(crate) fn admin_command(&self, args: &[&str]) -> Command {
+        let mut command = program();
+        command.args(args).args(["--peers", &self.peers()]).args(&self.admin_args);
+        command
+    }
+
+    /// Runs [`admin_command`](Self::admin_command) until it exits.
+    pub(crate) fn admin(&self, args: &[&str]) -> Output {
+        self.admin_command(args).output().unwrap()
+    }
+}
+
+impl Index<usize> for Cluster {
+    type Output = Machine;
+
+    fn index(&self, index: usize) -> &Machine {
+        &self.machines[index]
+    }
+}
+
+impl IndexMut<usize> for Cluster {
+    fn index_mut(&mut self, index: usize) -> &mut Machine {
+        &mut self.machines[index]
+    }
+}
+
+impl Drop for Cluster {
+    #[expect(clippy::print_stderr, reason = "the test harness captures it")]
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        self.dir.disable_cleanup(true);
+        for machine in &self.machines {
+            let log = machine.log();
+            let lines: Vec<_> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+            eprintln!("---- {}: {}\n{tail}", machine.raft, machine.log_file.display());
+        }
+    }
+}
