@@ -1,7 +1,7 @@
 //! A call of a client, from when it is made until its caller has a result.
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Endpoint, RaftError, Status};
+use jraft_spi::{Endpoint, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::protocol::Call;
@@ -28,6 +28,8 @@ pub(super) struct PendingCall {
     pub(super) deadline: MonoTime,
     /// Why an earlier attempt may have applied the command, if one may have.
     pub(super) uncertainty: Option<Status>,
+    /// The index of the command, if a member has applied it but lacks the reply.
+    pub(super) evicted_at: Option<LogIndex>,
     /// Why the last attempt failed.
     pub(super) last_error: Option<Status>,
     pub(super) result: oneshot::Sender<CommandResult>,
@@ -59,9 +61,10 @@ impl PendingCall {
     /// other calls of its batch.
     pub(super) fn time_out_in_flight(&mut self, member: &Endpoint) {
         let status = Status::new(RaftError::ETIMEDOUT, format!("{member} did not respond in time"));
-        let result = match self.is_command() {
-            true => CommandResult::Unknown(status),
-            false => CommandResult::Rejected(status),
+        let result = match self.evicted_at {
+            Some(index) => CommandResult::ReplyEvicted(index),
+            None if self.is_command() => CommandResult::Unknown(status),
+            None => CommandResult::Rejected(status),
         };
         let (closed, _) = oneshot::channel();
         drop(std::mem::replace(&mut self.result, closed).send(result));
@@ -77,6 +80,8 @@ impl PendingCall {
 
     /// Delivers the final result. A rejection does not rule out an earlier attempt.
     pub(super) fn complete(self, result: CommandResult) {
+        let evicted_at = self.evicted_at.filter(|_| error_of(&result).is_some());
+        let result = evicted_at.map_or(result, CommandResult::ReplyEvicted);
         let result = match (result, self.uncertainty) {
             (CommandResult::Rejected(last), Some(status)) => {
                 let message = format!("{}; then {}", status.message(), last.message());

@@ -251,8 +251,15 @@ impl Shared {
         let stopped = || Status::new(RaftError::ESHUTDOWN, "the client's event loop has stopped");
         let (result, receiver) = oneshot::channel();
         let deadline = self.env.clock.now() + self.timeout;
-        let call =
-            PendingCall { kind, body, deadline, uncertainty: None, last_error: None, result };
+        let call = PendingCall {
+            kind,
+            body,
+            deadline,
+            uncertainty: None,
+            evicted_at: None,
+            last_error: None,
+            result,
+        };
         self.calls.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
         let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));
         result.into_result(Rejection::from_remote_status)

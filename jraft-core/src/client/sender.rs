@@ -353,6 +353,16 @@ impl Sender {
 
     /// Completes a call, or returns why it must be retried.
     fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
+        // A member with a database loses its latest replies in a crash, so ask one other member.
+        if let CommandResult::ReplyEvicted(index) = result
+            && self.route.address_count() > 1
+            && call.evicted_at.replace(index).is_none()
+        {
+            let status = Status::new(RaftError::ENOENT, "the member does not have the reply");
+            call.uncertainty = Some(status.clone());
+            self.waiting.push_back(call);
+            return Some(status);
+        }
         let Some(status) = retry_reason(&result).cloned() else {
             // The group may have evicted the session, or its time may have changed in a restore.
             if error_of(&result).is_some_and(|status| status.is(RaftError::ESTALE))

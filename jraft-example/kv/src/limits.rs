@@ -6,6 +6,8 @@ pub const MAX_KEY_BYTES: usize = 64_000;
 pub const MAX_VALUE_BYTES: usize = 4 << 20;
 /// The maximum total length of the arguments of a command, and of the reply to `MGET` or `KEYS`.
 pub const MAX_MESSAGE_BYTES: usize = 8 << 20;
+/// The maximum total length of the values whose keys one `EXISTS` checks.
+pub const MAX_EXISTS_BYTES: usize = 64 << 20;
 /// The maximum number of arguments of a command, including its name.
 pub const MAX_ARGUMENTS: usize = 65_536;
 /// The maximum length of an inline command.

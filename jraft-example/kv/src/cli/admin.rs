@@ -196,7 +196,7 @@ pub(super) async fn status(args: StatusArgs) -> Result<()> {
 
 pub(super) async fn drain(DrainArgs { machine, cluster }: DrainArgs) -> Result<()> {
     let (runtime, mut placement) = cluster.connect().await?;
-    let client = PlacementClient::new(&runtime, placement.placement.hosts())?;
+    let client = PlacementClient::new(&runtime, &placement)?;
     let result = client.change(Change::Drain(machine.clone())).await;
     result.map_err(|error| format!("the drain may not have started; run it again: {error}"))??;
     let remaining = |placement: &Placement| {

@@ -34,8 +34,9 @@ impl Enrollment<'_> {
         let placement = match is_new {
             false => Placement::clone(&self.directory.current()),
             true if self.args.join.is_empty() => self.bootstrap(host).await?,
-            true => self.join().await?,
+            true => self.join(host).await?,
         };
+        host.check_cluster(&placement).await?;
         if let Some(dir) = &self.args.restore
             && is_new
             && placement.backup_id != Some(Backup::open(dir)?.id())
@@ -65,32 +66,45 @@ impl Enrollment<'_> {
             cluster_id: fastrand::u32(..),
             backup_id: restore.as_deref().map(verified_backup).transpose()?.map(|it| it.id()),
         };
-        host.bootstrap(&request.peers).await?;
-        let client = PlacementClient::new(self.runtime, peers)?;
+        let initial = Placement::initial(&request.peers);
+        host.bootstrap(&initial).await?;
+        let client = PlacementClient::new(self.runtime, &initial)?;
         let attempt = async || -> Result<Placement> {
             if let Ok(placement) = find_cluster(self.runtime, peers).await {
                 return Ok(placement);
             }
             let registered = client.change(Change::Bootstrap(raft.clone(), request.clone())).await;
-            registered.map_err(|error| format!("all of {} must be up: {error}", join(peers)))??;
-            Ok(client.fetch(&Placement::default()).await?.ok_or("not bootstrapped yet")?)
+            registered.map_err(|error| {
+                format!("all of {} must be up, with the same --peers: {error}", join(peers))
+            })??;
+            Ok(client.fetch(&initial).await?.ok_or("not bootstrapped yet")?)
         };
         Ok(self.retry("Waiting to create the cluster", attempt).await)
     }
 
-    async fn join(&self) -> Result<Placement> {
-        let me = &self.args.raft;
+    async fn join(&self, host: &Host) -> Result<Placement> {
+        let (me, message) = (&self.args.raft, "Waiting to join the cluster");
+        let find = async || find_cluster(self.runtime, &self.args.join).await;
+        let found = self.retry(message, find).await;
+        host.check_cluster(&found).await?;
+        if !found.can_grow() {
+            return Err(
+                "a cluster of one machine cannot grow: take a backup, and restore it into \
+                        a cluster of three"
+                    .into(),
+            );
+        }
         let attempt = async || -> Result<Placement> {
-            let known = find_cluster(self.runtime, &self.args.join).await?;
+            let known = find().await?;
             // A member that has lost its disk may be needed for the quorum of the placement group.
             if known.machines.contains_key(me) {
                 return Ok(known);
             }
-            let client = PlacementClient::new(self.runtime, known.placement.hosts())?;
+            let client = PlacementClient::new(self.runtime, &known)?;
             client.change(Change::Join(me.clone(), self.args.client_address())).await??;
             Ok(client.fetch(&known).await?.ok_or("the placement has not changed")?)
         };
-        Ok(self.retry("Waiting to join the cluster", attempt).await)
+        Ok(self.retry(message, attempt).await)
     }
 
     /// Returns once the cluster has loaded its backup, if it has one. One machine does the work.

@@ -1,5 +1,6 @@
 //! The arguments of `serve`.
 
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use jraft_core::members::Endpoint;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::common::{TlsArgs, parse_address};
+use crate::placement::REPLICAS;
 use crate::shard::MAX_OPEN_FILES;
 use crate::{Result, frontend};
 
@@ -43,7 +45,8 @@ pub(super) struct ServeArgs {
     /// needs TLS
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", value_parser = parse_address)]
     pub(super) raft: Endpoint,
-    /// Create a cluster of these Raft addresses, including this machine's. All must start
+    /// Create a cluster of these Raft addresses, including this machine's: at least three, which
+    /// must all start. With only this machine's, the cluster has no redundancy and cannot grow
     #[arg(long, value_name = "A,B,C", group = "cluster", value_delimiter = ',', value_parser = parse_address)]
     pub(super) peers: Vec<Endpoint>,
     /// Join the cluster that runs at any of these Raft addresses
@@ -107,6 +110,9 @@ impl ServeArgs {
         }
         if !self.peers.is_empty() && !self.peers.contains(raft) {
             return Err(format!("--peers must include this machine's --raft address {raft}").into());
+        }
+        if (2..REPLICAS).contains(&BTreeSet::from_iter(&self.peers).len()) {
+            return Err("--peers needs at least three machines to tolerate a failure".into());
         }
         if self.insecure {
             return Ok(());

@@ -29,7 +29,8 @@ async fn move_replicas(runtime: &Runtime, handle: &AppHandle<Placement>) {
         let moves = plan(&placement, &Survey::take(runtime, &placement).await);
         if !moves.is_empty() {
             // If this fails, the next round plans again.
-            drop(handle.propose(Change::Assign(placement.version, moves)).await);
+            let change = Change::Assign(placement.version, moves);
+            drop(handle.propose((placement.cluster_id, change)).await);
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -41,19 +42,24 @@ pub async fn ask_machines<'a>(
 
 /// Reads and changes the placement through its group.
 #[derive(Clone)]
-pub struct PlacementClient(GroupClient<Placement>);
+pub struct PlacementClient {
+    group: GroupClient<Placement>,
+    cluster_id: u32,
+}
 
 impl PlacementClient {
-    /// Creates a client for the group whose members include some of `machines`.
+    /// Creates a client for the cluster of which `known` is any version.
     ///
     /// # Errors
     /// Fails if an address is invalid.
-    pub fn new<'a>(
-        runtime: &Runtime,
-        machines: impl IntoIterator<Item = &'a Endpoint>,
-    ) -> Result<Self> {
-        let name = Placement::default().name(Group::Placement);
-        Ok(Self(super::client(runtime, machines)?.timeout(TIMEOUT).group(name.as_str())?))
+    pub fn new(runtime: &Runtime, known: &Placement) -> Result<Self> {
+        // The client stays with the first cluster that responds, which may be another one that has
+        // taken over an address. The next client then has a chance to start elsewhere.
+        let mut seeds = Vec::from_iter(known.placement.hosts());
+        fastrand::shuffle(&mut seeds);
+        let client = super::client(runtime, seeds)?.timeout(TIMEOUT);
+        let group = client.group(known.name(Group::Placement).as_str())?;
+        Ok(Self { group, cluster_id: known.cluster_id })
     }
 
     /// Reads the placement linearizably. Returns `None` if `known` is current.
@@ -61,7 +67,7 @@ impl PlacementClient {
     /// # Errors
     /// Fails if the group has no quorum, or belongs to another cluster than `known`.
     pub async fn fetch(&self, known: &Placement) -> Result<Option<Placement>> {
-        match self.0.query((known.cluster_id, known.version)).await? {
+        match self.group.query((known.cluster_id, known.version)).await? {
             Some(other) if known.version > 0 && other.cluster_id != known.cluster_id => {
                 Err("the placement group belongs to another cluster".into())
             }
@@ -74,7 +80,7 @@ impl PlacementClient {
     /// # Errors
     /// Fails if the group has no quorum. Every change is safe to repeat.
     pub async fn change(&self, change: Change) -> Result<std::result::Result<(), String>> {
-        Ok(self.0.propose(change).await?)
+        Ok(self.group.propose((self.cluster_id, change)).await?)
     }
 }
 
@@ -93,6 +99,7 @@ pub struct Directory {
     dir: PathBuf,
     current: watch::Sender<Arc<Placement>>,
     client: Mutex<Option<PlacementClient>>,
+    is_confirmed: AtomicBool,
     /// Serializes the writes of the file.
     updating: tokio::sync::Mutex<()>,
 }
@@ -114,12 +121,19 @@ impl Directory {
             }
         })?;
         let (runtime, dir, client) = (runtime.clone(), dir.to_owned(), Mutex::default());
-        Ok(Arc::new(Self { runtime, me, dir, current, client, updating: Default::default() }))
+        let (is_confirmed, updating) = Default::default();
+        Ok(Arc::new(Self { runtime, me, dir, current, client, is_confirmed, updating }))
     }
 
     /// Returns the copy.
     pub fn current(&self) -> Arc<Placement> {
         Arc::clone(&self.current.borrow())
+    }
+
+    /// Returns whether the copy has been current at any time since this process started. Until
+    /// then it may be older than the local replicas, if the file was lost or replaced.
+    pub fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
     }
 
     /// Returns a receiver that observes each new version.
@@ -136,7 +150,7 @@ impl Directory {
         match &*client {
             Some(client) => Ok(client.clone()),
             None => {
-                let new = PlacementClient::new(&self.runtime, self.current().placement.hosts())?;
+                let new = PlacementClient::new(&self.runtime, &self.current())?;
                 Ok(client.insert(new).clone())
             }
         }
@@ -171,6 +185,9 @@ impl Directory {
         loop {
             let (known, client) = (self.current(), self.client()?);
             let fetched = client.fetch(&known).await;
+            if matches!(fetched, Ok(None)) {
+                self.is_confirmed.store(true, Ordering::Release);
+            }
             let registered = known.machines.get(&self.me).map(|machine| &machine.address);
             match fetched {
                 Ok(Some(placement)) => self.update(placement).await?,

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
-use jraft_core::members::Endpoint;
-use jraft_core::{Node, NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime};
+use jraft_core::{Node, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime};
 use slog::{Logger, info};
 use tokio::task::JoinSet;
 
@@ -59,12 +58,25 @@ impl Host {
         Self { runtime, directory, database, raft_dir, options, log, running: BTreeMap::new() }
     }
 
+    /// Checks that the data directory has no shards of another cluster than `placement`'s.
+    ///
+    /// # Errors
+    /// Fails if it has, or cannot be read.
+    pub async fn check_cluster(&self, placement: &Placement) -> Result<()> {
+        let own: BTreeSet<_> = placement.groups().map(|(group, _)| placement.name(group)).collect();
+        let stored = self.runtime.stored_groups(&self.raft_dir).await?;
+        match stored.iter().find(|it| it.as_str().starts_with("shard") && !own.contains(*it)) {
+            Some(name) => Err(format!("the data directory has {name} of another cluster").into()),
+            None => Ok(()),
+        }
+    }
+
     /// Starts the placement group of a cluster that may not exist yet.
     ///
     /// # Errors
     /// Fails if the node cannot start.
-    pub async fn bootstrap(&mut self, peers: &BTreeSet<Endpoint>) -> Result<()> {
-        let replica = self.start(&Placement::default(), Group::Placement, Some(peers)).await?;
+    pub async fn bootstrap(&mut self, initial: &Placement) -> Result<()> {
+        let replica = self.start(initial, Group::Placement).await?;
         self.running.insert(Group::Placement, replica);
         Ok(())
     }
@@ -75,24 +87,30 @@ impl Host {
     /// Fails if a replica cannot start, or stops after an error such as a full disk.
     pub async fn run(&mut self) -> Result<()> {
         let mut versions = self.directory.subscribe();
+        // A bootstrap may have found an existing cluster that had other initial machines.
+        let name = self.directory.current().name(Group::Placement);
+        self.running.retain(|_, replica| *replica.node.group() == name);
         let mut stored = self.stored_groups().await?;
         loop {
+            let may_delete = self.directory.is_confirmed();
             let placement = Arc::clone(&versions.borrow_and_update());
             let is_hosted = |(group, it): (Group, &super::Assignment)| {
                 it.hosts().any(|host| *host == self.directory.me).then_some(group)
             };
             let hosted: BTreeSet<Group> = placement.groups().filter_map(is_hosted).collect();
             self.start_missing(&placement, &hosted).await?;
-            for group in stored.difference(&hosted) {
-                self.delete(&placement, *group).await?;
+            stored.extend(&hosted);
+            if may_delete {
+                for group in stored.difference(&hosted) {
+                    self.delete(&placement, *group).await?;
+                }
+                stored = hosted;
             }
-            stored = hosted;
-            if !placement.machines.contains_key(&self.directory.me) {
+            if stored.is_empty() && !placement.machines.contains_key(&self.directory.me) {
                 return Ok(());
             }
-            while tokio::time::timeout(HEALTH_INTERVAL, versions.changed()).await.is_err() {
-                self.check_health()?;
-            }
+            drop(tokio::time::timeout(HEALTH_INTERVAL, versions.changed()).await);
+            self.check_health()?;
         }
     }
 
@@ -112,31 +130,21 @@ impl Host {
     ) -> Result<()> {
         let missing = hosted.iter().filter(|group| !self.running.contains_key(group));
         let missing: Vec<Group> = missing.copied().collect();
-        let start = |group: &Group| {
-            let new = placement.assignment(*group).filter(|assignment| assignment.is_new());
-            self.start(placement, *group, new.map(|assignment| &assignment.replicas))
-        };
+        let start = |group: &Group| self.start(placement, *group);
         // Groups that start concurrently share their fsyncs.
         let replicas = try_join_all(missing.iter().map(start).collect::<Vec<_>>()).await?;
         self.running.extend(missing.into_iter().zip(replicas));
         Ok(())
     }
 
-    async fn start(
-        &self,
-        placement: &Placement,
-        group: Group,
-        initial_members: Option<&BTreeSet<Endpoint>>,
-    ) -> Result<Replica> {
-        let name = placement.name(group);
-        let builder = RaftGroupService::builder(
-            name.clone(),
-            jraft_core::PeerId::from(self.directory.me.clone()),
-        )
-        .runtime(&self.runtime)
-        .data_dir(&self.raft_dir)
-        .options(self.options.clone())
-        .initial_conf(join(initial_members.into_iter().flatten()));
+    async fn start(&self, placement: &Placement, group: Group) -> Result<Replica> {
+        let (name, me) = (placement.name(group), PeerId::from(self.directory.me.clone()));
+        let new = placement.assignment(group).filter(|assignment| assignment.is_new());
+        let builder = RaftGroupService::builder(name.clone(), me)
+            .runtime(&self.runtime)
+            .data_dir(&self.raft_dir)
+            .options(self.options.clone())
+            .initial_conf(join(new.into_iter().flat_map(|assignment| &assignment.replicas)));
         let replica = match group {
             Group::Placement => self.start_placement(builder).await,
             Group::Shard(shard) => {

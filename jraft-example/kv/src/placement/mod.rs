@@ -21,7 +21,7 @@ mod survey;
 
 pub use self::directory::{Directory, PlacementClient, ask_machines};
 pub use self::host::Host;
-pub use self::state::{Assignment, BootstrapRequest, Change, Group, Placement, SLOTS};
+pub use self::state::{Assignment, BootstrapRequest, Change, Group, Placement, REPLICAS, SLOTS};
 pub use self::survey::Survey;
 
 use jraft_core::Runtime;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jraft_core::members::Endpoint;
 
-use super::state::{Assignment, Group, Placement, REPLICAS};
+use super::state::{Assignment, Group, Placement};
 use super::survey::Survey;
 
 /// The maximum number of replicas that move to one machine at a time. The limit is per machine, so
@@ -30,18 +30,13 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Replaces a replica on a draining machine, or adds a missing one.
+    /// Replaces a replica on a draining machine.
     fn repair(&self) -> Option<Move> {
         let placement = &self.placement;
-        // Two replicas tolerate no failure, so a single one grows only if it can reach three.
-        let can_grow = self.targets().count() >= REPLICAS;
         self.movable_groups().find_map(|(group, assignment)| {
             let mut replicas = assignment.replicas.clone();
-            match assignment.replicas.iter().find(|id| placement.machines[*id].is_draining) {
-                Some(draining) => drop(replicas.remove(draining)),
-                None if can_grow && replicas.len() < REPLICAS => {}
-                None => return None,
-            }
+            let is_draining = |id: &&Endpoint| placement.machines[*id].is_draining;
+            replicas.remove(assignment.replicas.iter().find(is_draining)?);
             let candidates = self.targets().filter(|id| !replicas.contains(*id));
             let target = candidates.min_by_key(|id| (placement.load(id), self.incoming(id)))?;
             replicas.insert(target.clone());

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: usize = 16_384;
-/// The number of replicas of each group, if there are enough machines.
-pub(super) const REPLICAS: usize = 3;
+/// The number of replicas of each group, unless the cluster is a single machine.
+pub const REPLICAS: usize = 3;
 
 /// A Raft group of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub enum Group {
 pub struct Placement {
     /// A random number that distinguishes clusters which use the same addresses.
     pub cluster_id: u32,
+    /// A hash of the initial machines, which names the placement group before the ID exists.
+    pub origin: u32,
     /// Increases with each change. It is 0 until the cluster is bootstrapped.
     pub version: u64,
     /// All machines, including those that are being drained.
@@ -100,13 +102,16 @@ pub enum Change {
 }
 
 impl App for Placement {
-    type Cmd = Change;
+    /// A change, and the ID of the cluster for which it is meant.
+    type Cmd = (u32, Change);
     type Out = Result<(), String>;
 
-    fn apply(&mut self, change: Change) -> Result<(), String> {
+    fn apply(&mut self, (cluster_id, change): (u32, Change)) -> Result<(), String> {
         match change {
             Change::Bootstrap(machine, request) => return self.register(machine, request),
             _ if self.version == 0 => return Err("the cluster is not bootstrapped yet".into()),
+            _ if cluster_id != self.cluster_id => return Err("this is another cluster".into()),
+            Change::Join(..) if !self.can_grow() => return Err("the cluster cannot grow".into()),
             Change::Join(machine, address) => {
                 self.machines.entry(machine).or_insert(Machine { address, is_draining: false });
             }
@@ -135,13 +140,27 @@ impl App for Placement {
 /// A query names the cluster ID and version that the caller has. The answer is `None` if they are
 /// current.
 impl Api for Placement {
-    type Cmd = Change;
+    type Cmd = (u32, Change);
     type Out = Result<(), String>;
     type Query = (u32, u64);
     type Answer = Option<Self>;
 }
 
 impl Placement {
+    /// Returns the placement with which `peers` start to bootstrap a cluster. Its version is 0.
+    pub fn initial(peers: &BTreeSet<Endpoint>) -> Self {
+        let origin = crc32fast::hash(super::join(peers).as_bytes());
+        let placement =
+            Assignment { replicas: peers.clone(), joining: peers.clone(), ..Assignment::default() };
+        Self { origin, placement, ..Self::default() }
+    }
+
+    /// Returns whether machines may join. A cluster of one machine must stay so: if that machine
+    /// lost its disk, it would bootstrap a second cluster without asking any other.
+    pub fn can_grow(&self) -> bool {
+        self.machines.len() > 1
+    }
+
     /// Returns all groups with their replicas.
     pub fn groups(&self) -> impl Iterator<Item = (Group, &Assignment)> {
         let shards = (0..).map(Group::Shard).zip(&self.shards);
@@ -156,12 +175,12 @@ impl Placement {
         }
     }
 
-    /// Returns the Raft name of a group. That of a shard includes the cluster ID, so that another
-    /// cluster with the same addresses can neither fill an empty replica nor receive commands.
+    /// Returns the Raft name of a group. Names differ between clusters, so that one which reuses an
+    /// address can neither fill an empty replica nor receive commands.
     #[expect(clippy::missing_panics_doc, reason = "the names are valid")]
     pub fn name(&self, group: Group) -> GroupId {
         let name = match group {
-            Group::Placement => "placement".to_owned(),
+            Group::Placement => format!("placement-{:08x}", self.origin),
             Group::Shard(shard) => format!("shard{shard:02}-{:08x}", self.cluster_id),
         };
         name.parse().expect("letters, digits and hyphens form a valid name")
@@ -192,8 +211,7 @@ impl Placement {
     /// Returns whether no replica is moving or needs to move.
     pub fn is_balanced(&self) -> bool {
         let loads = || self.machines.keys().map(|machine| self.load(machine));
-        let has_enough = |it: &Assignment| it.replicas.len() >= self.machines.len().min(REPLICAS);
-        self.groups().all(|(_, it)| it.is_settled() && has_enough(it))
+        self.groups().all(|(_, it)| it.is_settled())
             && self.machines.values().all(|machine| !machine.is_draining)
             && loads().max() <= loads().min().map(|min| min + 1)
     }
@@ -226,7 +244,7 @@ impl Placement {
             return Err(format!("{machine} is restoring a backup"));
         }
         let remaining = self.active_machines().filter(|other| *other != machine).count();
-        let needed = self.groups().map(|(_, it)| it.replicas.len()).max().unwrap_or(1);
+        let needed = self.placement.replicas.len();
         if remaining < needed {
             return Err(format!(
                 "draining {machine} would leave {remaining} machines for {needed} replicas: first \
@@ -244,8 +262,8 @@ impl Placement {
         self.requests.insert(machine, request.clone());
         for peer in &request.peers {
             let other = self.requests.get(peer).ok_or_else(|| format!("{peer} has not started"))?;
-            if (other.shards, &other.peers) != (request.shards, &request.peers) {
-                return Err(format!("{peer} was started with other --peers or --shards"));
+            if other.shards != request.shards {
+                return Err(format!("{peer} was started with --shards {}", other.shards));
             }
         }
         self.bootstrap(&request);
@@ -269,6 +287,7 @@ impl Placement {
         self.shards = (0..request.shards).map(|_| next_assignment(&BTreeSet::new())).collect();
         // The placement group has started on all initial machines.
         self.placement = Assignment { epoch: 1, ..next_assignment(&request.peers) };
+        self.origin = Self::initial(&request.peers).origin;
         (self.cluster_id, self.version) = (request.cluster_id, 1);
     }
 }

@@ -33,6 +33,10 @@ impl Survey {
         let (mut up, mut leaders) = (BTreeMap::new(), Vec::new());
         for (id, list) in placement.machines.keys().zip(lists) {
             let Ok(Ok(nodes)) = list else { continue };
+            // Another cluster may have taken over the address.
+            if nodes.iter().any(|node| !groups.contains_key(&node.group)) {
+                continue;
+            }
             up.insert(id.clone(), nodes.iter().filter(|node| !node.is_ready()).count());
             for node in nodes.iter().filter(|node| node.is_leader()) {
                 leaders.extend(groups.get(&node.group).map(|group| (node.term, *group, id)));

@@ -10,7 +10,7 @@ use super::api::{Read, Record};
 use super::database::Database;
 use super::layout::{Header, Item, header_key, split_row_key};
 use super::pattern;
-use crate::limits::MAX_MESSAGE_BYTES;
+use crate::limits::{MAX_EXISTS_BYTES, MAX_MESSAGE_BYTES};
 use crate::resp::Reply;
 
 /// A batch of reads, a page of `SCAN` and a page of records end once they have read this much.
@@ -90,10 +90,7 @@ impl Reads<'_> {
                 Reply::Bulk(substring(&self.value(key)?.unwrap_or_default(), *start, *end))
             }
             Read::Length(key) => Reply::count(self.value(key)?.map_or(0, |value| value.len())),
-            Read::Exists(keys) => {
-                let exists = |key: &Bytes| Ok(i64::from(self.item(key)?.is_some()));
-                Reply::Integer(keys.iter().map(exists).sum::<Result<_>>()?)
-            }
+            Read::Exists(keys) => self.count_existing(keys)?,
             Read::Type(key) => Reply::Status(self.item(key)?.map_or("none", |_| "string").into()),
             Read::Ttl { key, absolute, in_seconds } => self.ttl(key, *absolute, *in_seconds)?,
             Read::Scan { from, count, pattern } => self.scan(*from, *count, pattern.as_deref())?,
@@ -119,6 +116,20 @@ impl Reads<'_> {
             self.is_outdated.set(true);
         }
         Ok(item)
+    }
+
+    fn count_existing(&self, keys: &[Bytes]) -> Result<Reply> {
+        let mut count = 0;
+        for key in keys {
+            // A lookup reads the value too, and no writes are applied meanwhile.
+            if self.bytes.get() > MAX_EXISTS_BYTES {
+                return Ok(Reply::error(
+                    "the values are too large to check at once: use fewer keys",
+                ));
+            }
+            count += i64::from(self.item(key)?.is_some());
+        }
+        Ok(Reply::Integer(count))
     }
 
     fn get_many(&self, keys: &[Bytes]) -> Result<Reply> {

@@ -26,6 +26,10 @@ impl Transaction {
         let (max_work, mut reply_bytes) = (self.work + MAX_WORK_BYTES, 0);
         let mut replies = Vec::with_capacity(batch.len());
         for write in batch {
+            // If a reply is too large to be stored, a failover should affect no other command.
+            if !replies.is_empty() && reply_bytes + self.returned_bytes(&write)? > MAX_REPLY_BYTES {
+                break;
+            }
             let reply = self.execute(write)?;
             reply_bytes += reply.size();
             replies.push(reply);
@@ -34,6 +38,16 @@ impl Transaction {
             }
         }
         Ok(replies)
+    }
+
+    /// Returns the length of the value that the reply to `write` will contain, if any.
+    fn returned_bytes(&mut self, write: &Write) -> Result<usize> {
+        match write {
+            Write::Set { key, reply: SetReply::Previous, .. }
+            | Write::GetDelete(key)
+            | Write::GetExpire(key, _) => Ok(self.lookup(key)?.value().map_or(0, |it| it.len())),
+            _ => Ok(0),
+        }
     }
 
     fn execute(&mut self, write: Write) -> Result<Reply> {
