@@ -1,0 +1,277 @@
+#!/usr/bin/env python3
+"""Runs a command against a temporary jraft-kv cluster of three processes.
+
+The command finds the client ports in $KV_PORTS and the process IDs in $KV_PIDS, both separated by
+spaces. The other scripts in this directory use this file as a program or as a module.
+"""
+
+import argparse
+import contextlib
+import functools
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+WORK = TARGET / "kv-scripts"
+ENVIRONMENT = """environment:
+  JRAFT_KV_BIN   the jraft-kv program (default: cargo build --release -p jraft-kv)
+  JRAFT_KV_DATA  where to create the temporary data directories (default: target/kv-scripts)
+  JRAFT_KV_PORT  use the first free ports from this one up (default: 15000)"""
+
+
+class Failure(Exception):
+    """An error that ends a script with a message instead of a traceback."""
+
+
+def argument_parser(description):
+    formatter = argparse.RawDescriptionHelpFormatter
+    return argparse.ArgumentParser(
+        description=description, epilog=ENVIRONMENT, formatter_class=formatter
+    )
+
+
+def run_main(main):
+    """Calls `main`, and converts signals to exceptions so that its cleanup runs."""
+    for number in [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]:
+        signal.signal(number, exit_on_signal)
+    try:
+        sys.exit(main())
+    except Failure as failure:
+        sys.exit(f"error: {failure}")
+
+
+def exit_on_signal(number, _frame):
+    # A second signal must not interrupt the cleanup.
+    for other in [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]:
+        signal.signal(other, signal.SIG_IGN)
+    sys.exit(128 + number)
+
+
+def log(message):
+    print(message, file=sys.stderr, flush=True)
+
+
+def need(program, install):
+    if not shutil.which(program):
+        raise Failure(f"{program} is not installed; {install}")
+
+
+def check_call(command, **options):
+    if subprocess.run(command, **options).returncode != 0:
+        raise Failure(f"`{' '.join(map(str, command))}` failed")
+
+
+@functools.cache
+def binary():
+    """Returns the path of jraft-kv, which it builds unless JRAFT_KV_BIN is set."""
+    if program := os.environ.get("JRAFT_KV_BIN"):
+        if not shutil.which(program):
+            raise Failure(f"JRAFT_KV_BIN is not an executable file: {program}")
+        return program
+    need("cargo", "see https://rustup.rs")
+    check_call(["cargo", "build", "--locked", "--release", "-p", "jraft-kv"], cwd=ROOT)
+    return TARGET / "release/jraft-kv"
+
+
+def data_root():
+    # Not the system's temporary directory, which may be in memory.
+    path = Path(os.environ.get("JRAFT_KV_DATA", WORK)).resolve()
+    path.mkdir(parents=True, exist_ok=True)
+    return path
+
+
+def free_ports(count):
+    ports = []
+    for port in range(int(os.environ.get("JRAFT_KV_PORT", 15000)), 65536):
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            ports.append(port)
+        if len(ports) == count:
+            return ports
+    raise Failure("not enough free ports")
+
+
+def addresses(ports):
+    return ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+class ErrorReply(Exception):
+    """An error reply of the server."""
+
+
+class Connection(contextlib.AbstractContextManager):
+    """A RESP2 client for commands that do not return arrays."""
+
+    def __init__(self, port, timeout=60):
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout)
+        self.reader = self.socket.makefile("rb")
+
+    def __exit__(self, *_):
+        self.reader.close()
+        self.socket.close()
+
+    def call(self, *command):
+        return self.pipeline([command])[0]
+
+    def pipeline(self, commands):
+        parts = []
+        for command in commands:
+            parts.append(b"*%d\r\n" % len(command))
+            for argument in command:
+                argument = argument.encode() if isinstance(argument, str) else argument
+                parts.append(b"$%d\r\n%b\r\n" % (len(argument), argument))
+        self.socket.sendall(b"".join(parts))
+        return [self.read_reply() for _ in commands]
+
+    def read_reply(self):
+        line = self.reader.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("connection closed")
+        kind, text = line[:1], line[1:-2]
+        if kind == b"-":
+            raise ErrorReply(text.decode())
+        if kind != b"$":
+            return int(text) if kind == b":" else text
+        if text == b"-1":
+            return None
+        value = self.reader.read(int(text) + 2)
+        if len(value) < int(text) + 2:
+            raise ConnectionError("connection closed")
+        return value[:-2]
+
+
+class Servers(contextlib.AbstractContextManager):
+    """Three server processes and their temporary directory, which exist within a `with` block.
+
+    A subclass defines `command(index)` and `is_ready()`. `ports` are for clients, and `peer_ports`
+    for the other servers.
+    """
+
+    def __enter__(self):
+        ports = free_ports(6)
+        self.ports, self.peer_ports, self.processes = ports[:3], ports[3:], {}
+        self.directory = Path(tempfile.mkdtemp(prefix="data-", dir=data_root()))
+        try:
+            for index in range(3):
+                (self.directory / str(index)).mkdir(mode=0o700)
+                self.start(index)
+            self.wait_until("the servers are ready", self.is_ready)
+        except BaseException:
+            self.__exit__(*sys.exc_info())
+            raise
+        return self
+
+    def __exit__(self, kind, *_):
+        self.kill(*self.processes)
+        if kind and not issubclass(kind, SystemExit):
+            for path in sorted(self.directory.glob("*.log")):
+                for line in path.read_text(errors="replace").splitlines()[-8:]:
+                    log(f"{path.name}: {line}")
+        shutil.rmtree(self.directory)
+
+    def start(self, index):
+        command = [str(argument) for argument in self.command(index)]
+        with open(self.directory / f"{index}.log", "ab") as output:
+            self.processes[index] = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+            )
+
+    def kill(self, *indexes):
+        processes = [self.processes.pop(index) for index in indexes]
+        for process in processes:
+            process.kill()
+        for process in processes:
+            process.wait()
+
+    def check_running(self):
+        for index, process in self.processes.items():
+            if process.poll() is not None:
+                raise Failure(f"server {index} exited with status {process.returncode}")
+
+    def wait_until(self, description, condition, timeout=120):
+        """Polls `condition`, which may also fail with a network error or an error reply."""
+        deadline = time.monotonic() + timeout
+        while time.monotonic() < deadline:
+            self.check_running()
+            with contextlib.suppress(OSError, ErrorReply):
+                if condition():
+                    return
+            time.sleep(0.1)
+        raise Failure(f"timed out after {timeout} s waiting until {description}")
+
+
+class Cluster(Servers):
+    """A jraft-kv cluster, which is ready when all of its replicas are."""
+
+    def __init__(self, serve_arguments=(), password=None):
+        self.program, self.serve_arguments, self.password = binary(), serve_arguments, password
+
+    def command(self, index):
+        command = [self.program, "serve", "--data", self.directory / str(index)]
+        command += ["--listen", f"127.0.0.1:{self.ports[index]}"]
+        command += ["--raft", f"127.0.0.1:{self.peer_ports[index]}"]
+        command += ["--peers", addresses(self.peer_ports), *self.serve_arguments]
+        if self.password:
+            path = self.directory / f"{index}.password"
+            path.write_text(self.password)
+            command += ["--password-file", path]
+        return command
+
+    def status(self):
+        """Returns `status --json`, or None if a machine is down or a group has no leader."""
+        command = [self.program, "status", "--json", "--peers", addresses(self.peer_ports)]
+        result = subprocess.run(command, capture_output=True)
+        return json.loads(result.stdout) if result.returncode == 0 else None
+
+    def are_replicas_ready(self):
+        status = self.status()
+        return status and [machine["not_ready"] for machine in status["machines"]] == [0, 0, 0]
+
+    def are_leaders_spread(self):
+        if not (status := self.status()):
+            return False
+        # The balancer also counts the placement group.
+        leaders = [
+            machine["leaders"] + (machine["raft"] == status["placement_leader"])
+            for machine in status["machines"]
+        ]
+        return max(leaders) - min(leaders) <= 1
+
+    def is_ready(self):
+        for port in self.ports:
+            with Connection(port) as connection:
+                if self.password:
+                    connection.call("AUTH", self.password)
+                if b"cluster_state:ok" not in connection.call("CLUSTER", "INFO"):
+                    return False
+        return self.are_replicas_ready()
+
+
+def main():
+    parser = argument_parser(__doc__)
+    parser.add_argument("--password", help="require this password from clients")
+    parser.add_argument("command", nargs=argparse.PARSER, help="the command and its arguments")
+    arguments = parser.parse_args()
+    with Cluster(password=arguments.password) as cluster:
+        os.environ["KV_PORTS"] = " ".join(map(str, cluster.ports))
+        os.environ["KV_PIDS"] = " ".join(str(it.pid) for it in cluster.processes.values())
+        # In its own process group, so that the cleanup reaches the processes that it starts.
+        child = subprocess.Popen(arguments.command, start_new_session=True)
+        try:
+            if child.wait() != 0:
+                raise Failure(f"{arguments.command[0]} exited with status {child.returncode}")
+        finally:
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(child.pid, signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    run_main(main)
