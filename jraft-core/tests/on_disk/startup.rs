@@ -71,6 +71,46 @@ fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
 }
 
 #[test]
+#[cfg(feature = "app")]
+fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
+    use jraft_core::client::{Api, Client};
+    use jraft_core::rpc::RaftRpcFactory;
+
+    /// In MessagePack, seven small numbers are the eight bytes that the state machine expects.
+    struct EightBytes;
+    impl Api for EightBytes {
+        type Cmd = [u8; 7];
+        type Out = [u8; 7];
+        type Query = ();
+        type Answer = ();
+    }
+
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(0).await;
+        let (id, command) = (cluster.handle(B).new_request_id(), [1, 2, 3, 4, 5, 6, 7]);
+        let encoded = rmp_serde::to_vec(&command).unwrap();
+        cluster.handle(B).propose_once(id, encoded).await.unwrap();
+        cluster.kill(&[B]).await;
+        cluster.databases[B].set_rows(Rows { replies: [].into(), ..cluster.databases[B].rows() });
+        cluster.start(&[B]).await;
+        cluster.make_leader(B).await;
+        for service in cluster.services.iter().flatten() {
+            service.serve::<EightBytes, _>(|_, _| true, async |()| Ok(())).unwrap();
+        }
+
+        let (runtime, net) = (crate::support::runtime(), std::sync::Arc::new(cluster.net.clone()));
+        let rpc = jraft_rpc::BoltRpcFactory::new(runtime.env(), net, Default::default());
+        let client = Client::with_transport(&runtime, rpc.client(), PEERS[B]).unwrap();
+        let retry = async |client: Client| {
+            client.group::<EightBytes>("sum").unwrap().propose_once(id, command).await
+        };
+        let result = retry(client.clone().discovery(false)).await;
+        assert!(matches!(result, Err(ProposeError::ReplyEvicted { .. })), "{result:?}");
+        assert_eq!(retry(client).await.unwrap(), command, "the sum must equal one command");
+    });
+}
+
+#[test]
 fn refuses_database_of_other_group_or_cluster() {
     for (group, expected) in [("other", "belongs to another group"), ("sum", "it is in cluster")] {
         for has_checkpoint in [false, true] {
