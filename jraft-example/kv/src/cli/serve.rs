@@ -1,6 +1,7 @@
 //! Runs one machine: opens its ports and storage, serves until it must stop, and shuts down.
 
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +22,9 @@ use crate::placement::{Directory, Host};
 use crate::router::Router;
 use crate::shard::Database;
 
+/// The subdirectories of the data directory.
+const DATABASE_DIR: &str = "database";
+const RAFT_DIR: &str = "raft";
 /// The memory for log entries that are not yet applied, or that a follower still needs.
 const LOG_MEMORY_BYTES: usize = 96 << 20;
 /// How long a shutdown waits for the commands in flight, and then for the Raft groups. Acknowledged
@@ -46,20 +50,41 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let (stop_clients, stopped) = oneshot::channel::<()>();
     let stopped = async { drop(stopped.await) };
     let clients = tokio::spawn(frontend::serve(Arc::clone(&server), listener, stopped));
-    let mut host = Host::new(&runtime, &directory, database, args.data.join("raft"), options, &log);
+    let (raft_dir, raft_listen) = (args.data.join(RAFT_DIR), args.raft_listen().clone());
+    let mut host = Host::new(&runtime, &directory, database, raft_dir, raft_listen, options, &log);
     let enrollment =
         Enrollment { args: &args, runtime: &runtime, directory: &directory, log: &log };
-    let result = tokio::select! {
-        result = serve(&enrollment, &mut host, &server) => result,
-        () = signal => Ok(()),
-        () = stdin_closed(), if args.exit_on_eof => Ok(()),
+    let is_drained = tokio::select! {
+        result = serve(&enrollment, &mut host, &server) => result.map(|()| true),
+        () = signal => Ok(false),
+        () = stdin_closed(), if args.exit_on_eof => Ok(false),
     };
 
     info!(log, "Shutting down");
     drop(stop_clients);
     drop(timeout(CLIENT_SHUTDOWN_TIMEOUT, clients).await);
     drop(timeout(RAFT_SHUTDOWN_TIMEOUT, runtime.shutdown()).await);
-    result
+    if is_drained? {
+        block_in_place(|| delete_storage(&args.data))?;
+        let (me, dir) = (&args.raft, args.data.display());
+        say(format_args!("{me} is drained and has no data. To join again, first delete {dir}"));
+    }
+    Ok(())
+}
+
+/// Deletes the database and the log, whose files still contain the values of deleted replicas.
+fn delete_storage(data: &Path) -> io::Result<()> {
+    // Each is renamed first, because a crash must not leave a part of one for the next start.
+    let deleted = data.join("deleted");
+    for name in [DATABASE_DIR, RAFT_DIR] {
+        if deleted.exists() {
+            fs_err::remove_dir_all(&deleted)?;
+        }
+        fs_err::create_dir_all(data.join(name))?;
+        fs_err::rename(data.join(name), &deleted)?;
+        fs_err::File::open(data)?.sync_all()?;
+    }
+    fs_err::remove_dir_all(deleted)
 }
 
 /// Returns once this machine is drained, or has failed.
@@ -77,18 +102,15 @@ async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) ->
     let address = args.client_address();
     tokio::select! {
         biased;
-        result = host.run() => result?,
-        result = directory.follow(&address) => return result,
-        result = open => return result,
+        result = host.run() => result,
+        result = directory.follow(&address) => result,
+        result = open => result,
     }
-    let (me, dir) = (&args.raft, args.data.display());
-    say(format_args!("{me} is drained and has no data. To join again, first delete {dir}"));
-    Ok(())
 }
 
 fn open_database(args: &ServeArgs, log: &Logger) -> Result<Database> {
     fs_err::create_dir_all(&args.data)?;
-    let path = args.data.join("database");
+    let path = args.data.join(DATABASE_DIR);
     Database::open(&path, u64::from(args.cache_mib) << 20, log).map_err(|error| match error {
         fjall::Error::Locked => format!("another process uses {}", args.data.display()).into(),
         error => format!("cannot open the database {}: {error}", path.display()).into(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use jraft_core::members::Endpoint;
 use jraft_core::{Node, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime};
 use slog::{Logger, info};
 use tokio::task::JoinSet;
@@ -24,6 +25,7 @@ pub struct Host {
     directory: Arc<Directory>,
     database: Database,
     raft_dir: PathBuf,
+    listen: Endpoint,
     options: NodeOptions,
     log: Logger,
     running: BTreeMap<Group, Replica>,
@@ -45,17 +47,20 @@ impl Replica {
 }
 
 impl Host {
-    /// Creates a host without running replicas. `raft_dir` holds their logs and snapshots.
+    /// Creates a host without running replicas. `raft_dir` holds their logs and snapshots, and
+    /// `listen` is the address to which the Raft port is bound.
     pub fn new(
         runtime: &Runtime,
         directory: &Arc<Directory>,
         database: Database,
         raft_dir: PathBuf,
+        listen: Endpoint,
         options: NodeOptions,
         log: &Logger,
     ) -> Self {
         let (runtime, directory, log) = (runtime.clone(), Arc::clone(directory), log.clone());
-        Self { runtime, directory, database, raft_dir, options, log, running: BTreeMap::new() }
+        let running = BTreeMap::new();
+        Self { runtime, directory, database, raft_dir, listen, options, log, running }
     }
 
     /// Checks that the data directory has no shards of another cluster than `placement`'s.
@@ -142,6 +147,7 @@ impl Host {
         let new = placement.assignment(group).filter(|assignment| assignment.is_new());
         let builder = RaftGroupService::builder(name.clone(), me)
             .runtime(&self.runtime)
+            .listen(self.listen.to_string())
             .data_dir(&self.raft_dir)
             .options(self.options.clone())
             .initial_conf(join(new.into_iter().flat_map(|assignment| &assignment.replicas)));
