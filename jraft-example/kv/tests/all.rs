@@ -2,4 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a helper fails its test by panicking")]
 
 mod faults;
+#[cfg(target_os = "linux")]
+mod linearizability;
+mod scaling;
 mod support;

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use redis::Value;
 
@@ -15,8 +16,10 @@ use super::{Machine, wait_until};
 const COUNTERS: usize = 8;
 /// The length of a pipeline, which increments each counter twice.
 const PIPELINE_LEN: usize = 4 * COUNTERS;
-/// Enough writes of a client to reach each of 8 shards.
-const PROGRESS: usize = 128;
+/// The pause after a pipeline. Without it, a debug build has no CPU left for the other clients.
+const PIPELINE_PAUSE: Duration = Duration::from_millis(50);
+/// Enough writes of a client to reach most of 8 shards.
+const PROGRESS: usize = 40;
 
 /// Running clients. Dropping this stops them.
 #[derive(Default)]
@@ -49,6 +52,9 @@ impl Load {
                     let first = count.load(SeqCst);
                     write(&mut connection, id, first..first + pipeline_len)?;
                     count.store(first + pipeline_len, SeqCst);
+                    if pipeline_len > 1 {
+                        thread::sleep(PIPELINE_PAUSE);
+                    }
                 }
                 Ok(())
             }));

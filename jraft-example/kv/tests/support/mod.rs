@@ -15,6 +15,7 @@ pub(crate) use self::cluster::Cluster;
 pub(crate) use self::load::Load;
 pub(crate) use self::machine::Machine;
 pub(crate) use self::port::Port;
+pub(crate) use self::status::Drain;
 
 /// How long a test waits for a condition. Only a failing test waits this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);

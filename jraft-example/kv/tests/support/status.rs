@@ -34,6 +34,11 @@ pub(crate) struct MachineStatus {
 pub(crate) struct Drain(Child);
 
 impl Drain {
+    /// Returns whether the command has exited with an error.
+    pub(crate) fn has_failed(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some_and(|status| !status.success())
+    }
+
     /// Waits until the command exits, which it must do with status 0.
     pub(crate) fn wait(mut self) {
         let status = wait_for("the drain", || self.0.try_wait().unwrap().ok_or("it is running"));
@@ -95,7 +100,7 @@ impl Cluster {
         let status = self.wait_until_balanced();
         let groups = wait_for("three voters per group", || block_on(self.voters()));
         assert_eq!(groups.len(), status.shards + 1, "{groups:#?}");
-        let shards = || groups.iter().filter(|(name, _)| *name != "placement");
+        let shards = || groups.iter().filter(|(name, _)| name.starts_with("shard"));
         let count = |raft| shards().filter(|(_, voters)| voters.contains(raft)).count();
         let counts: Vec<_> = status.machines.iter().map(|it| count(&it.raft)).collect();
         assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{counts:?}");
