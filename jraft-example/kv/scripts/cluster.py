@@ -2,7 +2,8 @@
 """Runs a command against a temporary jraft-kv cluster of three processes.
 
 The command finds the client ports in $KV_PORTS and the process IDs in $KV_PIDS, both separated by
-spaces. The other scripts in this directory use this file as a program or as a module.
+spaces, and the password in $KV_PASSWORD. The other scripts in this directory use this file as a
+program or as a module.
 """
 
 import argparse
@@ -255,22 +256,29 @@ class Cluster(Servers):
         return self.are_replicas_ready()
 
 
-def main():
-    parser = argument_parser(__doc__)
-    parser.add_argument("--password", help="require this password from clients")
-    parser.add_argument("command", nargs=argparse.PARSER, help="the command and its arguments")
-    arguments = parser.parse_args()
-    with Cluster(password=arguments.password) as cluster:
+def run_with_cluster(command, password):
+    with Cluster(password=password) as cluster:
+        os.environ["KV_PASSWORD"] = password
         os.environ["KV_PORTS"] = " ".join(map(str, cluster.ports))
         os.environ["KV_PIDS"] = " ".join(str(it.pid) for it in cluster.processes.values())
         # In its own process group, so that the cleanup reaches the processes that it starts.
-        child = subprocess.Popen(arguments.command, start_new_session=True)
+        child = subprocess.Popen(command, start_new_session=True)
         try:
             if child.wait() != 0:
-                raise Failure(f"{arguments.command[0]} exited with status {child.returncode}")
+                raise Failure(f"{command[0]} exited with status {child.returncode}")
         finally:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(child.pid, signal.SIGKILL)
+
+
+def main():
+    parser = argument_parser(__doc__)
+    about = "require this password, unless it is empty; if repeated, run once with each"
+    parser.add_argument("--password", action="append", help=about)
+    parser.add_argument("command", nargs=argparse.PARSER, help="the command and its arguments")
+    arguments = parser.parse_args()
+    for password in arguments.password or [""]:
+        run_with_cluster(arguments.command, password)
 
 
 if __name__ == "__main__":
