@@ -15,7 +15,8 @@ jobs:
       fail-fast: false
       matrix:
         # `deny` is repeated here because advisories appear without a change to this repository.
-        stage: [seeds, mutants, interop, faults, clocks, corruption, kv-faults, fuzz, coverage, deny]
+        stage:
+          [seeds, mutants, interop, faults, clocks, corruption, kv, kv-faults, fuzz, coverage, deny]
     uses: ./.github/workflows/stage.yml
     with:
       stage: ${{ matrix.stage }}

@@ -59,6 +59,7 @@ jobs:
             faults) packages e2fsprogs iproute2 iputils-ping nftables util-linux ;;
             features) crate cargo-hack ;;
             fuzz) crate cargo-fuzz ;;
+            kv) packages debian-archive-keyring dpkg-dev python3-venv redis-tools tcl8.6 ;;
             links) crate lychee ;;
             msrv) toolchain "$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" ;;
             mutants-diff) crate cargo-mutants ;;
@@ -110,6 +111,7 @@ jobs:
             target/interop/*/*.out
             target/interop/*/*.err
             target/interop/*/*.stacks
+            target/kv-scripts/*.log
             target/mutants.out
             target/sim
             tests/fuzz/artifacts

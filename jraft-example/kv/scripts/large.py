@@ -83,7 +83,7 @@ class Memory:
 
     def __str__(self):
         cells = {field: " / ".join(map(str, peaks)) for field, peaks in self.peaks.items()}
-        return f"peak RSS {cells['VmHWM']} MiB, of which anonymous {cells['RssAnon']} MiB"
+        return f"peak RSS {cells['VmHWM']} MiB, peak anonymous {cells['RssAnon']} MiB"
 
 
 class Data:
