@@ -1,5 +1,8 @@
 //! Processes stop and lose their disks while clients write.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use rustix::process::Signal;
 
 use crate::support::{Cluster, Load, SMALL_LOG};
@@ -48,6 +51,24 @@ fn killing_all_machines_loses_no_acknowledged_write() {
         cluster.start_all();
     }
     load.verify(&cluster[0]);
+}
+
+#[test]
+fn machine_restarts_after_sigkill_while_it_creates_its_files() {
+    let mut cluster = Cluster::new(1, 1, &[]);
+    let machine = &mut cluster[0];
+    for delay_us in (0..12).map(|step| 200 * step * step) {
+        machine.spawn();
+        // `wait_until` polls too seldom.
+        while !machine.data.exists() && machine.exit_status().is_none() {
+            sleep(Duration::from_micros(100));
+        }
+        sleep(Duration::from_micros(delay_us));
+        machine.kill();
+        machine.start();
+        machine.kill();
+        machine.wipe();
+    }
 }
 
 /// No original disk remains at the end, so each repair must have copied all data.

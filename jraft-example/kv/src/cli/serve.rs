@@ -111,10 +111,26 @@ async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) ->
 fn open_database(args: &ServeArgs, log: &Logger) -> Result<Database> {
     fs_err::create_dir_all(&args.data)?;
     let path = args.data.join(DATABASE_DIR);
+    if !path.try_exists()? {
+        create_database(&args.data)
+            .map_err(|error| format!("cannot create the database {}: {error}", path.display()))?;
+    }
     Database::open(&path, u64::from(args.cache_mib) << 20, log).map_err(|error| match error {
         fjall::Error::Locked => format!("another process uses {}", args.data.display()).into(),
         error => format!("cannot open the database {}: {error}", path.display()).into(),
     })
+}
+
+/// Creates an empty database atomically. fjall can neither open nor replace one whose creation was
+/// interrupted.
+fn create_database(data: &Path) -> fjall::Result<()> {
+    let new = data.join(DATABASE_DIR).with_extension("tmp");
+    if new.exists() {
+        fs_err::remove_dir_all(&new)?;
+    }
+    drop(fjall::Database::builder(&new).open()?);
+    fs_err::rename(new, data.join(DATABASE_DIR))?;
+    Ok(fs_err::File::open(data)?.sync_all()?)
 }
 
 async fn serve_status(args: &ServeArgs, runtime: &Runtime) -> Result<Option<StatusPort>> {
