@@ -355,6 +355,22 @@ fn single_voter_and_learner_ignore_clock_jumps() {
 }
 
 #[test]
+fn estimate_advances_without_commands_and_is_absent_until_a_leader_sends_it() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        group.set_skews(&[HOUR_MS, 0, 0]);
+        sleep_ms(5000).await;
+        let estimates = [0, 1, 2].map(|i| group.handle(i).node().group_time().unwrap());
+        let (_, time) = group.handle(0).propose(Command::Ignore(String::new())).await.unwrap();
+        assert!(estimates.iter().all(|it| it.0.abs_diff(time.0) <= 10), "{estimates:?} {time:?}");
+        group.stop_all().await;
+        group.start_member(0).await;
+        sleep_ms(5000).await;
+        assert_eq!(group.handle(0).node().group_time(), None);
+    });
+}
+
+#[test]
 fn member_is_not_ready_without_group_time() {
     in_virtual_time(async {
         let mut group = Group::start_three().await;

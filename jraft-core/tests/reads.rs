@@ -73,6 +73,26 @@ fn read_times_out_if_apply_stalls() {
     });
 }
 
+impl jraft_core::ForwardingStateMachine for SignalledMachine {}
+
+#[test]
+fn local_read_times_out_if_apply_stalls() {
+    in_virtual_time(async {
+        let (runtime, (resume, signals)) = (blocking_runtime(), unbounded_channel());
+        let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
+        let builder = builder.in_memory(&Network::new());
+        let service = builder.start_forwarding(SignalledMachine(signals)).await.unwrap();
+        service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        let _proposal = service.handle().propose(encode_number(1));
+        sleep_ms(5000).await;
+        let result = service.handle().read_local(|| ()).await;
+        assert!(matches!(result, Err(Rejection::Timeout(_))), "{result:?}");
+        drop(resume);
+        service.handle().read_local(|| ()).await.unwrap();
+        runtime.shutdown().await;
+    });
+}
+
 #[test]
 fn read_fails_when_state_machine_fails() {
     in_virtual_time(async {

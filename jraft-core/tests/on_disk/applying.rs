@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_core::memory::Network;
-use jraft_core::{GroupTime, ProposeError};
+use jraft_core::{GroupTime, ProposeError, Rejection};
 
 use super::*;
 use crate::support::cluster::Disk;
@@ -106,5 +106,32 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
         wait_until(|| service.node().report().is_ready()).await;
         let database = databases[leader].clone();
         assert_eq!(service.node().read(move || database.rows().sum).await.unwrap(), 1);
+    });
+}
+
+#[test]
+fn local_read_needs_no_leader_but_fails_after_shutdown() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.stop(&[A, C]).await;
+        wait_until(|| cluster.node(B).leader().is_none()).await;
+        let (handle, database) = (cluster.handle(B).clone(), cluster.databases[B].clone());
+        handle.read(|| ()).await.unwrap_err();
+        assert_eq!(handle.read_local(move || database.rows().sum).await.unwrap(), 2);
+        cluster.stop(&[B]).await;
+        let result = handle.read_local(|| ()).await;
+        assert!(matches!(result, Err(Rejection::ShuttingDown(_))), "{result:?}");
+    });
+}
+
+#[test]
+fn local_read_fails_after_halt() {
+    in_virtual_time(async {
+        let cluster = Cluster::with_count(1).await;
+        [A, C].iter().for_each(|&i| cluster.databases[i].lock().accepts_all_commands = true);
+        cluster.handle(A).propose(encode_number(FAIL)).await.unwrap();
+        wait_until(|| cluster.node(B).status().halted.is_some()).await;
+        let result = cluster.handle(B).read_local(|| ()).await;
+        assert!(matches!(result, Err(Rejection::Failed(_))), "{result:?}");
     });
 }
