@@ -20,8 +20,9 @@ use jraft_core::Position;
 
 use super::api::Expiry;
 
-/// The number of bits in the hash of a key. The other bits of a cursor name the shard.
-pub const HASH_BITS: u32 = 48;
+/// The number of bits in the hash of a key. Ten more bits of a cursor name the shard. Some clients
+/// store a cursor as a double, which is exact up to 53 bits.
+pub const HASH_BITS: u32 = 43;
 
 pub(super) const HEADERS: [u8; 1] = [0];
 pub(super) const UNREFERENCED_TABLES: [u8; 1] = [1];

@@ -6,6 +6,8 @@ mod layout;
 mod machine;
 mod pattern;
 mod replica;
+#[cfg(test)]
+mod tests;
 mod transaction;
 mod view;
 mod write;

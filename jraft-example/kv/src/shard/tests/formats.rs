@@ -1,0 +1,67 @@
+//! The persistent formats. If one of these tests fails, existing data has become unreadable.
+
+use super::*;
+use crate::shard::api::Expiry;
+use crate::shard::layout::Table;
+
+/// Each variant of `Write` and of its fields, as the library's client encodes it.
+#[rustfmt::skip]
+const WRITES: &[(&str, &[u8])] = &[
+    ("set k v", b"\x81\xa3Put\x92\xc4\x01k\xc4\x01v"),
+    ("getset k v", b"\x81\xa3Set\x85\xa3key\xc4\x01k\xa5value\xc4\x01v\xa9condition\xa6Always\xa3ttl\xa5Clear\xa5reply\xa8Previous"),
+    ("setnx k v", b"\x81\xa3Set\x85\xa3key\xc4\x01k\xa5value\xc4\x01v\xa9condition\xa6Absent\xa3ttl\xa5Clear\xa5reply\xa4Flag"),
+    ("set k v xx keepttl", b"\x81\xa3Set\x85\xa3key\xc4\x01k\xa5value\xc4\x01v\xa9condition\xa7Present\xa3ttl\xa4Keep\xa5reply\xa6Status"),
+    ("set k v ifeq w", b"\x81\xa3Set\x85\xa3key\xc4\x01k\xa5value\xc4\x01v\xa9condition\x81\xa5Equal\xc4\x01w\xa3ttl\xa5Clear\xa5reply\xa6Status"),
+    ("msetnx k v", b"\x81\xa7SetMany\x82\xa5pairs\x91\x92\xc4\x01k\xc4\x01v\xaeonly_if_absent\xc3"),
+    ("getdel k", b"\x81\xa9GetDelete\xc4\x01k"),
+    ("getex k px 5", b"\x81\xa9GetExpire\x92\xc4\x01k\x81\xa3Set\x82\xa2ms\x05\xa7unix_ms\x05"),
+    ("append k v", b"\x81\xa6Append\x92\xc4\x01k\xc4\x01v"),
+    ("setrange k 2 v", b"\x81\xa8SetRange\x83\xa3key\xc4\x01k\xa6offset\x02\xa5value\xc4\x01v"),
+    ("decr k", b"\x81\xa9Increment\x92\xc4\x01k\xff"),
+    ("incrbyfloat k 2", b"\x81\xaeIncrementFloat\x92\xc4\x01k\xcb\x40\0\0\0\0\0\0\0"),
+    ("del k", b"\x81\xa6Delete\x91\xc4\x01k"),
+    ("delifeq k v", b"\x81\xadDeleteIfEqual\x92\xc4\x01k\xc4\x01v"),
+    ("rename k {k}", b"\x81\xa6Rename\x83\xa4from\xc4\x01k\xa2to\xc4\x03{k}\xaeonly_if_absent\xc2"),
+    ("pexpire k -1 nx", b"\x81\xa6Expire\x93\xc4\x01k\x82\xa2ms\0\xa7unix_ms\xff\x91\xa9Permanent"),
+    ("pexpire k 5 xx gt", b"\x81\xa6Expire\x93\xc4\x01k\x82\xa2ms\x05\xa7unix_ms\x05\x92\xa8Expiring\xa5Later"),
+    ("pexpire k 5 lt", b"\x81\xa6Expire\x93\xc4\x01k\x82\xa2ms\x05\xa7unix_ms\x05\x91\xa7Earlier"),
+    ("persist k", b"\x81\xa7Persist\xc4\x01k"),
+];
+
+#[test]
+fn encoding_of_writes_is_stable() {
+    let writes = WRITES.iter().map(|(line, bytes)| (write(line), *bytes));
+    for (write, bytes) in writes.chain([(Write::Flush, &b"\xa5Flush"[..])]) {
+        assert_eq!(Bytes::from(rmp_serde::to_vec_named(&write).unwrap()), bytes, "{write:?}");
+        assert_eq!(rmp_serde::from_slice::<Write>(bytes).unwrap(), write);
+    }
+}
+
+#[test]
+fn encoding_of_records_is_stable() {
+    let record = |expiry| Record("k".into(), "v".into(), expiry);
+    let records = [record(None), record(Some(Expiry { deadline: 1, unix_ms: 2 }))];
+    let bytes = b"\x92\x93\xc4\x01k\xc4\x01v\xc0\x93\xc4\x01k\xc4\x01v\x92\x01\x02";
+    assert_eq!(rmp_serde::to_vec(&records).unwrap(), bytes);
+}
+
+#[test]
+fn layout_of_rows_is_stable() {
+    let (_dir, database) = create();
+    let mut transaction = begin(&database, 0x0102);
+    (transaction.header.table, transaction.header.time) = (Table(0xab), 0x10);
+    run(&mut transaction, ["set  v", "set a w px 5"]);
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let rows = database.rows.iter().map(|row| row.into_inner().unwrap());
+    let rows: Vec<_> = rows.map(|(key, value)| format!("{}={}", hex(&key), hex(&value))).collect();
+    // The XXH3 hashes of "" and "a", from the reference implementation.
+    let [empty, a] = [0x2d06_8005_38d3_94c2_u64, 0xe6c6_32b6_1e96_4e1f].map(|hash| hash >> 21);
+    let expected = [
+        format!("00 0102 = 00000000000000ab 0000000000000010 0000000000000002 {:064}", 0),
+        format!("02 00000000000000ab 00 {empty:016x} = 00 76"),
+        format!("02 00000000000000ab 00 {a:016x} 61 = 01 0000000000000015 0000000000000005 77"),
+        "02 00000000000000ab 01 0000000000000015 61 =".into(),
+    ];
+    assert_eq!(rows, expected.map(|row| row.replace(' ', "")));
+    assert_eq!(hex(&Table(0xab).unreferenced_key()), "0100000000000000ab");
+}

@@ -1,0 +1,104 @@
+//! Replicas of a shard in one process.
+
+use jraft_core::admin::CliService;
+use jraft_core::client::{Client, GroupClient};
+use jraft_core::memory::Network;
+use jraft_core::task::RawHandle;
+use jraft_core::{RaftGroupService, Runtime};
+use tokio::task::block_in_place;
+
+use super::*;
+use crate::shard::api::{Answer, Query, ShardApi};
+
+struct Replica {
+    service: RaftGroupService<RawHandle>,
+    /// Contacts only this replica.
+    client: GroupClient<ShardApi>,
+    database: Database,
+    _dir: TempDir,
+}
+
+impl Replica {
+    async fn start(runtime: &Runtime, network: &Network, address: &str, members: &str) -> Self {
+        let (dir, database) = create();
+        let builder = RaftGroupService::builder("shard", address).initial_conf(members);
+        let builder = builder.runtime(runtime).in_memory(network);
+        let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
+        let service = crate::shard::start(builder, &database, 0).await.unwrap();
+        let client = Client::in_memory(runtime, network, address).unwrap().discovery(false);
+        Self { service, client: client.group("shard").unwrap(), database, _dir: dir }
+    }
+
+    async fn write(&self, lines: impl IntoIterator<Item = String>) {
+        let batch: Vec<_> = lines.into_iter().map(|line| write(&line)).collect();
+        assert_eq!(batch.len(), self.client.propose(batch).await.unwrap().len());
+    }
+
+    async fn read(&self, read: Read) -> Reply {
+        let answer = self.client.query(Query::Read(vec![read])).await.unwrap();
+        let Answer::Replies(mut replies) = answer else { panic!("unexpected answer") };
+        replies.remove(0)
+    }
+
+    async fn add(&self, other: &Self) {
+        self.service.node().add_peer(other.service.node().id().clone()).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_gives_new_replica_equal_state() {
+    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+    let a = Replica::start(&runtime, &network, "a:1", "a:1").await;
+    // Several pages, and several batches of the load.
+    a.write((0..3).map(|i| format!("setrange large{i} 600000 v"))).await;
+    a.write((0..100).map(|i| format!("set k{i} v ex {}", 3600 + i))).await;
+    a.service.node().snapshot().await.unwrap();
+    block_in_place(|| wait_for(|| (a.service.node().report().log.first > 2).then_some(())));
+    let b = Replica::start(&runtime, &network, "b:1", "").await;
+    a.add(&b).await;
+    assert_eq!(b.read(Read::Count).await, Reply::Integer(103));
+    assert_eq!(checked_records(&b.database, 0), checked_records(&a.database, 0));
+    block_in_place(|| wait_for_rows(&b.database, 203));
+
+    // Expiry continues on both, in several batches, and without any further command.
+    for part in 0..3 {
+        a.write((0..500).map(|i| format!("set short{part}-{i} v px {}", 300 - 100 * part))).await;
+    }
+    a.write(["pexpire k0 1".into()]).await;
+    b.read(Read::Count).await;
+    for replica in [&a, &b] {
+        let count = || replica.database.header(0).unwrap().unwrap().count;
+        block_in_place(|| wait_for(|| (count() == 102).then_some(())));
+    }
+    let (cli, status) = (CliService::in_memory(&runtime, &network), a.service.node().status());
+    let check = cli.check_hash(&status.group, &status.conf).await.unwrap();
+    assert!(check.is_consistent() && check.members.len() == 2, "{check:?}");
+    runtime.shutdown().await;
+}
+
+/// A key cannot reappear if the log has passed its deadline before any read misses it.
+#[tokio::test(flavor = "multi_thread")]
+async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
+    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+    let a = Replica::start(&runtime, &network, "a:1", "a:1").await;
+    let b = Replica::start(&runtime, &network, "b:1", "").await;
+    a.write(["set permanent v".into()]).await;
+    a.add(&b).await;
+    for round in 0..40 {
+        a.write(["set k v px 10".into()]).await;
+        let view = View::new(&a.database, 0).unwrap();
+        let Some(expiry) = view.page(None).unwrap().iter().find_map(|it| it.2) else { continue };
+        let (replica, other) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
+        loop {
+            // Only the leader's estimate decides the next timestamp.
+            let now = [&a, replica].map(|it| it.service.node().group_time().map_or(0, |it| it.0));
+            if replica.read(read("get k")).await == Reply::Null {
+                break;
+            }
+            assert!(now[0].min(now[1]) <= expiry.deadline, "read a key that had expired");
+        }
+        assert!(replica.database.header(0).unwrap().unwrap().time >= expiry.deadline);
+        assert_eq!(other.read(read("get k")).await, Reply::Null);
+    }
+    runtime.shutdown().await;
+}
