@@ -17,7 +17,7 @@ use jraft_core::{ProposeError, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::memory::Charge;
-use crate::placement::{self, Assignment, Group, Placement, SLOTS};
+use crate::placement::{self, Assignment, Group, Placement};
 use crate::resp::Reply;
 use crate::shard::api::{Answer, Query, Read, ShardApi, Write};
 
@@ -71,7 +71,7 @@ impl Router {
 
     /// Returns the shard that stores a hash slot.
     pub fn shard_of(&self, slot: u16) -> usize {
-        usize::from(slot) * self.shards() / SLOTS
+        placement::shard_of(slot, self.shards())
     }
 
     /// Queues a write. `charge` must cover its size.

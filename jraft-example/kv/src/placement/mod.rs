@@ -18,10 +18,13 @@ mod membership;
 mod planner;
 mod state;
 mod survey;
+#[cfg(test)]
+mod tests;
 
 pub use self::directory::{Directory, PlacementClient, ask_machines};
 pub use self::host::Host;
-pub use self::state::{Assignment, BootstrapRequest, Change, Group, Placement, REPLICAS, SLOTS};
+pub use self::state::{Assignment, BootstrapRequest, Change, Group, Placement};
+pub use self::state::{REPLICAS, SLOTS, shard_of};
 pub use self::survey::Survey;
 
 use jraft_core::Runtime;

@@ -13,6 +13,11 @@ pub const SLOTS: usize = 16_384;
 /// The number of replicas of each group, unless the cluster is a single machine.
 pub const REPLICAS: usize = 3;
 
+/// Returns which of `shards` shards stores a hash slot. [`Placement::slots`] is the inverse.
+pub fn shard_of(slot: u16, shards: usize) -> usize {
+    usize::from(slot) * shards / SLOTS
+}
+
 /// A Raft group of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Group {
