@@ -50,25 +50,17 @@ impl Arguments {
     }
 
     pub(super) fn integer(&mut self) -> Parsed<i64> {
-        let error = || Reply::error("value is not an integer or out of range");
-        parse_integer(&self.next()?).ok_or_else(error)
-    }
-
-    /// Parses a time, which may be in the past.
-    pub(super) fn ttl(&mut self, unit: Unit) -> Parsed<Ttl> {
-        let number = self.integer()?;
-        self.to_ttl(number, unit)
+        integer(&self.next()?)
     }
 
     /// Parses a time that must be a positive number.
-    pub(super) fn positive_ttl(&mut self, unit: Unit) -> Parsed<Ttl> {
-        match self.integer()? {
-            ..=0 => Err(self.invalid_time()),
-            number => self.to_ttl(number, unit),
-        }
+    pub(super) fn positive_ttl(&self, time: &[u8], unit: Unit) -> Parsed<Ttl> {
+        if integer(time)? > 0 { self.ttl(time, unit) } else { Err(self.invalid_time()) }
     }
 
-    fn to_ttl(&self, number: i64, unit: Unit) -> Parsed<Ttl> {
+    /// Parses a time, which may be in the past.
+    pub(super) fn ttl(&self, time: &[u8], unit: Unit) -> Parsed<Ttl> {
+        let number = integer(time)?;
         let unix_ms = match unit {
             Unit::Seconds => number.checked_mul(1000).and_then(|ms| ms.checked_add(self.now_ms)),
             Unit::Millis => number.checked_add(self.now_ms),
@@ -85,6 +77,10 @@ impl Arguments {
     pub(super) fn wrong_number(&self) -> Reply {
         wrong_number(self.name)
     }
+}
+
+fn integer(word: &[u8]) -> Parsed<i64> {
+    parse_integer(word).ok_or_else(|| Reply::error("value is not an integer or out of range"))
 }
 
 pub(super) fn syntax_error() -> Reply {

@@ -3,6 +3,8 @@
 mod arguments;
 mod parse;
 mod table;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 
@@ -56,8 +58,8 @@ pub enum Session {
     Quit,
 }
 
-/// A user name and a password.
-pub type Credentials = (Bytes, Bytes);
+/// A user name, unless it was omitted, and a password.
+pub type Credentials = (Option<Bytes>, Bytes);
 
 /// Parses a command with its name. `now_ms` is the wall clock in Unix milliseconds.
 ///

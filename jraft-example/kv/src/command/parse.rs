@@ -5,20 +5,44 @@ use bytes::Bytes;
 use super::arguments::{Arguments, Parsed, Unit, excerpt, syntax_error};
 use super::{Command, Global, Session};
 use crate::limits::MAX_PATTERN_BYTES;
-use crate::resp::{Protocol, Reply, parse_float, parse_integer};
+use crate::resp::{Protocol, Reply, parse_float};
 use crate::shard::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};
 
 /// Redis stops matching, and finds nothing, if a pattern has more `*` than this.
 const MAX_PATTERN_STARS: usize = 1000;
 const MAX_CLIENT_NAME_BYTES: usize = 256;
 
-fn ttl_unit(option: &str) -> Option<Unit> {
-    match option {
-        "ex" => Some(Unit::Seconds),
-        "px" => Some(Unit::Millis),
-        "exat" => Some(Unit::UnixSeconds),
-        "pxat" => Some(Unit::UnixMillis),
-        _ => None,
+/// The option of `SET` or `GETEX` that affects the expiry. As in Redis, it may be repeated, and its
+/// time is validated after the syntax of the whole command.
+#[derive(Default)]
+struct TtlOption {
+    name: Option<String>,
+    time: Option<(Bytes, Unit)>,
+}
+
+impl TtlOption {
+    /// Parses the option `name`. `flag` is the command's option that takes no time.
+    fn parse(&mut self, name: String, flag: &str, args: &mut Arguments) -> Parsed<()> {
+        self.time = match name.as_str() {
+            _ if self.name.as_ref().is_some_and(|other| *other != name) => {
+                return Err(syntax_error());
+            }
+            "ex" => Some((args.next()?, Unit::Seconds)),
+            "px" => Some((args.next()?, Unit::Millis)),
+            "exat" => Some((args.next()?, Unit::UnixSeconds)),
+            "pxat" => Some((args.next()?, Unit::UnixMillis)),
+            _ if name == flag => None,
+            _ => return Err(syntax_error()),
+        };
+        self.name = Some(name);
+        Ok(())
+    }
+
+    fn finish(self, args: &Arguments, default: TtlChange, flag: TtlChange) -> Parsed<TtlChange> {
+        match self.time {
+            Some((time, unit)) => args.positive_ttl(&time, unit).map(TtlChange::Set),
+            None => Ok(self.name.map_or(default, |_| flag)),
+        }
     }
 }
 
@@ -28,21 +52,17 @@ pub(super) fn set(args: &mut Arguments) -> Parsed<Write> {
         return Ok(Write::Put(key, value));
     }
     let (mut condition, mut ttl, mut reply) =
-        (Condition::Always, TtlChange::Clear, SetReply::Status);
+        (Condition::Always, TtlOption::default(), SetReply::Status);
     while let Some(option) = args.option() {
-        match (option.as_str(), &condition, ttl) {
-            ("nx", Condition::Always | Condition::Absent, _) => condition = Condition::Absent,
-            ("xx", Condition::Always | Condition::Present, _) => condition = Condition::Present,
-            ("ifeq", Condition::Always, _) => condition = Condition::Equal(args.next()?),
-            ("get", ..) => reply = SetReply::Previous,
-            ("keepttl", _, TtlChange::Clear | TtlChange::Keep) => ttl = TtlChange::Keep,
-            (option, _, TtlChange::Clear) => {
-                ttl =
-                    TtlChange::Set(args.positive_ttl(ttl_unit(option).ok_or_else(syntax_error)?)?);
-            }
-            _ => return Err(syntax_error()),
+        match (option.as_str(), &condition) {
+            ("nx", Condition::Always | Condition::Absent) => condition = Condition::Absent,
+            ("xx", Condition::Always | Condition::Present) => condition = Condition::Present,
+            ("ifeq", Condition::Always) => condition = Condition::Equal(args.next()?),
+            ("get", _) => reply = SetReply::Previous,
+            _ => ttl.parse(option, "keepttl", args)?,
         }
     }
+    let ttl = ttl.finish(args, TtlChange::Clear, TtlChange::Keep)?;
     Ok(Write::Set { key, value, condition, ttl, reply })
 }
 
@@ -57,7 +77,8 @@ pub(super) fn set_if(args: &mut Arguments, condition: Condition, reply: SetReply
 }
 
 pub(super) fn set_expiring(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
-    let (key, ttl, value) = (args.next()?, TtlChange::Set(args.positive_ttl(unit)?), args.next()?);
+    let (key, time, value) = (args.next()?, args.next()?, args.next()?);
+    let ttl = TtlChange::Set(args.positive_ttl(&time, unit)?);
     Ok(Write::Set { key, value, condition: Condition::Always, ttl, reply: SetReply::Status })
 }
 
@@ -70,15 +91,11 @@ pub(super) fn set_many(args: &mut Arguments, only_if_absent: bool) -> Parsed<Wri
 }
 
 pub(super) fn get_expire(args: &mut Arguments) -> Parsed<Write> {
-    let key = args.next()?;
-    let ttl = match args.option().as_deref() {
-        None => TtlChange::Keep,
-        Some("persist") => TtlChange::Clear,
-        Some(option) => {
-            TtlChange::Set(args.positive_ttl(ttl_unit(option).ok_or_else(syntax_error)?)?)
-        }
-    };
-    if args.len() > 0 { Err(syntax_error()) } else { Ok(Write::GetExpire(key, ttl)) }
+    let (key, mut ttl) = (args.next()?, TtlOption::default());
+    while let Some(option) = args.option() {
+        ttl.parse(option, "persist", args)?;
+    }
+    Ok(Write::GetExpire(key, ttl.finish(args, TtlChange::Keep, TtlChange::Clear)?))
 }
 
 pub(super) fn get_range(args: &mut Arguments) -> Parsed<Read> {
@@ -110,7 +127,7 @@ pub(super) fn rename(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write
 
 pub(super) fn expire(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
     use ExpireCondition::{Earlier, Expiring, Later, Permanent};
-    let (key, ttl, mut conditions) = (args.next()?, args.ttl(unit)?, Vec::new());
+    let (key, time, mut conditions) = (args.next()?, args.next()?, Vec::new());
     for option in args.rest() {
         let condition = match excerpt(&option).to_ascii_lowercase().as_str() {
             "nx" => Permanent,
@@ -128,7 +145,7 @@ pub(super) fn expire(args: &mut Arguments, unit: Unit) -> Parsed<Write> {
     } else if conditions.contains(&Later) && conditions.contains(&Earlier) {
         Err(Reply::error("GT and LT options at the same time are not compatible"))
     } else {
-        Ok(Write::Expire(key, ttl, conditions))
+        Ok(Write::Expire(key, args.ttl(&time, unit)?, conditions))
     }
 }
 
@@ -156,12 +173,15 @@ pub(super) fn keys(args: &mut Arguments) -> Parsed {
 }
 
 pub(super) fn scan(args: &mut Arguments) -> Parsed {
-    let cursor = parse_integer(&args.next()?).and_then(|cursor| cursor.try_into().ok());
+    let cursor = str::from_utf8(&args.next()?).ok().and_then(|cursor| cursor.parse().ok());
     let cursor = cursor.ok_or_else(|| Reply::error("invalid cursor"))?;
     let (mut count, mut matching, mut can_match) = (10, None, true);
     while let Some(option) = args.option() {
         match option.as_str() {
-            "count" => count = args.integer()?.try_into().map_err(|_| syntax_error())?,
+            "count" => match args.integer()? {
+                number @ 1.. => count = number.unsigned_abs(),
+                _ => return Err(syntax_error()),
+            },
             "type" => can_match &= args.next()?.eq_ignore_ascii_case(b"string"),
             "match" => {
                 matching = pattern(args)?;
@@ -170,13 +190,11 @@ pub(super) fn scan(args: &mut Arguments) -> Parsed {
             _ => return Err(syntax_error()),
         }
     }
-    match (count, can_match) {
-        (0, _) => Err(syntax_error()),
-        (_, true) => Ok(Command::Global(Global::Scan { cursor, count, pattern: matching })),
-        (_, false) => {
-            Ok(Command::Constant(Reply::Array(vec![Reply::string(0), Reply::Array(Vec::new())])))
-        }
-    }
+    Ok(if can_match {
+        Command::Global(Global::Scan { cursor, count, pattern: matching })
+    } else {
+        Command::Constant(Reply::Array(vec![Reply::string(0), Reply::Array(Vec::new())]))
+    })
 }
 
 pub(super) fn flush(args: &mut Arguments) -> Parsed {
@@ -195,16 +213,19 @@ pub(super) fn ping(args: &mut Arguments) -> Parsed {
 }
 
 pub(super) fn hello(args: &mut Arguments) -> Parsed {
-    let protocol = match args.option().as_deref() {
+    let protocol = match (args.len() > 0).then(|| args.integer().ok()) {
         None => None,
-        Some("2") => Some(Protocol::Resp2),
-        Some("3") => Some(Protocol::Resp3),
-        Some(_) => return Err(Reply::Error("NOPROTO unsupported protocol version".into())),
+        Some(Some(2)) => Some(Protocol::Resp2),
+        Some(Some(3)) => Some(Protocol::Resp3),
+        Some(Some(_)) => return Err(Reply::Error("NOPROTO unsupported protocol version".into())),
+        Some(None) => {
+            return Err(Reply::error("Protocol version is not an integer or out of range"));
+        }
     };
     let (mut credentials, mut name) = (None, None);
     while let Some(option) = args.option() {
         match option.as_str() {
-            "auth" => credentials = Some((args.next()?, args.next()?)),
+            "auth" => credentials = Some((Some(args.next()?), args.next()?)),
             "setname" => name = Some(client_name(args)?),
             _ => return Err(Reply::error(format!("Syntax error in HELLO option '{option}'"))),
         }
@@ -214,8 +235,8 @@ pub(super) fn hello(args: &mut Arguments) -> Parsed {
 
 pub(super) fn auth(args: &mut Arguments) -> Parsed {
     let user = match args.len() {
-        1 => Bytes::from_static(b"default"),
-        2 => args.next()?,
+        1 => None,
+        2 => Some(args.next()?),
         _ => return Err(syntax_error()),
     };
     Ok(Command::Session(Session::Auth((user, args.next()?))))

@@ -29,7 +29,7 @@ impl Session {
     ) -> Result<Reply, Reply> {
         use command::Session::{Auth, ClientGetName, ClientId, ClientSetName, Hello, Quit};
         match command {
-            Auth(_) if server.config.password.is_none() => Err(Reply::error(
+            Auth((None, _)) if server.config.password.is_none() => Err(Reply::error(
                 "AUTH <password> called without any password configured for the default user. Are \
                  you sure your configuration is correct?",
             )),
@@ -39,7 +39,7 @@ impl Session {
                     .map_or(Ok(()), |credentials| self.authenticate(server, &credentials))?;
                 self.check_authenticated()?;
                 self.protocol = protocol.unwrap_or(self.protocol);
-                self.name = name.or_else(|| self.name.take());
+                self.name = name.or_else(|| self.name.take()).filter(|name| !name.is_empty());
                 Ok(self.greeting())
             }
             Quit => Ok(Reply::Ok),
@@ -63,7 +63,7 @@ impl Session {
         server: &Server,
         (user, password): &Credentials,
     ) -> Result<(), Reply> {
-        if user != "default" || !server.is_password(password) {
+        if user.as_ref().is_some_and(|user| user != "default") || !server.is_password(password) {
             let message = "WRONGPASS invalid username-password pair or user is disabled.";
             return Err(Reply::Error(message.into()));
         }
