@@ -30,8 +30,10 @@ const MAX_UNSENT_BYTES: usize = 32 << 20;
 /// The approximate memory of a queued command, and of each argument apart from its content.
 const COMMAND_OVERHEAD: usize = 256;
 const ARGUMENT_OVERHEAD: usize = 64;
-/// How long a client may take to authenticate, and may occupy large buffers without any progress.
+/// How long a client may take to authenticate, and to transfer `MIN_PROGRESS_BYTES` while it
+/// occupies large buffers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// How long input is discarded before closing. Unread input would reset the connection, and the
 /// client might not see the last reply.
 const LINGER: Duration = Duration::from_secs(1);
@@ -49,6 +51,8 @@ struct Connection<'a> {
     held: Option<(Command, Charge)>,
     /// Whether the connection closes after the pending replies.
     is_closing: bool,
+    /// While the server waits for the client: the deadline, and the bytes transferred towards it.
+    progress: Option<(Instant, usize)>,
 }
 
 /// Serves a client until it disconnects, violates a limit, or `stopping` becomes true.
@@ -64,13 +68,16 @@ pub(super) async fn run(
     let (mut reader, mut writer) = socket.split();
     let mut stop = pin!(async { drop(stopping.wait_for(|is_stopping| *is_stopping).await) });
     let mut this = Connection::new(server, id);
-    let accepted_at = Instant::now();
+    let login_deadline = Instant::now() + STALL_TIMEOUT;
     loop {
         let needs_input = this.start_commands();
         if this.is_closing && this.pipeline.is_empty() && this.output.is_empty() {
             break;
         }
-        let deadline = this.deadline(accepted_at, needs_input);
+        let deadline = match this.session.is_authenticated {
+            true => this.stall_deadline(needs_input),
+            false => Some(login_deadline),
+        };
         let Connection { input, output, pipeline, is_closing, .. } = &mut this;
         tokio::select! {
             biased;
@@ -79,11 +86,18 @@ pub(super) async fn run(
                 first.encode(protocol, output);
                 this.encode_ready_replies().await;
             }
-            written = writer.write_buf(output), if !output.is_empty() => drop(written?),
+            written = writer.write_buf(output), if !output.is_empty() => this.record_progress(written?),
             () = &mut stop, if !*is_closing => *is_closing = true,
-            read = reader.read_buf(input), if needs_input => *is_closing = read? == 0,
-            () = async { sleep_until(deadline.unwrap_or(accepted_at)).await }, if deadline.is_some() => {
-                return Ok(());
+            read = reader.read_buf(input), if needs_input => match read? {
+                0 => *is_closing = true,
+                len => this.record_progress(len),
+            },
+            () = async { sleep_until(deadline.unwrap_or(login_deadline)).await }, if deadline.is_some() => {
+                if !this.may_stall(needs_input) {
+                    return Ok(());
+                }
+                // Check again later, because memory may become scarce.
+                this.progress = None;
             }
         }
     }
@@ -105,6 +119,7 @@ impl<'a> Connection<'a> {
             pipeline: Pipeline::new(),
             held: None,
             is_closing: false,
+            progress: None,
         }
     }
 
@@ -131,9 +146,11 @@ impl<'a> Connection<'a> {
 
     fn has_room(&self) -> bool {
         let is_idle = self.pipeline.is_empty() && self.output.is_empty();
+        let max_unsent =
+            if self.session.is_authenticated { MAX_UNSENT_BYTES } else { BASIC_BUFFER_BYTES };
         is_idle
             || self.pipeline.has_room()
-                && self.output.len() < MAX_UNSENT_BYTES
+                && self.output.len() < max_unsent
                 && !self.server.budget.is_scarce()
     }
 
@@ -195,13 +212,9 @@ impl<'a> Connection<'a> {
 
     /// Frees large buffers that are no longer needed, and makes room for input if the limits allow.
     fn resize_buffers(&mut self, needs_input: bool) {
-        for buffer in [&mut self.input, &mut self.output] {
-            // `try_reclaim` succeeds if the allocation is at least that large.
-            if buffer.is_empty() && buffer.try_reclaim(BASIC_BUFFER_BYTES) {
-                *buffer = BytesMut::new();
-            }
-        }
-        if needs_input && self.request_bytes() > BASIC_BUFFER_BYTES {
+        shrink(&mut self.input);
+        shrink(&mut self.output);
+        if self.awaits_large_request(needs_input) {
             if !self.session.is_authenticated {
                 self.close_with(Reply::error("Protocol error: unauthenticated request too large"));
             } else if self.server.budget.is_exhausted() {
@@ -219,17 +232,57 @@ impl<'a> Connection<'a> {
         self.input.len() + self.decoder.size()
     }
 
-    /// Returns when to disconnect the client unless something happens, if the server is waiting for
-    /// it while it occupies resources.
-    fn deadline(&self, accepted_at: Instant, needs_input: bool) -> Option<Instant> {
-        if !self.session.is_authenticated {
-            return Some(accepted_at + STALL_TIMEOUT);
+    fn awaits_large_request(&self, needs_input: bool) -> bool {
+        needs_input && self.request_bytes() > BASIC_BUFFER_BYTES
+    }
+
+    /// Returns when the client counts as stalled, if the server is waiting for it.
+    fn stall_deadline(&mut self, needs_input: bool) -> Option<Instant> {
+        let is_waiting = self.awaits_large_request(needs_input) || !self.output.is_empty();
+        let start = || (Instant::now() + STALL_TIMEOUT, 0);
+        self.progress = is_waiting.then(|| self.progress.unwrap_or_else(start));
+        self.progress.map(|(deadline, _)| deadline)
+    }
+
+    fn record_progress(&mut self, bytes: usize) {
+        let progress = self.progress.map(|(deadline, total)| (deadline, total + bytes));
+        self.progress = progress.filter(|(_, total)| *total < MIN_PROGRESS_BYTES);
+    }
+
+    /// Returns whether a stalled client stays connected. It may delay reading its replies, as long
+    /// as that affects no other client.
+    fn may_stall(&self, needs_input: bool) -> bool {
+        self.session.is_authenticated
+            && !self.awaits_large_request(needs_input)
+            && self.output.len() < MAX_UNSENT_BYTES
+            && !self.is_closing
+            && !self.server.budget.is_scarce()
+    }
+}
+
+/// Moves the content of `buffer` to a new allocation if it uses only a small part of a large one.
+/// The budget counts only the content.
+fn shrink(buffer: &mut BytesMut) {
+    // `try_reclaim` succeeds if the allocation has that much unused space.
+    if buffer.try_reclaim(BASIC_BUFFER_BYTES.max(2 * buffer.len())) {
+        *buffer = BytesMut::from(&buffer[..]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Buf;
+
+    use super::*;
+
+    #[test]
+    fn small_remainder_does_not_keep_large_allocation() {
+        for remainder in [0, 1, 100_000] {
+            let mut buffer = BytesMut::zeroed(1 << 20);
+            buffer.advance((1 << 20) - remainder);
+            shrink(&mut buffer);
+            assert_eq!(buffer.len(), remainder);
+            assert!(!buffer.try_reclaim(BASIC_BUFFER_BYTES), "{remainder}");
         }
-        let is_sending_slowly = needs_input && self.request_bytes() > BASIC_BUFFER_BYTES;
-        let is_blocked = self.output.len() >= MAX_UNSENT_BYTES
-            || self.is_closing
-            || self.server.budget.is_scarce();
-        let is_stalled = is_sending_slowly || !self.output.is_empty() && is_blocked;
-        is_stalled.then(|| Instant::now() + STALL_TIMEOUT)
     }
 }
