@@ -48,7 +48,16 @@ struct Manifest {
 struct ShardFile {
     keys: u64,
     bytes: u64,
+    /// The checksum of the file, followed by `keys` in big-endian order.
     crc32: u32,
+}
+
+impl ShardFile {
+    /// Completes the checksum. It covers `keys`, because a restore reads only that many records.
+    fn checksum(&self, mut content: crc32fast::Hasher) -> u32 {
+        content.update(&self.keys.to_be_bytes());
+        content.finalize()
+    }
 }
 
 fn shard_path(dir: &Path, shard: usize) -> PathBuf {
@@ -134,7 +143,7 @@ impl Backup {
                 file.consume(len);
                 progress.inc(len as u64);
             }
-            if hasher.finalize() != expected.crc32 {
+            if expected.checksum(hasher) != expected.crc32 {
                 return Err(format!("{} is corrupt: wrong checksum", path.display()).into());
             }
         }
@@ -212,7 +221,7 @@ async fn export(
         };
         let Some(Record(last_key, ..)) = page.last() else {
             block_in_place(|| file.sync_all())?;
-            return Ok(Ok(ShardFile { crc32: hasher.finalize(), ..summary }));
+            return Ok(Ok(ShardFile { crc32: summary.checksum(hasher), ..summary }));
         };
         after = Some(last_key.clone());
         let mut bytes = Vec::new();
