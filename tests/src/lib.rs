@@ -11,6 +11,8 @@ pub mod sources;
 pub mod wire;
 pub mod world;
 
+use jraft_rpc::io::tls::TlsFiles;
+
 pub use jraft_sim::{checks, sim};
 
 use std::io::Write;

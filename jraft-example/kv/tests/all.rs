@@ -1,8 +1,13 @@
 //! Tests that run real `jraft-kv` processes. `JRAFT_KV_BIN` selects another build of the program.
 #![expect(clippy::unwrap_used, reason = "a helper fails its test by panicking")]
 
+mod backup;
+mod commands;
+mod demo;
 mod faults;
+mod limits;
 #[cfg(target_os = "linux")]
 mod linearizability;
 mod scaling;
+mod security;
 mod support;

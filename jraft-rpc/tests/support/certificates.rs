@@ -4,11 +4,13 @@ use std::path::Path;
 
 use graviola::hashing::Sha256;
 use graviola::signing::ecdsa::{P256, SigningKey};
-use jraft_rpc::io::tls::TlsFiles;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, Error, IsCa, Issuer, PublicKeyData,
     SanType, SerialNumber, SignatureAlgorithm,
 };
+
+// Other packages include this file, and not all of them depend on this crate directly.
+use super::TlsFiles;
 
 /// A signing key implemented in pure Rust, so that the tests need no C compiler.
 struct Key {

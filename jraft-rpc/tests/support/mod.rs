@@ -20,6 +20,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Frame, FrameError, ResponseFrame};
+#[cfg(feature = "tls")]
+use jraft_rpc::io::tls::TlsFiles;
 use jraft_rpc::io::{Accept, Net, Stream};
 use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;

@@ -1,0 +1,138 @@
+//! The password for clients, and TLS between processes.
+
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::time::Duration;
+
+use redis::cluster::ClusterClient;
+
+use crate::support::certificates::{Authority, certificate_params, write_tls_files};
+use crate::support::client::{check, check_all, info, read_until_closed, send_raw};
+use crate::support::{Cluster, program};
+
+fn password_file(dir: &Path, text: &str) -> String {
+    let path = dir.join(format!("password{}", text.len()));
+    fs::write(&path, text).unwrap();
+    path.to_str().unwrap().to_owned()
+}
+
+/// Returns the arguments for a certificate that `issuer` has signed, and for the `trusted` CAs.
+fn tls_args(dir: &Path, issuer: &Authority, trusted: &str) -> Vec<String> {
+    fs::create_dir(dir).unwrap();
+    drop(write_tls_files(dir, &issuer.sign(&certificate_params(&["127.0.0.1"])), trusted));
+    let files = [("cert", "own.pem"), ("key", "own.key"), ("ca", "ca.pem")];
+    files.map(|(option, name)| format!("--{option}={}", dir.join(name).display())).into()
+}
+
+#[test]
+fn client_can_do_nothing_until_it_authenticates() {
+    let mut cluster = Cluster::new(1, 1, &[]);
+    let file = password_file(cluster.dir.path(), "secret\n");
+    cluster[0].add_args(&["--password-file", &file]);
+    cluster.start_all();
+    for (login, reply) in [
+        ("AUTH secret", "OK"),
+        ("AUTH default secret", "OK"),
+        ("HELLO 3 AUTH default secret", "{server=redis ..."),
+    ] {
+        let connection = &mut cluster[0].connect();
+        for line in ["AUTH secre", "AUTH ", "AUTH admin secret", "HELLO 3 AUTH default wrong"] {
+            check(connection, line, "-WRONGPASS...");
+        }
+        for line in "SET k v,GET k,FLUSHALL,INFO,CLUSTER NODES,PING,HELLO 3,CLIENT ID".split(',') {
+            check(connection, line, "-NOAUTH...");
+        }
+        check(connection, login, reply);
+        check_all(connection, "GET k => nil\nINCR n => :?");
+    }
+
+    let replies = read_until_closed(send_raw(
+        &cluster[0],
+        "*60000\r\n".to_owned() + &"$1\r\nx\r\n".repeat(5000),
+    ));
+    assert!(replies.contains("unauthenticated request too large"), "{replies}");
+
+    // The errors for a client that reads nothing must not accumulate. It sends until the server
+    // stops reading, or 40 MB of errors are due.
+    let mut socket = send_raw(&cluster[0], "");
+    socket.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
+    drop(socket.write_all("GET k\n".repeat(1_200_000).as_bytes()));
+    let connection = &mut cluster[0].connect();
+    check(connection, "AUTH secret", "OK");
+    for _ in 0..100 {
+        let used = info(connection, "client_memory_bytes");
+        assert!(used < 1 << 20, "{used} bytes");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn serve_rejects_unprotected_addresses() {
+    let dir = tempfile::tempdir().unwrap();
+    let [password, empty] = ["secret", "\n"].map(|text| password_file(dir.path(), text));
+    // No machine has this address, so a start that is allowed fails later.
+    let (remote, local) = ("192.0.2.1:1", "127.0.0.1:1");
+    for (listen, raft, args, expected) in [
+        ("0.0.0.0:1", local, &[][..], "add --password-file"),
+        ("[::]:1", local, &[], "add --password-file"),
+        (remote, local, &[], "add --password-file"),
+        (remote, local, &["--password-file", &empty], "must have 1 to 512 bytes"),
+        (remote, local, &["--password-file", &password], "cannot listen on 192.0.2.1:1"),
+        (local, remote, &["--password-file", &password], "add --cert"),
+        (local, local, &["--raft-listen", "0.0.0.0:2"], "add --cert"),
+        (remote, remote, &["--insecure"], "cannot listen on 192.0.2.1:1"),
+    ] {
+        let mut command = program();
+        command.args([
+            "serve",
+            "--exit-on-eof",
+            "--listen",
+            listen,
+            "--raft",
+            raft,
+            "--peers",
+            raft,
+        ]);
+        let output =
+            command.args(args).arg("--data").arg(dir.path().join("data")).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && stderr.contains(expected), "{listen} {raft}: {stderr}");
+    }
+    assert!(!dir.path().join("data").exists());
+}
+
+#[test]
+fn cluster_with_tls_accepts_only_certificates_of_its_ca() {
+    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let mut cluster = Cluster::new(3, 2, &[]);
+    let dir = cluster.dir.path().to_owned();
+    let password = password_file(&dir, "secret");
+    for (index, machine) in cluster.machines.iter_mut().enumerate() {
+        machine.args.extend(tls_args(&dir.join(format!("tls{index}")), &ours, &ours.pem()));
+        machine.add_args(&["--password-file", &password]);
+    }
+    cluster.start_all();
+    cluster.admin_args = tls_args(&dir.join("admin"), &ours, &ours.pem());
+    cluster.wait_until_balanced();
+    let client = ClusterClient::new([format!("redis://:secret@{}", cluster[0].address)]).unwrap();
+    check_all(&mut client.get_connection().unwrap(), "SET a 1 => OK\nSET b 2 => OK\nGET a => 1");
+
+    let (saved, stolen) = (dir.join("saved"), dir.join("stolen"));
+    let output = cluster.admin(&["backup", saved.to_str().unwrap()]);
+    assert!(output.stdout.starts_with(b"saved 2 keys"), "{output:?}");
+    for args in [
+        Vec::new(),
+        tls_args(&dir.join("foreign certificate"), &theirs, &(ours.pem() + &theirs.pem())),
+        tls_args(&dir.join("foreign ca"), &theirs, &theirs.pem()),
+    ] {
+        cluster.admin_args = args;
+        for command in [&["status"][..], &["backup", stolen.to_str().unwrap()]] {
+            let output = cluster.admin(command);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+            assert!(stderr.contains("found no cluster") && stderr.contains("TLS"), "{stderr}");
+        }
+    }
+    assert!(!stolen.exists());
+}
