@@ -54,9 +54,7 @@ impl Leadership {
 
     pub(super) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
         let is_responsive = self.responsive_filter(now);
-        let is_installing =
-            |peer: &Replicator| peer.is_installing_snapshot_older_than(LogIndex(u64::MAX));
-        self.replicators.values().any(|peer| is_installing(peer) && is_responsive(peer))
+        self.replicators.values().any(|peer| peer.is_installing() && is_responsive(peer))
     }
 
     fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {

@@ -287,6 +287,11 @@ impl Replicator {
         self.state == ReplicatorState::NeedsSnapshot && !self.is_paused(now)
     }
 
+    /// Returns whether the peer is installing a snapshot.
+    pub(crate) const fn is_installing(&self) -> bool {
+        matches!(self.state, ReplicatorState::Installing(_))
+    }
+
     /// Returns whether the peer is installing a snapshot that ends before `index`.
     pub(crate) fn is_installing_snapshot_older_than(&self, index: LogIndex) -> bool {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
