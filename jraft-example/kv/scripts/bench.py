@@ -14,6 +14,7 @@ whole pipeline. etcd has no pipelines. Each `set` case starts with new, empty se
 cases share servers that contain every key. Any error or wrong value fails the run.
 
 Needs Go, which builds the load generator and etcd, and Redis or Valkey. Keep the machine idle.
+A round of the default cases takes about five minutes on two CPUs.
 
 examples:
   bench.py --rounds 3 --publish
@@ -168,8 +169,9 @@ def measure(options, system, program, cases):
             # Otherwise leadership would be transferred during the measurement.
             servers.wait_until("the leaders are spread", servers.are_leaders_spread, timeout=30)
         if cases[0].operation == "get":
+            log(f"writing {options.keys:,} keys to {system}")
             # 128 is etcd's limit for a transaction.
-            run_load(options, system, servers, Case("fill", 16, 128))
+            run_load(options, system, servers, Case("fill", 64, 128))
         for case in cases:
             result = json.loads(run_load(options, system, servers, case))
             log(f"{':'.join(map(str, case))} {system}: {result['ops_per_s']:,.0f}/s")
@@ -251,7 +253,7 @@ def draw(report):
     ]
     subtitles = [
         f"SET, three processes, fsync, {report['conditions']}",
-        "Redis uses appendfsync always, but does not wait for its two replicas",
+        "In both charts, Redis uses appendfsync always but does not wait for its two replicas",
         "GET of existing keys; linearizable except for Redis",
     ]
     for (title, includes), subtitle in zip(sections, subtitles):
