@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Command;
+use super::types::Command;
 use crate::resp::{Reply, parse_integer};
 use crate::shard::api::Ttl;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::arguments::{Arguments, Parsed, Unit, excerpt, syntax_error};
-use super::{Command, Global, Session};
+use super::types::{Command, Global, Session};
 use crate::limits::MAX_PATTERN_BYTES;
 use crate::resp::{Protocol, Reply, parse_float};
 use crate::shard::api::{Condition, ExpireCondition, Read, SetReply, TtlChange, Write};

@@ -6,7 +6,8 @@ use self::Keys::{All, First, NoKeys, Pairs, Two};
 use self::Parser::{Other, Reads, Writes};
 use super::arguments::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::arguments::{Arguments, Parsed};
-use super::{Command, Global, Session, parse};
+use super::parse;
+use super::types::{Command, Global, Session};
 use crate::resp::Reply;
 use crate::shard::api::{Condition, Read, SetReply, Write};
 

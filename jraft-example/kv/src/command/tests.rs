@@ -1,9 +1,12 @@
+//! Checks that no arguments make the parser panic.
+
 use bytes::BytesMut;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
+use crate::resp::Protocol;
 
 /// The options and subcommands of all commands, and numbers at the bounds of their types.
 const WORDS: &str = "nx xx gt lt get ifeq ex px exat pxat keepttl persist match count type string \
