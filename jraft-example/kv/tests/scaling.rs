@@ -14,7 +14,8 @@ fn restart_placement_leader(cluster: &mut Cluster, load: &mut Load) {
     let leader = cluster.index_of(&status.placement_leader.unwrap());
     load.allow_errors(&cluster[leader]);
     cluster[leader].kill();
-    assert!(!cluster.status().unwrap().is_balanced, "the moves finished before the kill");
+    let status = cluster.wait_for_status("any status", |_| true);
+    assert!(!status.is_balanced, "the moves finished before the kill");
     cluster.wait_for_status("a new placement leader", |status| status.placement_leader.is_some());
     cluster[leader].spawn();
 }

@@ -95,6 +95,7 @@ fn histories_are_linearizable_under_kills_pauses_partitions_and_shard_moves() {
         wait_until("the last drain", || injector.poll_drain());
     });
     let elapsed = start.elapsed();
+    injector.cluster.running().into_iter().for_each(|it| injector.cluster[it].wait_until_ready());
 
     let Injector { cluster, faults, joins, drains, .. } = &injector;
     cluster.wait_until_replicated();

@@ -22,7 +22,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster with 8 shards, and waits until it is balanced. `args` are passed to `serve`.
+    /// Starts a cluster with 8 shards, and waits until it is balanced. `args` go to `serve`.
     pub(crate) fn start(machines: usize, args: &[&str]) -> Self {
         let mut cluster = Self::new(machines, 8, args);
         cluster.start_all();
