@@ -99,7 +99,7 @@ class Plain2(Commands, unittest.TestCase):
     def test_default_pipeline_fails_because_it_needs_multi(self):
         with self.assertRaises(redis.ResponseError):
             self.client.pipeline().set("key", 1).execute()
-        self.assertEqual(self.client.incr("other"), 1)
+        self.assertIsNone(self.client.get("key"))
 
 
 class Plain3(Plain2):

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::{Cluster, Drain, Load, Machine, SMALL_LOG};
+use crate::support::{Cluster, Drain, Load, Machine, SMALL_LOG, block_on, wait_for, wait_until};
 
 /// Kills the leader of the placement group while replicas move, and restarts it once the group has
 /// another leader.
@@ -93,4 +93,46 @@ fn dead_machine_that_was_drained_deletes_its_data_when_it_returns() {
     cluster.wait_until_replicated();
     load.wait_for_progress();
     load.verify(&cluster[replacement]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn survivor_of_two_lost_machines_is_replicated_again_after_reset_peers() {
+    // With this many shards, both new machines reach their limit of incoming replicas.
+    let mut cluster = Cluster::new(3, 12, &[]);
+    cluster.start_all();
+    cluster.wait_until_balanced();
+    let mut load = Load::default();
+    load.add_clients(&cluster[0]);
+    load.wait_for_progress();
+    load.stop();
+    // Only the entries that the survivor has are kept.
+    let runtime = jraft_core::Runtime::new().unwrap();
+    let cli = jraft_core::admin::CliService::new(&runtime);
+    let survivor: jraft_core::PeerId = cluster[0].raft.parse().unwrap();
+    let groups = |index: usize| {
+        block_on(cli.list_groups(&cluster[index].raft.parse().unwrap())).unwrap().into_iter()
+    };
+    wait_until("equal logs", || {
+        (1..3).all(|i| groups(i).map(|it| it.last_index).eq(groups(0).map(|it| it.last_index)))
+    });
+    let names: Vec<_> = groups(0).map(|it| it.group).collect();
+    (1..3).for_each(|index| drop(cluster[index].kill()));
+
+    for name in &names {
+        let members = [survivor.clone()];
+        wait_for("reset-peers", || block_on(cli.reset_peer(name, &survivor, &members)));
+    }
+    let report = || String::from_utf8(cluster.admin(&["status"]).stderr).unwrap();
+    wait_until("a warning", || report().contains("too few members: 13 groups"));
+
+    let added = [cluster.add_machine(), cluster.add_machine()];
+    added.into_iter().for_each(|index| cluster[index].start());
+    // The moves of the first drain cannot finish before the second has started.
+    let first = cluster.drain(1);
+    cluster.wait_for_status("blocked moves", |status| status.moving >= 8);
+    cluster.drain(2).wait();
+    first.wait();
+    cluster.wait_until_replicated();
+    load.verify(&cluster[added[0]]);
 }

@@ -35,6 +35,8 @@ impl NetSettings {
                 .map(|files| jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(&base), files))
                 .transpose()
                 .map_err(|error| StartError::Tls(error.to_string()))?,
+            #[cfg(feature = "tls")]
+            member_hosts: Mutex::default(),
             #[cfg(feature = "bolt")]
             base,
             #[cfg(feature = "bolt")]
@@ -50,6 +52,9 @@ pub(in crate::service) struct SharedNet {
     base: Arc<dyn Net>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
+    /// The hosts for which the TLS settings were checked, so that many groups warn only once.
+    #[cfg(feature = "tls")]
+    member_hosts: Mutex<std::collections::BTreeSet<String>>,
     /// The source addresses of recent vote requests, used to reach members whose DNS records are
     /// stale.
     #[cfg(feature = "bolt")]
@@ -86,6 +91,9 @@ impl SharedNet {
     /// the TLS settings are likely to be wrong for that member.
     #[cfg(feature = "tls")]
     pub(in crate::service) fn register_member_host(&self, host: &str, log: &slog::Logger) {
+        if !self.member_hosts.lock().insert(host.to_owned()) {
+            return;
+        }
         // `lists_members` returns whether `TlsFiles::members` is set.
         if self.tls.as_ref().is_some_and(|tls| !tls.lists_members()) {
             slog::warn!(

@@ -25,7 +25,7 @@ struct ClusterArgs {
 
 /// Show the machines, their shards and any problems
 ///
-/// Exits with status 1 if a machine is down or a group has no leader.
+/// Exits with status 1 if a machine is down, or a group has no leader or too few members.
 #[derive(clap::Args)]
 pub(super) struct StatusArgs {
     /// Print JSON instead of a table
@@ -35,17 +35,18 @@ pub(super) struct StatusArgs {
     cluster: ClusterArgs,
 }
 
-/// Move all shards off a machine, and remove it from the cluster
+/// Move all shards off machines, and remove them from the cluster
 ///
-/// The machine may be running or lost. If it is running, it deletes its data and exits. The cluster
+/// A machine may be running or lost. If it is running, it deletes its data and exits. The cluster
 /// keeps serving, and completes the drain even if this command is interrupted. A drain cannot be
 /// cancelled, but the machine can join again afterwards.
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  jraft-kv drain 127.0.0.1:8084 --peers 127.0.0.1:8081")]
 pub(super) struct DrainArgs {
-    /// Raft address of the machine, as `status` shows it
-    #[arg(value_parser = parse_address)]
-    machine: Endpoint,
+    /// Raft addresses of the machines, as `status` shows them. Name all lost ones at once, because
+    /// a move may need each of them replaced
+    #[arg(value_name = "MACHINE", required = true, value_parser = parse_address)]
+    machines: Vec<Endpoint>,
     #[command(flatten)]
     cluster: ClusterArgs,
 }
@@ -87,6 +88,7 @@ struct Status {
     moving: usize,
     placement_leader: Option<Endpoint>,
     groups_without_leader: Vec<String>,
+    groups_with_too_few_members: Vec<String>,
     restoring: Option<Endpoint>,
     machines: Vec<MachineStatus>,
 }
@@ -124,16 +126,16 @@ impl Status {
                 not_ready: survey.up.get(id).copied().unwrap_or(0),
             }
         };
-        let leaderless =
-            placement.groups().filter(|(group, _)| !survey.leaders.contains_key(group));
+        let groups = placement.groups().map(|(group, _)| group);
+        let leaderless: Vec<_> = groups.filter(|it| !survey.leaders.contains_key(it)).collect();
+        let name = |group: &Group| placement.name(*group).to_string();
         Self {
             shards: placement.shards.len(),
             is_balanced: placement.is_balanced(),
             moving: placement.groups().filter(|(_, it)| !it.is_settled()).count(),
             placement_leader: survey.leaders.get(&Group::Placement).cloned(),
-            groups_without_leader: leaderless
-                .map(|(it, _)| placement.name(it).to_string())
-                .collect(),
+            groups_without_leader: leaderless.iter().map(name).collect(),
+            groups_with_too_few_members: survey.under_replicated.iter().map(name).collect(),
             restoring: placement.restoring.clone(),
             machines: placement.machines.keys().map(machine).collect(),
         }
@@ -158,7 +160,8 @@ impl Status {
             ));
         }
         let progress = match (self.is_balanced, self.moving) {
-            (true, _) => "balanced".to_owned(),
+            _ if !self.groups_without_leader.is_empty() => "some without a leader".to_owned(),
+            (true, _) => "balanced".into(),
             (false, 0) if self.problem().is_some() => {
                 "not balanced until all machines are up or drained".into()
             }
@@ -176,8 +179,15 @@ impl Status {
         if !down.is_empty() {
             problems.push(format!("down: {}", join(down)));
         }
-        if !self.groups_without_leader.is_empty() {
-            problems.push(format!("no leader: {}", self.groups_without_leader.join(" ")));
+        for (problem, groups) in [
+            ("no leader", &self.groups_without_leader),
+            ("too few members", &self.groups_with_too_few_members),
+        ] {
+            match groups.len() {
+                0 => {}
+                1..=3 => problems.push(format!("{problem}: {}", groups.join(", "))),
+                count => problems.push(format!("{problem}: {count} groups")),
+            }
         }
         (!problems.is_empty()).then(|| problems.join("; "))
     }
@@ -194,34 +204,35 @@ pub(super) async fn status(args: StatusArgs) -> Result<()> {
     status.problem().map_or(Ok(()), |problem| Err(problem.into()))
 }
 
-pub(super) async fn drain(DrainArgs { machine, cluster }: DrainArgs) -> Result<()> {
+/// Returns a note for a progress bar that explains why it may not advance.
+async fn problems(runtime: &Runtime, placement: &Placement) -> String {
+    let status = Status::new(placement, &Survey::take(runtime, placement).await);
+    status.problem().map_or_else(String::new, |problem| format!("({problem})"))
+}
+
+pub(super) async fn drain(DrainArgs { machines, cluster }: DrainArgs) -> Result<()> {
     let (runtime, mut placement) = cluster.connect().await?;
     let client = PlacementClient::new(&runtime, &placement)?;
-    let result = client.change(Change::Drain(machine.clone())).await;
-    result.map_err(|error| format!("the drain may not have started; run it again: {error}"))??;
+    let failed = |error| format!("the drain may not have started; run it again: {error}");
+    client.change(Change::Drain(machines.iter().cloned().collect())).await.map_err(failed)??;
+    // The copies lag, and may not show the drain yet.
+    placement = client.fetch(&placement).await.map_err(failed)?.unwrap_or(placement);
     let remaining = |placement: &Placement| {
-        placement.groups().filter(|(_, it)| it.hosts().any(|host| *host == machine)).count() as u64
+        let hosts = placement.groups().flat_map(|(_, assignment)| assignment.hosts());
+        // A machine that has joined again is not draining.
+        hosts.filter(|id| machines.contains(id) && placement.machines[*id].is_draining).count()
+            as u64
     };
     let total = remaining(&placement);
-    let bar = progress_bar(&format!("Draining {machine}"), "replicas", total);
-    // The copies lag, so the first ones may not show the drain yet.
-    let mut has_seen_drain = false;
-    loop {
-        if !has_seen_drain && let Ok(newer) = client.fetch(&placement).await {
-            (placement, has_seen_drain) = (newer.unwrap_or(placement), true);
-        }
-        placement = refresh(&runtime, placement).await;
-        // The machine may join again at once.
-        if placement.machines.get(&machine).is_none_or(|it| has_seen_drain && !it.is_draining) {
-            break;
-        }
-        let problem = Status::new(&placement, &Survey::take(&runtime, &placement).await).problem();
-        bar.set_message(problem.map_or_else(String::new, |problem| format!("({problem})")));
-        bar.set_position(total.saturating_sub(remaining(&placement)));
+    let bar = progress_bar(&format!("Draining {}", join(&machines)), "replicas", total);
+    while let remaining @ 1.. = remaining(&placement) {
+        bar.set_position(total.saturating_sub(remaining));
+        bar.set_message(problems(&runtime, &placement).await);
         tokio::time::sleep(POLL_INTERVAL).await;
+        placement = refresh(&runtime, placement).await;
     }
     bar.finish_and_clear();
-    say(format_args!("{machine} is drained, and no longer part of the cluster"));
+    say(format_args!("drained and removed from the cluster: {}", join(&machines)));
     Ok(())
 }
 
@@ -231,6 +242,7 @@ pub(super) async fn backup(BackupArgs { dir, cluster }: BackupArgs) -> Result<()
         return Err(format!("{machine} is still restoring a backup").into());
     }
     let bar = progress_bar("Saving", "shards", placement.shards.len() as u64);
+    bar.set_message(problems(&runtime, &placement).await);
     let backup = Backup::save(&runtime, &placement, &dir, &bar).await?;
     bar.finish_and_clear();
     let (keys, size) = (backup.keys(), HumanBytes(backup.bytes()));

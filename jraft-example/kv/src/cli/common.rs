@@ -2,15 +2,19 @@
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::Result;
 use crate::placement::{Placement, ask_machines, join};
+
+/// The progress bars on the terminal, which other output must clear first.
+static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 pub(super) fn parse_address(text: &str) -> std::result::Result<Endpoint, ParseError> {
     text.parse().and_then(Endpoint::validate_port)
@@ -56,7 +60,9 @@ pub(super) async fn find_cluster(runtime: &Runtime, machines: &[Endpoint]) -> Re
         return Err(format!("{} belong to different clusters", join(machines)).into());
     }
     let newest = copies.into_iter().max_by_key(|copy| copy.version);
-    Ok(newest.ok_or_else(|| format!("found no cluster at these Raft addresses{errors}"))?)
+    let hint = "Give the --raft address of a machine, not its --listen address. If the cluster is \
+                new or uses certificates, its logs have the reason";
+    Ok(newest.ok_or_else(|| format!("found no cluster{errors}. {hint}"))?)
 }
 
 /// Returns a future that resolves on Ctrl-C, SIGTERM or SIGHUP. This call installs the handlers.
@@ -75,7 +81,20 @@ pub(super) fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
 
 /// Prints a line. Errors are ignored, because a closed pipe must not stop a server.
 pub(super) fn say(line: impl std::fmt::Display) {
-    drop(writeln!(io::stdout(), "{line}"));
+    drop(BARS.suspend(|| writeln!(io::stdout(), "{line}")));
+}
+
+/// Writes to stderr, above the progress bars. Each write must consist of whole lines.
+pub(super) struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        BARS.suspend(|| io::stderr().write_all(lines)).map(|()| lines.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Shows progress on stderr: a bar on a terminal, and otherwise a line per second if it changes.
@@ -83,7 +102,7 @@ pub(super) fn progress_bar(label: &str, unit: &'static str, total: u64) -> Progr
     let template = format!("{label} [{{bar:30}}] {{human_pos}}/{{human_len}} {unit} {{wide_msg}}");
     let style =
         ProgressStyle::with_template(&template).unwrap_or_else(|_| ProgressStyle::default_bar());
-    let bar = ProgressBar::new(total).with_style(style.progress_chars("=> "));
+    let bar = BARS.add(ProgressBar::new(total).with_style(style.progress_chars("=> ")));
     if !io::stderr().is_terminal() {
         let (weak, label, mut last_line) = (bar.downgrade(), label.to_owned(), String::new());
         tokio::spawn(async move {

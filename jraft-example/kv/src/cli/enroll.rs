@@ -38,11 +38,12 @@ impl Enrollment<'_> {
         };
         host.check_cluster(&placement).await?;
         if let Some(dir) = &self.args.restore
-            && is_new
+            // The backup may be deleted once the cluster has loaded it.
+            && (dir.exists() || placement.backup_id.is_none())
             && placement.backup_id != Some(Backup::open(dir)?.id())
         {
-            return Err("--restore needs a new cluster, but one with other data is running: stop \
-                        all its machines, and start with empty data directories"
+            return Err("--restore needs a new cluster, but one with other data exists: stop all \
+                        its machines, and start with empty data directories"
                 .into());
         }
         if is_new && !placement.machines.contains_key(me) {
@@ -74,9 +75,8 @@ impl Enrollment<'_> {
                 return Ok(placement);
             }
             let registered = client.change(Change::Bootstrap(raft.clone(), request.clone())).await;
-            registered.map_err(|error| {
-                format!("all of {} must be up, with the same --peers: {error}", join(peers))
-            })??;
+            let not_up = |_| format!("all of {} must be up, with the same --peers", join(peers));
+            registered.map_err(not_up)??;
             Ok(client.fetch(&initial).await?.ok_or("not bootstrapped yet")?)
         };
         Ok(self.retry("Waiting to create the cluster", attempt).await)

@@ -25,8 +25,10 @@ Examples:
   A fourth, which takes its share of the shards:
     jraft-kv serve --data data/4 --listen 127.0.0.1:7004 --raft 127.0.0.1:8084 --join $PEERS
 
-Restart a machine with the same command. Once the data directory is initialized, --peers, --join,
---shards and --restore have no further effect.";
+Restart a machine with the same command. Once the data directory is initialized, --peers, --join and
+--shards have no further effect, and the backup of --restore is not loaded again.
+
+The log goes to stderr. On a terminal, it omits elections and other routine events of Raft.";
 
 /// The descriptors that are kept free for the Raft log, snapshots and peers.
 const RESERVED_FILES: u64 = 256;

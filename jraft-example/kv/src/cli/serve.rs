@@ -1,6 +1,6 @@
 //! Runs one machine: opens its ports and storage, serves until it must stop, and shuts down.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-use super::common::{say, shutdown_signal};
+use super::common::{Stderr, say, shutdown_signal};
 use super::enroll::Enrollment;
 use super::options::ServeArgs;
 use crate::Result;
@@ -35,12 +35,14 @@ const RAFT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) async fn run(args: ServeArgs) -> Result<()> {
     args.validate()?;
     let (options, config) = (args.node_options()?, args.frontend_config()?);
-    let (signal, log) = (shutdown_signal()?, logger());
+    let (signal, log) = (shutdown_signal()?, logger(Level::Info));
     let listener = TcpListener::bind(args.listen.to_string()).await;
     let listener =
         listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;
     let database = block_in_place(|| open_database(&args, &log))?;
-    let runtime = args.tls.runtime_builder().logger(log.clone());
+    // Each group logs its elections, which would flood a terminal.
+    let raft_level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
+    let runtime = args.tls.runtime_builder().logger(logger(raft_level));
     let runtime = runtime.log_memory_bytes(LOG_MEMORY_BYTES).build()?;
     let directory = Directory::open(&runtime, &args.data, args.raft.clone())?;
     runtime.listen_with(args.raft_listen().to_string(), &options.rpc).await?;
@@ -93,10 +95,13 @@ async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) ->
     enrollment.enter_cluster(host).await?;
     let router = Arc::new(Router::start(runtime, &directory.subscribe(), args.timeout())?);
     let open = async {
-        enrollment.finish_restore(&router).await?;
-        server.open(Arc::clone(&router));
-        say(format_args!("ready for clients at {}", args.listen));
-        enrollment.show_incoming_shards().await;
+        // A drained machine only cleans up.
+        if directory.current().machines.contains_key(&args.raft) {
+            enrollment.finish_restore(&router).await?;
+            server.open(Arc::clone(&router));
+            say(format_args!("ready for clients at {}", args.listen));
+            enrollment.show_incoming_shards().await;
+        }
         std::future::pending().await
     };
     let address = args.client_address();
@@ -143,10 +148,9 @@ async fn serve_status(args: &ServeArgs, runtime: &Runtime) -> Result<Option<Stat
     Ok(Some(port.watch_cluster(vec![args.raft.clone()])))
 }
 
-fn logger() -> Logger {
-    let lines =
-        slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(io::stderr())).build();
-    Logger::root(slog::LevelFilter::new(Mutex::new(lines), Level::Info).ignore_res(), o!())
+fn logger(level: Level) -> Logger {
+    let lines = slog_term::FullFormat::new(slog_term::PlainSyncDecorator::new(Stderr)).build();
+    Logger::root(slog::LevelFilter::new(Mutex::new(lines), level).ignore_res(), o!())
 }
 
 async fn stdin_closed() {

@@ -121,6 +121,15 @@ pub(super) fn increment_float(args: &mut Arguments) -> Parsed<Write> {
     ))
 }
 
+/// The name of `DELIFEQ` in Redis 8, whose clients lack Valkey's.
+pub(super) fn delete_if(args: &mut Arguments) -> Parsed<Write> {
+    match (args.next()?, args.option().as_deref(), args.len()) {
+        (key, None, _) => Ok(Write::Delete(vec![key])),
+        (key, Some("ifeq"), 1) => Ok(Write::DeleteIfEqual(key, args.next()?)),
+        _ => Err(syntax_error()),
+    }
+}
+
 pub(super) fn rename(args: &mut Arguments, only_if_absent: bool) -> Parsed<Write> {
     Ok(Write::Rename { from: args.next()?, to: args.next()?, only_if_absent })
 }

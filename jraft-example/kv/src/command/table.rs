@@ -71,6 +71,7 @@ pub static COMMANDS: &[Spec] = &[
     spec("incrbyfloat", 3, First, Writes(parse::increment_float)),
     spec("unlink", -2, All, Writes(|it| Ok(Write::Delete(it.rest())))),
     spec("delifeq", 3, First, Writes(|it| Ok(Write::DeleteIfEqual(it.next()?, it.next()?)))),
+    spec("delex", -2, First, Writes(parse::delete_if)),
     spec("exists", -2, All, Reads(|it| Ok(Read::Exists(it.rest())))),
     spec("type", 2, First, Reads(|it| Ok(Read::Type(it.next()?)))),
     spec("rename", 3, Two, Writes(|it| parse::rename(it, /* only_if_absent */ false))),

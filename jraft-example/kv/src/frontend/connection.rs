@@ -164,7 +164,11 @@ impl<'a> Connection<'a> {
         }
         let bytes: usize = request.iter().map(|word| word.len() + ARGUMENT_OVERHEAD).sum();
         let charge = self.server.budget.charge(COMMAND_OVERHEAD + bytes);
-        self.start(command::parse(request, unix_ms()).unwrap_or_else(Command::Constant), charge);
+        let command = self
+            .session
+            .reject_transaction(&request)
+            .and_then(|()| command::parse(request, unix_ms()));
+        self.start(command.unwrap_or_else(Command::Constant), charge);
     }
 
     fn start(&mut self, command: Command, charge: Charge) {

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::addresses;
 use super::state::{Change, Group, Placement};
 use crate::Result;
 
@@ -57,7 +58,7 @@ impl PlacementClient {
         // taken over an address. The next client then has a chance to start elsewhere.
         let mut seeds = Vec::from_iter(known.placement.hosts());
         fastrand::shuffle(&mut seeds);
-        let client = super::client(runtime, seeds)?.timeout(TIMEOUT);
+        let client = addresses::client(runtime, seeds)?.timeout(TIMEOUT);
         let group = client.group(known.name(Group::Placement).as_str())?;
         Ok(Self { group, cluster_id: known.cluster_id })
     }

@@ -11,9 +11,10 @@ use jraft_core::{Node, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, 
 use slog::{Logger, info};
 use tokio::task::JoinSet;
 
+use super::addresses::join;
 use super::directory::Directory;
-use super::state::{Group, Placement};
-use super::{controller, join, membership};
+use super::state::{Assignment, Group, Placement};
+use super::{controller, membership};
 use crate::Result;
 use crate::shard::{self, Database, is_trusted};
 
@@ -99,7 +100,7 @@ impl Host {
         loop {
             let may_delete = self.directory.is_confirmed();
             let placement = Arc::clone(&versions.borrow_and_update());
-            let is_hosted = |(group, it): (Group, &super::Assignment)| {
+            let is_hosted = |(group, it): (Group, &Assignment)| {
                 it.hosts().any(|host| *host == self.directory.me).then_some(group)
             };
             let hosted: BTreeSet<Group> = placement.groups().filter_map(is_hosted).collect();
@@ -200,7 +201,12 @@ impl Host {
         for Replica { node, .. } in self.running.values() {
             let status = node.status();
             if let Some(error) = status.error.or_else(|| status.halted.map(|it| it.reason)) {
-                return Err(format!("{} has failed: {error}", node.group()).into());
+                return Err(format!(
+                    "{} has failed. If the disk is full, free some space and start again. \
+                     Otherwise: {error}",
+                    node.group()
+                )
+                .into());
             }
         }
         Ok(())

@@ -11,6 +11,7 @@
 //!
 //! Commands do not involve the placement group, so they continue while it has no quorum.
 
+mod addresses;
 mod controller;
 mod directory;
 mod host;
@@ -21,28 +22,9 @@ mod survey;
 #[cfg(test)]
 mod tests;
 
+pub use self::addresses::{client, join};
 pub use self::directory::{Directory, PlacementClient, ask_machines};
 pub use self::host::Host;
 pub use self::state::{Assignment, BootstrapRequest, Change, Group, Placement};
 pub use self::state::{REPLICAS, SLOTS, shard_of};
 pub use self::survey::Survey;
-
-use jraft_core::Runtime;
-use jraft_core::client::Client;
-use jraft_core::members::Endpoint;
-
-/// Returns a client that starts at `addresses`, which must not be empty.
-///
-/// # Errors
-/// Fails if an address has an invalid port.
-pub fn client<'a>(
-    runtime: &Runtime,
-    addresses: impl IntoIterator<Item = &'a Endpoint>,
-) -> crate::Result<Client> {
-    Ok(Client::new(runtime, &join(addresses))?)
-}
-
-/// Formats a list of addresses.
-pub fn join<'a>(addresses: impl IntoIterator<Item = &'a Endpoint>) -> String {
-    addresses.into_iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
-}

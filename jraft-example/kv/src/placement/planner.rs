@@ -40,7 +40,9 @@ impl Planner<'_> {
             let candidates = self.targets().filter(|id| !replicas.contains(*id));
             let target = candidates.min_by_key(|id| (placement.load(id), self.incoming(id)))?;
             replicas.insert(target.clone());
-            (self.incoming(target) < MAX_INCOMING).then_some((group, replicas))
+            // A move in progress may be unable to finish before this replica is replaced too.
+            let has_room = self.incoming(target) < MAX_INCOMING || !assignment.is_settled();
+            has_room.then_some((group, replicas))
         })
     }
 

@@ -8,6 +8,8 @@ use jraft_core::client::Api;
 use jraft_core::members::{Endpoint, GroupId};
 use serde::{Deserialize, Serialize};
 
+use super::addresses;
+
 /// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: usize = 16_384;
 /// The number of replicas of each group, unless the cluster is a single machine.
@@ -96,8 +98,8 @@ pub enum Change {
     Join(Endpoint, Endpoint),
     /// Changes the address for clients of a machine.
     SetAddress(Endpoint, Endpoint),
-    /// Starts to remove a machine.
-    Drain(Endpoint),
+    /// Starts to remove machines.
+    Drain(BTreeSet<Endpoint>),
     /// Changes the desired replicas of some groups, if the placement still has this version.
     Assign(u64, Vec<(Group, BTreeSet<Endpoint>)>),
     /// Reports that the members of a group are the desired replicas of this epoch.
@@ -121,7 +123,7 @@ impl App for Placement {
                 self.machines.entry(machine).or_insert(Machine { address, is_draining: false });
             }
             Change::SetAddress(machine, address) => self.machine_mut(&machine)?.address = address,
-            Change::Drain(machine) => self.drain(&machine)?,
+            Change::Drain(machines) => self.drain(&machines)?,
             Change::Assign(version, _) if version != self.version => {
                 return Err("the placement has changed".into());
             }
@@ -154,7 +156,7 @@ impl Api for Placement {
 impl Placement {
     /// Returns the placement with which `peers` start to bootstrap a cluster. Its version is 0.
     pub fn initial(peers: &BTreeSet<Endpoint>) -> Self {
-        let origin = crc32fast::hash(super::join(peers).as_bytes());
+        let origin = crc32fast::hash(addresses::join(peers).as_bytes());
         let placement =
             Assignment { replicas: peers.clone(), joining: peers.clone(), ..Assignment::default() };
         Self { origin, placement, ..Self::default() }
@@ -243,21 +245,21 @@ impl Placement {
         self.machines.get_mut(id).ok_or_else(|| format!("{id} is not a machine of this cluster"))
     }
 
-    fn drain(&mut self, machine: &Endpoint) -> Result<(), String> {
-        self.machine_mut(machine)?;
-        if self.restoring.as_ref() == Some(machine) {
+    fn drain(&mut self, machines: &BTreeSet<Endpoint>) -> Result<(), String> {
+        machines.iter().try_for_each(|id| self.machine_mut(id).map(drop))?;
+        if let Some(machine) = self.restoring.as_ref().filter(|id| machines.contains(*id)) {
             return Err(format!("{machine} is restoring a backup"));
         }
-        let remaining = self.active_machines().filter(|other| *other != machine).count();
+        let remaining = self.active_machines().filter(|id| !machines.contains(*id)).count();
         let needed = self.placement.replicas.len();
         if remaining < needed {
             return Err(format!(
-                "draining {machine} would leave {remaining} machines for {needed} replicas: first \
-                 add one with `serve --join`"
+                "draining {} would leave {remaining} machines for {needed} replicas: first add \
+                 more with `serve --join`",
+                addresses::join(machines)
             ));
         }
-        self.machine_mut(machine)?.is_draining = true;
-        Ok(())
+        machines.iter().try_for_each(|id| self.machine_mut(id).map(|it| it.is_draining = true))
     }
 
     fn register(&mut self, machine: Endpoint, request: BootstrapRequest) -> Result<(), String> {

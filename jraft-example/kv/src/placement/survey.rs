@@ -1,6 +1,6 @@
 //! Finds out which machines are up, and which of them lead the groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -20,6 +20,8 @@ pub struct Survey {
     pub up: BTreeMap<Endpoint, usize>,
     /// The leader of each group that has one.
     pub leaders: BTreeMap<Group, Endpoint>,
+    /// The groups that have fewer members than they should, as after `jraft-admin reset-peers`.
+    pub under_replicated: BTreeSet<Group>,
 }
 
 impl Survey {
@@ -39,14 +41,16 @@ impl Survey {
             }
             up.insert(id.clone(), nodes.iter().filter(|node| !node.is_ready()).count());
             for node in nodes.iter().filter(|node| node.is_leader()) {
-                leaders.extend(groups.get(&node.group).map(|group| (node.term, *group, id)));
+                leaders.push((node.term, groups[&node.group], id, node.conf.peers().len()));
             }
         }
         // If two machines claim to lead a group, the later term wins.
         leaders.sort();
+        let too_small = leaders.iter().filter(|it| it.3 < placement.placement.replicas.len());
         Self {
             up,
-            leaders: leaders.into_iter().map(|(_, group, id)| (group, id.clone())).collect(),
+            under_replicated: too_small.map(|(_, group, ..)| *group).collect(),
+            leaders: leaders.into_iter().map(|(_, group, id, _)| (group, id.clone())).collect(),
         }
     }
 

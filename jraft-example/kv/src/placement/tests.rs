@@ -58,6 +58,7 @@ impl Cluster {
         Survey {
             up: self.placement.machines.keys().filter(is_up).map(|id| (id.clone(), 0)).collect(),
             leaders: self.members.iter().filter_map(leader).collect(),
+            ..Survey::default()
         }
     }
 
@@ -117,7 +118,7 @@ fn converges_after_random_joins_drains_and_failures() {
             let number = cluster.rng.usize(..8);
             match cluster.rng.u8(..5) {
                 0 => cluster.join(number),
-                1 => drop(cluster.placement.change(Change::Drain(machine(number)))),
+                1 => drop(cluster.placement.change(Change::Drain([machine(number)].into()))),
                 2 => drop(cluster.down.insert(machine(number))),
                 3 => drop(cluster.down.pop_first()),
                 _ => {}
@@ -138,7 +139,7 @@ fn join_and_drain_move_few_superfluous_replicas() {
     }
     for id in (0..4).map(machine) {
         let needed = cluster.placement.load(&id);
-        cluster.placement.change(Change::Drain(id.clone())).unwrap();
+        cluster.placement.change(Change::Drain([id.clone()].into())).unwrap();
         let moves = cluster.converge();
         assert!((needed..=needed + needed / 4).contains(&moves), "{moves} moves for {needed}");
         assert!(!cluster.placement.machines.contains_key(&id));
@@ -151,7 +152,7 @@ fn failed_machine_is_replaced_only_when_drained() {
     cluster.down.insert(machine(0));
     cluster.join(3);
     assert_eq!(plan(&cluster.placement, &cluster.survey()), []);
-    cluster.placement.change(Change::Drain(machine(0))).unwrap();
+    cluster.placement.change(Change::Drain([machine(0)].into())).unwrap();
     assert_eq!(plan(&cluster.placement, &cluster.survey()).len(), 4, "the limit per machine");
     assert_eq!(cluster.converge(), 8);
 }
@@ -160,23 +161,23 @@ fn failed_machine_is_replaced_only_when_drained() {
 fn single_machine_can_neither_grow_nor_be_drained() {
     let mut placement = Cluster::new(1, 8, 0).placement;
     placement.change(Change::Join(machine(1), machine(1))).unwrap_err();
-    placement.change(Change::Drain(machine(0))).unwrap_err();
+    placement.change(Change::Drain([machine(0)].into())).unwrap_err();
 }
 
 #[test]
 fn rejects_drain_that_leaves_too_few_machines_or_interrupts_restore() {
     let mut placement = Cluster::new(4, 4, 0).placement;
     placement.restoring = Some(machine(3));
-    placement.change(Change::Drain(machine(0))).unwrap();
+    placement.change(Change::Drain([machine(0)].into())).unwrap();
     let before = placement.clone();
     for (number, expected) in
         [(1, "would leave 2 machines for 3 replicas"), (3, "is restoring"), (9, "is not a machine")]
     {
-        let error = placement.change(Change::Drain(machine(number))).unwrap_err();
+        let error = placement.change(Change::Drain([machine(number)].into())).unwrap_err();
         assert!(error.contains(expected), "{error}");
         assert_eq!(placement, before);
     }
-    placement.change(Change::Drain(machine(0))).expect("a drain can be repeated");
+    placement.change(Change::Drain([machine(0)].into())).expect("a drain can be repeated");
 }
 
 #[test]
