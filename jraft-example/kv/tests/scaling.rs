@@ -117,7 +117,8 @@ fn survivor_of_two_lost_machines_is_replicated_again_after_reset_peers() {
         (1..3).all(|i| groups(i).map(|it| it.last_index).eq(groups(0).map(|it| it.last_index)))
     });
     let names: Vec<_> = groups(0).map(|it| it.group).collect();
-    (1..3).for_each(|index| drop(cluster[index].kill()));
+    cluster[1].kill();
+    cluster[2].kill();
 
     for name in &names {
         let members = [survivor.clone()];

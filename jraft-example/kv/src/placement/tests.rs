@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_core::App;
 
+use jraft_core::members::Endpoint;
+
 use super::planner::plan;
 use super::*;
 
