@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use self::Keys::{All, First, NoKeys, Pairs, Two};
+use self::Keys::{All, First, Pairs, Two, Zero};
 use self::Parser::{Other, Reads, Writes};
 use super::arguments::Unit::{Millis, Seconds, UnixMillis, UnixSeconds};
 use super::arguments::{Arguments, Parsed};
@@ -24,7 +24,7 @@ pub struct Spec {
 /// Which arguments are keys.
 #[derive(Clone, Copy)]
 enum Keys {
-    NoKeys,
+    Zero,
     First,
     Two,
     All,
@@ -85,27 +85,27 @@ pub static COMMANDS: &[Spec] = &[
     spec("expiretime", 2, First, Reads(|it| parse::ttl(it, UnixSeconds))),
     spec("pexpiretime", 2, First, Reads(|it| parse::ttl(it, UnixMillis))),
     spec("persist", 2, First, Writes(|it| Ok(Write::Persist(it.next()?)))),
-    spec("scan", -2, NoKeys, Other(parse::scan)),
-    spec("keys", 2, NoKeys, Other(parse::keys)),
-    spec("dbsize", 1, NoKeys, Other(|_| Ok(Command::Global(Global::DbSize)))),
-    spec("flushdb", -1, NoKeys, Other(parse::flush)),
-    spec("flushall", -1, NoKeys, Other(parse::flush)),
-    spec("ping", -1, NoKeys, Other(parse::ping)),
-    spec("echo", 2, NoKeys, Other(|it| Ok(Command::Constant(Reply::Bulk(it.next()?))))),
-    spec("hello", -1, NoKeys, Other(parse::hello)),
-    spec("auth", -2, NoKeys, Other(parse::auth)),
-    spec("select", 2, NoKeys, Other(parse::select)),
-    spec("quit", -1, NoKeys, Other(|_| Ok(Command::Session(Session::Quit)))),
-    spec("client", -2, NoKeys, Other(parse::client)),
-    spec("command", -1, NoKeys, Other(describe_commands)),
-    spec("info", -1, NoKeys, Other(|it| Ok(Command::Global(Global::Info(it.rest()))))),
-    spec("cluster", -2, NoKeys, Other(parse::cluster)),
+    spec("scan", -2, Zero, Other(parse::scan)),
+    spec("keys", 2, Zero, Other(parse::keys)),
+    spec("dbsize", 1, Zero, Other(|_| Ok(Command::Global(Global::DbSize)))),
+    spec("flushdb", -1, Zero, Other(parse::flush)),
+    spec("flushall", -1, Zero, Other(parse::flush)),
+    spec("ping", -1, Zero, Other(parse::ping)),
+    spec("echo", 2, Zero, Other(|it| Ok(Command::Constant(Reply::Bulk(it.next()?))))),
+    spec("hello", -1, Zero, Other(parse::hello)),
+    spec("auth", -2, Zero, Other(parse::auth)),
+    spec("select", 2, Zero, Other(parse::select)),
+    spec("quit", -1, Zero, Other(|_| Ok(Command::Session(Session::Quit)))),
+    spec("client", -2, Zero, Other(parse::client)),
+    spec("command", -1, Zero, Other(describe_commands)),
+    spec("info", -1, Zero, Other(|it| Ok(Command::Global(Global::Info(it.rest()))))),
+    spec("cluster", -2, Zero, Other(parse::cluster)),
     // Clients and test suites send these, and nothing needs to happen.
-    spec("config", -2, NoKeys, Other(parse::config)),
-    spec("function", -2, NoKeys, Other(parse::function)),
-    spec("readonly", 1, NoKeys, OK),
-    spec("readwrite", 1, NoKeys, OK),
-    spec("asking", 1, NoKeys, OK),
+    spec("config", -2, Zero, Other(parse::config)),
+    spec("function", -2, Zero, Other(parse::function)),
+    spec("readonly", 1, Zero, OK),
+    spec("readwrite", 1, Zero, OK),
+    spec("asking", 1, Zero, OK),
 ];
 
 fn describe_commands(args: &mut Arguments) -> Parsed {
@@ -131,7 +131,7 @@ impl Spec {
 
     pub(super) fn keys<'a>(&self, request: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
         let (count, step) = match self.keys {
-            NoKeys => (0, 1),
+            Zero => (0, 1),
             First => (1, 1),
             Two => (2, 1),
             All => (usize::MAX, 1),
@@ -148,7 +148,7 @@ impl Spec {
             Other(_) => Vec::new(),
         };
         let first_last_step = match self.keys {
-            NoKeys => [0, 0, 0],
+            Zero => [0, 0, 0],
             First => [1, 1, 1],
             Two => [1, 2, 1],
             All => [1, -1, 1],

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::server::Server;
+use super::server::{RecentSurvey, Server};
 use super::session::REDIS_VERSION;
 use super::topology::{Topology, node_id};
 use crate::command::Global;
@@ -21,7 +21,7 @@ const OPERATION_BYTES: usize = 256;
 pub(super) async fn execute(server: &Server, router: &Router, command: Global) -> Reply {
     let shards = Shards { server, router };
     let topology = async |format: fn(&Topology<'_>) -> Reply| {
-        let (placement, survey) = &*server.survey().await;
+        let RecentSurvey { placement, survey, .. } = &*server.survey().await;
         Ok(format(&Topology::new(placement, survey, &server.directory.me)))
     };
     match command {

@@ -35,7 +35,14 @@ pub struct Server {
     pub(super) log: Logger,
     runtime: Runtime,
     router: OnceLock<Arc<Router>>,
-    survey: tokio::sync::Mutex<Option<(Instant, Arc<(Arc<Placement>, Survey)>)>>,
+    survey: tokio::sync::Mutex<Option<Arc<RecentSurvey>>>,
+}
+
+/// A survey, and the placement that it is based on.
+pub(super) struct RecentSurvey {
+    pub(super) placement: Arc<Placement>,
+    pub(super) survey: Survey,
+    taken_at: Instant,
 }
 
 impl Server {
@@ -74,17 +81,18 @@ impl Server {
         password.is_none_or(|password| Sha256::digest(password) == Sha256::digest(attempt))
     }
 
-    /// Returns a recent survey, and the placement that it is based on.
-    pub(super) async fn survey(&self) -> Arc<(Arc<Placement>, Survey)> {
+    pub(super) async fn survey(&self) -> Arc<RecentSurvey> {
         // Concurrent callers wait for the same survey.
         let mut cached = self.survey.lock().await;
-        if let Some((at, survey)) = &*cached
-            && at.elapsed() < SURVEY_LIFETIME
-        {
-            return Arc::clone(survey);
+        if let Some(recent) = cached.as_ref().filter(|it| it.taken_at.elapsed() < SURVEY_LIFETIME) {
+            return Arc::clone(recent);
         }
         let placement = self.directory.current();
         let survey = Survey::take(&self.runtime, &placement).await;
-        Arc::clone(&cached.insert((Instant::now(), Arc::new((placement, survey)))).1)
+        Arc::clone(cached.insert(Arc::new(RecentSurvey {
+            placement,
+            survey,
+            taken_at: Instant::now(),
+        })))
     }
 }
