@@ -196,7 +196,7 @@ impl Host {
         Ok(())
     }
 
-    /// Fails if a replica has stopped or halted. The database is shared, so the others would follow.
+    /// Fails if a replica has stopped or halted. The others share its disk, and would fail too.
     fn check_health(&self) -> Result<()> {
         for Replica { node, .. } in self.running.values() {
             let status = node.status();
