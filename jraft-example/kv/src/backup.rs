@@ -212,18 +212,18 @@ async fn export(
     path: &Path,
 ) -> Result<std::result::Result<ShardFile, String>> {
     let (mut file, mut hasher) = (fs_err::File::create(path)?, crc32fast::Hasher::new());
-    let (id, mut after, mut summary) = (fastrand::u64(..), None, ShardFile::default());
+    let (id, mut number, mut summary) = (fastrand::u64(..), 0, ShardFile::default());
     loop {
-        let page = match client.query(Query::Export { id, after }).await {
+        let page = match client.query(Query::Export { id, page: number }).await {
             Ok(Answer::Page(page)) => page,
             Ok(_) => return Ok(Err("it has restarted".into())),
             Err(error) => return Ok(Err(error.to_string())),
         };
-        let Some(Record(last_key, ..)) = page.last() else {
+        if page.is_empty() {
             block_in_place(|| file.sync_all())?;
             return Ok(Ok(ShardFile { crc32: summary.checksum(hasher), ..summary }));
-        };
-        after = Some(last_key.clone());
+        }
+        number += 1;
         let mut bytes = Vec::new();
         page.iter().try_for_each(|record| rmp_serde::encode::write(&mut bytes, record))?;
         block_in_place(|| file.write_all(&bytes))?;

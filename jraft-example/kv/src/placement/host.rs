@@ -196,17 +196,20 @@ impl Host {
         Ok(())
     }
 
-    /// Fails if a replica has stopped or halted. The others share its disk, and would fail too.
+    /// Fails if the database has failed, or a replica has stopped or halted.
     fn check_health(&self) -> Result<()> {
+        if let Some(error) = self.database.failure() {
+            return Err(format!(
+                "the database has failed: {error}. If the disk is full, free some space and start \
+                 again. If the data is corrupt, start with an empty data directory, and the other \
+                 machines repair it"
+            )
+            .into());
+        }
         for Replica { node, .. } in self.running.values() {
             let status = node.status();
             if let Some(error) = status.error.or_else(|| status.halted.map(|it| it.reason)) {
-                return Err(format!(
-                    "{} has failed. If the disk is full, free some space and start again. \
-                     Otherwise: {error}",
-                    node.group()
-                )
-                .into());
+                return Err(format!("{} has failed: {error}", node.group()).into());
             }
         }
         Ok(())

@@ -39,7 +39,11 @@ impl Survey {
             if nodes.iter().any(|node| !groups.contains_key(&node.group)) {
                 continue;
             }
-            up.insert(id.clone(), nodes.iter().filter(|node| !node.is_ready()).count());
+            // A replica that has not started is not ready either.
+            let assigned = placement.groups().filter(|(_, it)| it.replicas.contains(id));
+            let ready = nodes.iter().filter(|node| node.is_ready());
+            let ready: BTreeSet<_> = ready.map(|node| groups[&node.group]).collect();
+            up.insert(id.clone(), assigned.filter(|(group, _)| !ready.contains(group)).count());
             for node in nodes.iter().filter(|node| node.is_leader()) {
                 leaders.push((node.term, groups[&node.group], id, node.conf.peers().len()));
             }

@@ -143,9 +143,9 @@ pub enum Read {
 pub enum Query {
     /// A batch of reads.
     Read(Vec<Read>),
-    /// The page of a backup that follows the key `after`. The first page captures a view on the
-    /// replica, from which all later pages with the same `id` are read.
-    Export { id: u64, after: Option<Bytes> },
+    /// The next page of a backup, or the previous one again. Page 0 captures a view on the replica,
+    /// from which all later pages with the same `id` are read.
+    Export { id: u64, page: u64 },
 }
 
 /// The response to a [`Query`].

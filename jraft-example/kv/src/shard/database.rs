@@ -2,19 +2,26 @@
 
 use std::path::Path;
 use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{io, thread};
 
 use bytes::Buf;
 use fjall::config::PartitioningPolicy;
-use fjall::{Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Result};
+use fjall::{
+    CompressionType, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Result,
+};
 use slog::{Logger, error};
 
 use super::layout::{HEADERS, Header, Table, UNREFERENCED_TABLES, header_key};
 
 /// The number of files that fjall keeps open.
 pub const MAX_OPEN_FILES: usize = 256;
-/// Up to five memtables exist at a time.
 const MEMTABLE_BYTES: u64 = 32 << 20;
+/// Writes wait while all memtables together are larger. fjall limits only their number.
+const MAX_UNFLUSHED_BYTES: u64 = 96 << 20;
+/// fjall's first thread does not compact, and spins while all others do.
+const WORKER_THREADS: usize = 4;
 /// Bounds the time to open the database after a crash.
 const JOURNAL_BYTES: u64 = 128 << 20;
 /// The number of rows that the background thread deletes in one batch.
@@ -30,6 +37,7 @@ pub struct Database {
     engine: fjall::Database,
     pub(super) rows: Keyspace,
     wake_cleaner: SyncSender<()>,
+    failure: Arc<OnceLock<String>>,
 }
 
 impl Database {
@@ -42,6 +50,9 @@ impl Database {
             .cache_size(cache_bytes)
             .max_cached_files(Some(MAX_OPEN_FILES))
             .max_journaling_size(JOURNAL_BYTES)
+            .worker_threads(WORKER_THREADS)
+            // Opening reads the journal into memory, so its size must reflect that of the rows.
+            .journal_compression(CompressionType::None)
             // The Raft log is durable, so a batch needs no system call.
             .manual_journal_persist(true)
             .open()?;
@@ -61,7 +72,18 @@ impl Database {
         let cleaner = Cleaner { engine: engine.clone(), rows: rows.clone(), woken };
         let log = log.clone();
         thread::Builder::new().name("kv-cleaner".into()).spawn(move || cleaner.run(&log))?;
-        Ok(Self { engine, rows, wake_cleaner })
+        Ok(Self { engine, rows, wake_cleaner, failure: Arc::default() })
+    }
+
+    /// Returns the first error of any read or write. The process must then exit, so that a corrupt
+    /// replica does not go unnoticed, or lead a shard that it cannot send to others.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.get().map(String::as_str)
+    }
+
+    /// Records the error in `result`, if any.
+    pub(super) fn check<T>(&self, result: Result<T>) -> Result<T> {
+        result.inspect_err(|error| drop(self.failure.set(error.to_string())))
     }
 
     /// Returns the shards that have any state in this database.
@@ -106,10 +128,22 @@ impl Database {
         for table in obsolete {
             batch.insert(&self.rows, table.unreferenced_key(), OBSOLETE);
         }
-        batch.commit()?;
+        self.check(self.wait_for_flush().and_then(|()| batch.commit()))?;
         if !obsolete.is_empty() {
             // If the channel is full, a wake-up is already pending.
             let _ = self.wake_cleaner.try_send(());
+        }
+        Ok(())
+    }
+
+    /// Provides backpressure for a replica that catches up faster than the disk can write.
+    fn wait_for_flush(&self) -> Result<()> {
+        while self.engine.write_buffer_size() > MAX_UNFLUSHED_BYTES
+            && (self.rows.sealed_memtable_count() > 0 || self.rows.rotate_memtable()?)
+        {
+            // This fails if the flush has failed.
+            self.engine.persist(PersistMode::Buffer)?;
+            thread::sleep(Duration::from_millis(2));
         }
         Ok(())
     }
@@ -120,7 +154,7 @@ impl Database {
 
     /// Persists all committed batches.
     pub(super) fn sync(&self) -> Result<()> {
-        self.engine.persist(PersistMode::SyncAll)
+        self.check(self.engine.persist(PersistMode::SyncAll))
     }
 }
 

@@ -10,7 +10,7 @@ use super::api::Record;
 use super::database::Database;
 use super::layout::{Header, Item, header_key};
 use super::transaction::Transaction;
-use super::view::View;
+use super::view::{Records, View};
 
 /// The file of a snapshot. In MessagePack: the time and the number of keys, then each [`Record`].
 const SNAPSHOT_FILE: &str = "records.v1";
@@ -41,14 +41,18 @@ impl StateMachine for ShardMachine {
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        if std::mem::take(&mut self.has_time_advanced) {
-            self.transaction.delete_expired()?;
+        let Self { database, transaction, has_time_advanced, .. } = self;
+        if std::mem::take(has_time_advanced) {
+            database.check(transaction.delete_expired())?;
         }
+        // The library passes only entries with the same timestamp together, and each process has
+        // one in flight. So the changes of a call are few enough to keep in memory.
         for entry in &mut *entries {
-            let replies = self.transaction.execute_batch(rmp_serde::from_slice(entry.data())?)?;
+            let batch = rmp_serde::from_slice(entry.data())?;
+            let replies = database.check(transaction.execute_batch(batch))?;
             entry.reply(Bytes::from(rmp_serde::to_vec(&replies)?));
         }
-        Ok(self.transaction.commit(entries.position())?)
+        Ok(transaction.commit(entries.position())?)
     }
 
     fn on_sync(&mut self, _checkpoint: LogIndex) -> SyncState {
@@ -57,8 +61,8 @@ impl StateMachine for ShardMachine {
     }
 
     fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let view = View::new(&self.database, self.shard);
-        Some(SaveSnapshot::new(move |writer| save(&view?, writer)))
+        let state = View::new(&self.database, self.shard).map(|it| (it.header, it.into_records()));
+        Some(SaveSnapshot::new(move |writer| save(state?, writer)))
     }
 
     /// Loads the records into a new table. Readers see the old one until the last batch.
@@ -102,15 +106,14 @@ impl ForwardingStateMachine for ShardMachine {
     }
 }
 
-fn save(view: &View, writer: &mut SnapshotWriter<'_>) -> Result<(), ApplyError> {
+fn save(
+    (header, mut records): (Header, Records),
+    writer: &mut SnapshotWriter<'_>,
+) -> Result<(), ApplyError> {
     let mut file = writer.create(SNAPSHOT_FILE)?;
-    rmp_serde::encode::write(&mut file, &(view.header.time, view.header.count))?;
-    let mut page = view.page(None)?;
-    while let Some(Record(last_key, ..)) = page.last() {
-        for record in &page {
-            rmp_serde::encode::write(&mut file, record)?;
-        }
-        page = view.page(Some(last_key))?;
+    rmp_serde::encode::write(&mut file, &(header.time, header.count))?;
+    while let page @ [_, ..] = &records.next_page()?[..] {
+        page.iter().try_for_each(|record| rmp_serde::encode::write(&mut file, record))?;
     }
     Ok(())
 }

@@ -4,20 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use jraft_core::rpc::{Access, Identity};
 use jraft_core::task::RawHandle;
 use jraft_core::{RaftError, RaftGroupBuilder, RaftGroupService, Rejection, StartError, Status};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::api::{Answer, Query, Read, ShardApi};
+use super::api::{Answer, Query, Read, Record, ShardApi};
 use super::database::Database;
 use super::machine::ShardMachine;
-use super::view::View;
+use super::view::{Records, View};
 use crate::resp::Reply;
 
-/// The maximum number of concurrent backups of a replica. Each keeps old rows from being compacted.
+/// The maximum number of concurrent backups of a replica. Each keeps old files on disk.
 const MAX_EXPORTS: usize = 4;
 /// How long the view of a backup is kept after its last use.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,8 +55,8 @@ struct Reader {
     database: Database,
     shard: u16,
     tokio: Handle,
-    /// The views of the running backups by their ID, each with the time of its last use.
-    exports: Mutex<BTreeMap<u64, (Arc<View>, Instant)>>,
+    /// The running backups by their ID, each with the time of its last use.
+    exports: Mutex<BTreeMap<u64, (SharedExport, Instant)>>,
 }
 
 impl Reader {
@@ -65,7 +64,7 @@ impl Reader {
     async fn answer(self: Arc<Self>, query: Query) -> Result<Answer, Rejection> {
         match query {
             Query::Read(batch) => self.read(batch.into()).await.map(Answer::Replies),
-            Query::Export { id, after } => self.export(id, after).await,
+            Query::Export { id, page } => self.export(id, page).await,
         }
     }
 
@@ -83,32 +82,33 @@ impl Reader {
         Ok(self.with_view(move |view| view.execute_batch(&batch, view.header.time)).await?.0)
     }
 
-    async fn export(self: Arc<Self>, id: u64, after: Option<Bytes>) -> Result<Answer, Rejection> {
-        if after.is_none() {
-            self.begin_export(id, self.with_view(Ok).await?)?;
+    async fn export(self: Arc<Self>, id: u64, page: u64) -> Result<Answer, Rejection> {
+        if page == 0 {
+            self.begin_export(id, self.with_view(|view| Ok(view.into_records())).await?)?;
         }
-        let touch = |(view, used_at): &mut (Arc<View>, Instant)| {
+        let touch = |(export, used_at): &mut (SharedExport, Instant)| {
             *used_at = Instant::now();
-            Arc::clone(view)
+            Arc::clone(export)
         };
-        let Some(view) = self.exports.lock().get_mut(&id).map(touch) else {
+        let Some(export) = self.exports.lock().get_mut(&id).map(touch) else {
             return Ok(Answer::ViewLost);
         };
-        let page = self.tokio.spawn_blocking(move || view.page(after.as_deref())).await;
-        let page = page.map_err(failed)?.map_err(failed)?;
-        if page.is_empty() {
+        let answer = self.tokio.spawn_blocking(move || export.lock().page(page)).await;
+        let answer = answer.map_err(failed)?.map_err(failed)?;
+        if matches!(&answer, Answer::Page(records) if records.is_empty()) {
             self.exports.lock().remove(&id);
         }
-        Ok(Answer::Page(page))
+        Ok(answer)
     }
 
-    fn begin_export(self: &Arc<Self>, id: u64, view: View) -> Result<(), Rejection> {
+    fn begin_export(self: &Arc<Self>, id: u64, records: Records) -> Result<(), Rejection> {
         let mut exports = self.exports.lock();
         if exports.len() >= MAX_EXPORTS {
             return Err(failed(format!("{MAX_EXPORTS} other backups are running")));
         }
+        let export = Export { records: Some(records), pages_read: 0, last_page: Vec::new() };
         // A late copy of the first request must not replace the view.
-        exports.entry(id).or_insert_with(|| (Arc::new(view), Instant::now()));
+        exports.entry(id).or_insert_with(|| (Arc::new(export.into()), Instant::now()));
         let reader = Arc::clone(self);
         self.tokio.spawn(async move {
             while reader.exports.lock().contains_key(&id) {
@@ -126,6 +126,28 @@ impl Reader {
     ) -> Result<T, Rejection> {
         let (database, shard) = (self.database.clone(), self.shard);
         self.handle.read_local(move || f(View::new(&database, shard)?)).await?.map_err(failed)
+    }
+}
+
+/// A running backup of a replica. Only the retries of one request contend for the lock.
+type SharedExport = Arc<Mutex<Export>>;
+
+struct Export {
+    /// `None` after an error, so that a retry cannot skip records.
+    records: Option<Records>,
+    pages_read: u64,
+    /// Kept for a retry after a lost response.
+    last_page: Vec<Record>,
+}
+
+impl Export {
+    fn page(&mut self, number: u64) -> fjall::Result<Answer> {
+        if let Some(mut records) = self.records.take_if(|_| number == self.pages_read) {
+            self.last_page = records.next_page()?;
+            (self.records, self.pages_read) = (Some(records), number + 1);
+        }
+        let is_last = self.pages_read.checked_sub(1) == Some(number);
+        Ok(if is_last { Answer::Page(self.last_page.clone()) } else { Answer::ViewLost })
     }
 }
 

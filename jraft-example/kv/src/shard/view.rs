@@ -1,10 +1,9 @@
 //! A consistent view of a shard, and the reads on it.
 
 use std::cell::Cell;
-use std::ops::Bound;
 
 use bytes::Bytes;
-use fjall::{Keyspace, Readable, Result, Snapshot};
+use fjall::{AnyTree, KvPair, LsmError, Readable, Result, Snapshot};
 
 use super::api::{Read, Record};
 use super::database::Database;
@@ -18,40 +17,33 @@ const PAGE_BYTES: usize = 1 << 20;
 /// A page of `SCAN` also ends once matching may have taken this many steps.
 const MAX_MATCH_STEPS: usize = 16 << 20;
 
-/// The state of a shard after one log entry. Later writes do not affect it. All methods block.
+/// The state of a shard after one log entry. Later writes do not affect it, but stay in memory
+/// until it is dropped. All methods block.
 pub(super) struct View {
     snapshot: Snapshot,
-    rows: Keyspace,
+    database: Database,
     pub(super) header: Header,
 }
 
 impl View {
     pub(super) fn new(database: &Database, shard: u16) -> Result<Self> {
-        let (snapshot, rows) = (database.snapshot(), database.rows.clone());
-        let header = snapshot.get(&rows, header_key(shard))?;
+        let snapshot = database.snapshot();
+        let header = database.check(snapshot.get(&database.rows, header_key(shard)))?;
         let header = header.map_or_else(|| Ok(Header::empty()), |row| Header::decode(&row))?;
-        Ok(Self { snapshot, rows, header })
+        Ok(Self { snapshot, database: database.clone(), header })
     }
 
-    /// Returns the records that follow the key `after`, including expired ones. The page is empty
-    /// only at the end.
-    pub(super) fn page(&self, after: Option<&[u8]>) -> Result<Vec<Record>> {
-        let table = self.header.table;
-        let start = after.map_or_else(
-            || Bound::Included(table.items_from(0)),
-            |key| Bound::Excluded(table.item_key(key)),
-        );
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        for row in self.snapshot.range(&self.rows, (start, Bound::Excluded(table.items_end()))) {
-            let (row_key, row) = row.into_inner()?;
-            bytes += size_of::<Record>() + row_key.len() + row.len();
-            let Item { value, expiry } = Item::decode(row)?;
-            records.push(Record(Bytes::copy_from_slice(split_row_key(&row_key)?.1), value, expiry));
-            if bytes >= PAGE_BYTES {
-                break;
-            }
-        }
-        Ok(records)
+    /// Returns all records, including expired ones. Unlike a view, they may be kept for long.
+    ///
+    /// An open snapshot of fjall keeps every later memtable in memory. An iterator of the tree
+    /// underneath keeps only the memtables and files that it reads.
+    pub(super) fn into_records(self) -> Records {
+        let AnyTree::Standard(tree) = &self.database.rows.tree else {
+            unreachable!("the keyspace does not separate keys from values");
+        };
+        let range = self.header.table.items_from(0)..self.header.table.items_end();
+        let rows = Box::new(tree.create_range(&range, self.snapshot.seqno(), None));
+        Records { rows, database: self.database }
     }
 
     /// Executes a prefix of `batch`. `now` is this replica's estimate of the group time.
@@ -63,12 +55,34 @@ impl View {
         let reads = Reads { view: self, now, bytes: Cell::new(0), is_outdated: Cell::new(false) };
         let mut replies = Vec::with_capacity(batch.len());
         for read in batch {
-            replies.push(reads.execute(read)?);
+            replies.push(self.database.check(reads.execute(read))?);
             if reads.bytes.get() >= PAGE_BYTES {
                 break;
             }
         }
         Ok((replies, reads.is_outdated.get()))
+    }
+}
+
+/// The records of a [`View`], in the same order on every replica.
+pub(super) struct Records {
+    rows: Box<dyn Iterator<Item = std::result::Result<KvPair, LsmError>> + Send>,
+    database: Database,
+}
+
+impl Records {
+    /// Reads the next page, which is empty only at the end. This blocks.
+    pub(super) fn next_page(&mut self) -> Result<Vec<Record>> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES
+            && let Some(row) = self.rows.next()
+        {
+            let (row_key, row) = self.database.check(row.map_err(Into::into))?;
+            bytes += size_of::<Record>() + row_key.len() + row.len();
+            let Item { value, expiry } = Item::decode(row)?;
+            records.push(Record(Bytes::copy_from_slice(split_row_key(&row_key)?.1), value, expiry));
+        }
+        Ok(records)
     }
 }
 
@@ -99,7 +113,7 @@ impl Reads<'_> {
     }
 
     fn item(&self, key: &[u8]) -> Result<Option<Item>> {
-        let View { snapshot, rows, header } = self.view;
+        let View { snapshot, database: Database { rows, .. }, header } = self.view;
         self.bytes.update(|bytes| bytes + key.len() + size_of::<Reply>());
         snapshot.get(rows, header.table.item_key(key))?.map_or(Ok(None), |row| self.decode(row))
     }
@@ -156,7 +170,8 @@ impl Reads<'_> {
     }
 
     fn scan(&self, from: u64, count: u64, pattern: Option<&[u8]>) -> Result<Reply> {
-        let View { snapshot, rows, header: Header { table, .. } } = self.view;
+        let View { snapshot, database: Database { rows, .. }, header: Header { table, .. } } =
+            self.view;
         let mut reply = vec![Reply::Integer(0)];
         let (mut steps, mut previous_hash) = (0, None);
         let range = table.items_from(from)..table.items_end();

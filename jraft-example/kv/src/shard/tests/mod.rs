@@ -78,14 +78,15 @@ fn run(transaction: &mut Transaction, lines: impl IntoIterator<Item = impl AsRef
 /// header and with the expiry index.
 fn checked_records(database: &Database, shard: u16) -> Vec<Record> {
     let (view, mut records) = (View::new(database, shard).unwrap(), Vec::<Record>::new());
-    while let page @ [_, ..] = &view.page(records.last().map(|last| &last.0[..])).unwrap()[..] {
+    let (header, mut pages) = (view.header, view.into_records());
+    while let page @ [_, ..] = &pages.next_page().unwrap()[..] {
         records.extend_from_slice(page);
     }
-    assert_eq!(view.header.count, records.len() as u64);
+    assert_eq!(header.count, records.len() as u64);
     let entry = |Record(key, _, expiry): &Record| Some((expiry.as_ref()?.deadline, key.to_vec()));
     let mut expected: Vec<_> = records.iter().filter_map(entry).collect();
     expected.sort();
-    let table = view.header.table;
+    let table = header.table;
     let index = database.rows.range(table.items_end()..table.end()).map(|row| {
         let row_key = row.key().unwrap();
         split_row_key(&row_key).map(|(deadline, key)| (deadline, key.to_vec())).unwrap()
@@ -167,7 +168,7 @@ fn batch_of_reads_and_pages_end_at_their_budgets() {
     run(&mut begin(&database, 0), (0..5).map(|i| format!("setrange k{i} 600000 v")));
     let view = View::new(&database, 0).unwrap();
     assert_eq!(view.execute_batch(&vec![read("strlen k0"); 9], 0).unwrap().0.len(), 2);
-    assert_eq!(view.page(None).unwrap().len(), 2);
+    assert_eq!(View::new(&database, 0).unwrap().into_records().next_page().unwrap().len(), 2);
     assert_eq!(checked_records(&database, 0).len(), 5);
     let (keys, pages) = scan(&view, u64::MAX, None);
     assert_eq!((keys.len(), pages), (5, 3));
@@ -176,6 +177,42 @@ fn batch_of_reads_and_pages_end_at_their_budgets() {
     run(&mut begin(&database, 1), (0..5).map(|i| format!("set {i:010000} v")));
     let (keys, pages) = scan(&View::new(&database, 1).unwrap(), 10, Some("*".repeat(1000).into()));
     assert_eq!((keys.len(), pages), (5, 3));
+}
+
+#[test]
+fn records_keep_their_state_but_no_later_memtables() {
+    use fjall::AbstractTree;
+    let (_dir, database) = create();
+    let mut transaction = begin(&database, 0);
+    run(&mut transaction, ["set flushed old"]);
+    database.rows.rotate_memtable_and_wait().unwrap();
+    run(&mut transaction, ["set unflushed old"]);
+    let mut records = View::new(&database, 0).unwrap().into_records();
+    for _ in 0..10 {
+        run(&mut transaction, ["del flushed", "set unflushed new", "set later new"]);
+        database.rows.rotate_memtable_and_wait().unwrap();
+        database.rows.major_compact().unwrap();
+    }
+    // Each retained version of the tree holds its memtables.
+    assert!(database.rows.tree.version_free_list_len() < 10);
+    let page = records.next_page().unwrap();
+    assert_eq!(Vec::from_iter(page.iter().map(|record| &record.1)), ["old", "old"]);
+}
+
+#[test]
+fn read_of_corrupt_file_marks_database_as_failed() {
+    use std::os::unix::fs::FileExt;
+    let (_dir, database) = create();
+    run(&mut begin(&database, 0), ["setrange k 100000 v"]);
+    database.rows.rotate_memtable_and_wait().unwrap();
+    for table in std::fs::read_dir(database.rows.path().join("tables")).unwrap() {
+        let file = std::fs::File::options().write(true).open(table.unwrap().path()).unwrap();
+        file.write_all_at(b"x", 50_000).unwrap();
+    }
+    assert_eq!(database.failure(), None);
+    let get = |view: View| view.execute_batch(&[read("get k")], 0);
+    View::new(&database, 0).and_then(get).unwrap_err();
+    assert!(database.failure().unwrap().contains("Checksum"));
 }
 
 #[test]

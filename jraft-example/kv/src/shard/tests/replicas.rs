@@ -86,8 +86,8 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
     a.add(&b).await;
     for round in 0..40 {
         a.write(["set k v px 10".into()]).await;
-        let view = View::new(&a.database, 0).unwrap();
-        let Some(expiry) = view.page(None).unwrap().iter().find_map(|it| it.2) else { continue };
+        let page = View::new(&a.database, 0).unwrap().into_records().next_page().unwrap();
+        let Some(expiry) = page.iter().find_map(|it| it.2) else { continue };
         let (replica, other) = if round % 2 == 0 { (&a, &b) } else { (&b, &a) };
         loop {
             // Only the leader's estimate decides the next timestamp.
