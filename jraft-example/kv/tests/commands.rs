@@ -169,8 +169,12 @@ fn plain_and_cluster_clients_work_with_both_protocols() {
 
 fn assert_topology_is_complete(cluster: &Cluster) {
     let connection = &mut cluster[2].connect();
-    let nodes = call(connection, "CLUSTER NODES");
-    assert!(cluster.machines.iter().all(|it| nodes.contains(&format!(" {}@", it.address))));
+    // A machine that responds slowly is omitted for a moment.
+    let nodes = crate::support::wait_for("all machines", || {
+        let nodes = call(connection, "CLUSTER NODES");
+        let is_listed = |it: &Machine| nodes.contains(&format!(" {}@", it.address));
+        if cluster.machines.iter().all(is_listed) { Ok(nodes) } else { Err(nodes) }
+    });
     let (id, address) = (call(connection, "CLUSTER MYID"), &cluster[2].address);
     let myself = nodes.lines().find(|line| line.contains(" myself,master ")).unwrap();
     assert!(myself.starts_with(&format!("{id} {address}@")), "{nodes}");

@@ -146,8 +146,12 @@ fn stalled_and_unauthenticated_clients_are_disconnected_but_idle_ones_are_not() 
     // These make memory scarce, so the client that delays reading must go too.
     let mut sending = Vec::from_iter((0..20).map(|_| partial(3_400_000)));
     wait_until("the connections", || info(connection, "client_memory_bytes") > 68_000_000);
+    let mut sent_at = std::time::Instant::now();
     wait_until("the second timeout", || {
-        sending.iter_mut().for_each(|socket| socket.write_all(&[0; 1000]).unwrap());
+        // Twice the minimum rate, however long a poll takes.
+        let elapsed = std::mem::replace(&mut sent_at, std::time::Instant::now()).elapsed();
+        let bytes = vec![0; 13 * elapsed.as_millis() as usize];
+        sending.iter_mut().for_each(|socket| socket.write_all(&bytes).unwrap());
         info(connection, "connected_clients") == 22
     });
     check(idle, "PING", "PONG");

@@ -75,7 +75,9 @@ impl ClusterArgs {
 }
 
 async fn refresh(runtime: &Runtime, known: Placement) -> Placement {
-    let copies = crate::placement::ask_machines(runtime, known.machines.keys()).await;
+    let copies =
+        crate::placement::ask_machines(runtime, known.machines.keys(), Duration::from_secs(1))
+            .await;
     let copies = copies.into_iter().flatten().filter(|copy| copy.cluster_id == known.cluster_id);
     copies.filter(|copy| copy.version > known.version).max_by_key(|it| it.version).unwrap_or(known)
 }
@@ -216,7 +218,16 @@ pub(super) async fn drain(DrainArgs { machines, cluster }: DrainArgs) -> Result<
     let failed = |error| format!("the drain may not have started; run it again: {error}");
     client.change(Change::Drain(machines.iter().cloned().collect())).await.map_err(failed)??;
     // The copies lag, and may not show the drain yet.
-    placement = client.fetch(&placement).await.map_err(failed)?.unwrap_or(placement);
+    placement = loop {
+        match PlacementClient::new(&runtime, &placement)?.fetch(&placement).await {
+            Ok(newer) => break newer.unwrap_or(placement),
+            Err(error) => {
+                say(format_args!("the drain has started; waiting for its state: {error}"))
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+        placement = refresh(&runtime, placement).await;
+    };
     let remaining = |placement: &Placement| {
         let hosts = placement.groups().flat_map(|(_, assignment)| assignment.hosts());
         // A machine that has joined again is not draining.

@@ -49,8 +49,13 @@ impl TlsArgs {
 
 /// Returns the newest copy of the placement that any of `machines` has.
 pub(super) async fn find_cluster(runtime: &Runtime, machines: &[Endpoint]) -> Result<Placement> {
+    // A machine that hangs should not cause a long wait, unless no other responds.
+    let mut results = ask_machines(runtime, machines, Duration::from_secs(1)).await;
+    if results.iter().all(Result::is_err) {
+        results = ask_machines(runtime, machines, Duration::from_secs(5)).await;
+    }
     let (mut copies, mut errors) = (Vec::new(), String::new());
-    for (machine, result) in machines.iter().zip(ask_machines(runtime, machines).await) {
+    for (machine, result) in machines.iter().zip(results) {
         match result {
             Ok(copy) => copies.push(copy),
             Err(error) => errors += &format!("; {machine}: {error}"),

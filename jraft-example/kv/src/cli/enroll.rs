@@ -38,8 +38,8 @@ impl Enrollment<'_> {
         };
         host.check_cluster(&placement).await?;
         if let Some(dir) = &self.args.restore
-            // The backup may be deleted once the cluster has loaded it.
-            && (dir.exists() || placement.backup_id.is_none())
+            // Once the cluster has loaded the backup, the directory may be deleted or reused.
+            && (is_new || placement.backup_id.is_none())
             && placement.backup_id != Some(Backup::open(dir)?.id())
         {
             return Err("--restore needs a new cluster, but one with other data exists: stop all \

@@ -39,7 +39,7 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let listener = TcpListener::bind(args.listen.to_string()).await;
     let listener =
         listener.map_err(|error| format!("cannot listen on {}: {error}", args.listen))?;
-    let database = block_in_place(|| open_database(&args, &log))?;
+    let database = block_in_place(|| open_database(&args))?;
     // Each group logs its elections, which would flood a terminal.
     let raft_level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
     let runtime = args.tls.runtime_builder().logger(logger(raft_level));
@@ -113,14 +113,14 @@ async fn serve(enrollment: &Enrollment<'_>, host: &mut Host, server: &Server) ->
     }
 }
 
-fn open_database(args: &ServeArgs, log: &Logger) -> Result<Database> {
+fn open_database(args: &ServeArgs) -> Result<Database> {
     fs_err::create_dir_all(&args.data)?;
     let path = args.data.join(DATABASE_DIR);
     if !path.try_exists()? {
         create_database(&args.data)
             .map_err(|error| format!("cannot create the database {}: {error}", path.display()))?;
     }
-    Database::open(&path, u64::from(args.cache_mib) << 20, log).map_err(|error| match error {
+    Database::open(&path, u64::from(args.cache_mib) << 20).map_err(|error| match error {
         fjall::Error::Locked => format!("another process uses {}", args.data.display()).into(),
         error => format!("cannot open the database {}: {error}", path.display()).into(),
     })

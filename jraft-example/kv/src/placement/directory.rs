@@ -32,10 +32,11 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub async fn ask_machines<'a>(
     runtime: &Runtime,
     machines: impl IntoIterator<Item = &'a Endpoint>,
+    timeout: Duration,
 ) -> Vec<Result<Placement>> {
     let client = &runtime.user_client();
     let ask = |machine| async move {
-        let response = client.invoke(machine, UserMessage::new(REQUEST, ""), TIMEOUT / 3).await?;
+        let response = client.invoke(machine, UserMessage::new(REQUEST, ""), timeout).await?;
         Ok(rmp_serde::from_slice(&response.body)?)
     };
     join_all(machines.into_iter().map(ask).collect::<Vec<_>>()).await
@@ -199,7 +200,8 @@ impl Directory {
                 // The group may have moved while this machine was down.
                 Err(_) => {
                     *self.client.lock() = None;
-                    let copies = ask_machines(&self.runtime, known.machines.keys()).await;
+                    let copies =
+                        ask_machines(&self.runtime, known.machines.keys(), TIMEOUT / 3).await;
                     for placement in copies.into_iter().flatten() {
                         self.update(placement).await?;
                     }

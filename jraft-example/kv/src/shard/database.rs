@@ -1,7 +1,7 @@
 //! The fjall database of a process, and the deletion of tables that no shard uses any more.
 
 use std::path::Path;
-use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{io, thread};
@@ -11,7 +11,6 @@ use fjall::config::PartitioningPolicy;
 use fjall::{
     CompressionType, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Result,
 };
-use slog::{Logger, error};
 
 use super::layout::{HEADERS, Header, Table, UNREFERENCED_TABLES, header_key};
 
@@ -36,7 +35,7 @@ const OBSOLETE: [u8; 1] = [1];
 pub struct Database {
     engine: fjall::Database,
     pub(super) rows: Keyspace,
-    wake_cleaner: SyncSender<()>,
+    wake_cleaner: Option<SyncSender<()>>,
     failure: Arc<OnceLock<String>>,
 }
 
@@ -45,7 +44,7 @@ impl Database {
     ///
     /// # Errors
     /// Fails on an I/O error, or if another process has the database open.
-    pub fn open(path: &Path, cache_bytes: u64, log: &Logger) -> Result<Self> {
+    pub fn open(path: &Path, cache_bytes: u64) -> Result<Self> {
         let engine = fjall::Database::builder(path)
             .cache_size(cache_bytes)
             .max_cached_files(Some(MAX_OPEN_FILES))
@@ -69,10 +68,14 @@ impl Database {
             rows.insert(row.key()?, OBSOLETE)?;
         }
         let (wake_cleaner, woken) = mpsc::sync_channel(1);
-        let cleaner = Cleaner { engine: engine.clone(), rows: rows.clone(), woken };
-        let log = log.clone();
-        thread::Builder::new().name("kv-cleaner".into()).spawn(move || cleaner.run(&log))?;
-        Ok(Self { engine, rows, wake_cleaner, failure: Arc::default() })
+        let database =
+            Self { engine, rows, wake_cleaner: Some(wake_cleaner), failure: Arc::default() };
+        // Without a sender of its own, the thread ends after the last other clone is dropped.
+        let cleaner = Self { wake_cleaner: None, ..database.clone() };
+        thread::Builder::new().name("kv-cleaner".into()).spawn(move || {
+            while cleaner.check(cleaner.delete_obsolete_tables()).is_ok() && woken.recv().is_ok() {}
+        })?;
+        Ok(database)
     }
 
     /// Returns the first error of any read or write. The process must then exit, so that a corrupt
@@ -129,9 +132,9 @@ impl Database {
             batch.insert(&self.rows, table.unreferenced_key(), OBSOLETE);
         }
         self.check(self.wait_for_flush().and_then(|()| batch.commit()))?;
-        if !obsolete.is_empty() {
+        if let Some(wake_cleaner) = self.wake_cleaner.as_ref().filter(|_| !obsolete.is_empty()) {
             // If the channel is full, a wake-up is already pending.
-            let _ = self.wake_cleaner.try_send(());
+            let _ = wake_cleaner.try_send(());
         }
         Ok(())
     }
@@ -155,26 +158,6 @@ impl Database {
     /// Persists all committed batches.
     pub(super) fn sync(&self) -> Result<()> {
         self.check(self.engine.persist(PersistMode::SyncAll))
-    }
-}
-
-/// The thread that deletes obsolete tables. It ends after the last [`Database`] is dropped.
-struct Cleaner {
-    engine: fjall::Database,
-    rows: Keyspace,
-    woken: Receiver<()>,
-}
-
-impl Cleaner {
-    fn run(self, log: &Logger) {
-        loop {
-            if let Err(error) = self.delete_obsolete_tables() {
-                error!(log, "Cannot delete obsolete rows"; "error" => %error);
-            }
-            if self.woken.recv().is_err() {
-                return;
-            }
-        }
     }
 
     fn delete_obsolete_tables(&self) -> Result<()> {
@@ -201,7 +184,7 @@ impl Cleaner {
             if batch.is_empty() {
                 return Ok(());
             }
-            batch.commit()?;
+            self.commit(batch, &[])?;
         }
     }
 }

@@ -103,12 +103,15 @@ impl Reader {
 
     fn begin_export(self: &Arc<Self>, id: u64, records: Records) -> Result<(), Rejection> {
         let mut exports = self.exports.lock();
+        // A retry of the first request must not replace the view.
+        if exports.contains_key(&id) {
+            return Ok(());
+        }
         if exports.len() >= MAX_EXPORTS {
             return Err(failed(format!("{MAX_EXPORTS} other backups are running")));
         }
         let export = Export { records: Some(records), pages_read: 0, last_page: Vec::new() };
-        // A late copy of the first request must not replace the view.
-        exports.entry(id).or_insert_with(|| (Arc::new(export.into()), Instant::now()));
+        exports.insert(id, (Arc::new(export.into()), Instant::now()));
         let reader = Arc::clone(self);
         self.tokio.spawn(async move {
             while reader.exports.lock().contains_key(&id) {

@@ -47,8 +47,7 @@ fn wait_for<T>(mut condition: impl FnMut() -> Option<T>) -> T {
 
 /// Opens the database, once the background thread of its previous user has ended.
 fn open(dir: &TempDir) -> Database {
-    let log = slog::Logger::root(slog::Discard, slog::o!());
-    wait_for(|| match Database::open(dir.path(), 1 << 20, &log) {
+    wait_for(|| match Database::open(dir.path(), 1 << 20) {
         Err(fjall::Error::Locked) => None,
         result => Some(result.unwrap()),
     })
