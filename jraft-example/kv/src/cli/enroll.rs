@@ -88,11 +88,8 @@ impl Enrollment<'_> {
         let found = self.retry(message, find).await;
         host.check_cluster(&found).await?;
         if !found.can_grow() {
-            return Err(
-                "a cluster of one machine cannot grow: take a backup, and restore it into \
-                        a cluster of three"
-                    .into(),
-            );
+            let remedy = "take a backup, and restore it into a cluster of three";
+            return Err(format!("a cluster of one machine cannot grow: {remedy}").into());
         }
         let attempt = async || -> Result<Placement> {
             let known = find().await?;
@@ -151,10 +148,8 @@ impl Enrollment<'_> {
         let bar = progress_bar("Receiving", "shards", 0);
         loop {
             let placement = self.directory.current();
-            let has_arrived = |it: &&crate::placement::Assignment| {
-                it.replicas.contains(me) && !it.joining.contains(me)
-            };
-            let count = placement.shards.iter().filter(has_arrived).count();
+            let assigned = placement.shards.iter().filter(|it| it.replicas.contains(me));
+            let count = assigned.filter(|it| !it.joining.contains(me)).count();
             if placement.is_balanced() {
                 bar.finish_and_clear();
                 return say(format_args!(

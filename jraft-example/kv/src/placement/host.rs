@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::try_join_all;
 use jraft_core::members::Endpoint;
-use jraft_core::{Node, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime};
+use jraft_core::task::RawHandle;
+use jraft_core::{AppHandle, Node, NodeOptions, PeerId, Runtime, StartError};
+use jraft_core::{RaftGroupBuilder, RaftGroupService};
 use slog::{Logger, info};
 use tokio::task::JoinSet;
 
@@ -33,17 +35,29 @@ pub struct Host {
 }
 
 struct Replica {
-    node: Node,
-    /// Owns the service, and shuts it down when polled.
-    shutdown: parking_lot::Mutex<BoxFuture<'static, ()>>,
-    tasks: JoinSet<()>,
+    service: Service,
+    /// Aborted when the replica is dropped.
+    _tasks: JoinSet<()>,
 }
 
-impl Replica {
-    fn new<H: Send + 'static>(service: RaftGroupService<H>) -> Self {
-        let node = service.node().clone();
-        let shutdown: BoxFuture<'static, ()> = Box::pin(service.shutdown());
-        Self { node, shutdown: shutdown.into(), tasks: JoinSet::new() }
+enum Service {
+    Placement(RaftGroupService<AppHandle<Placement>>),
+    Shard(RaftGroupService<RawHandle>),
+}
+
+impl Service {
+    fn node(&self) -> &Node {
+        match self {
+            Self::Placement(service) => service.node(),
+            Self::Shard(service) => service.node(),
+        }
+    }
+
+    async fn shutdown(self) {
+        match self {
+            Self::Placement(service) => service.shutdown().await,
+            Self::Shard(service) => service.shutdown().await,
+        }
     }
 }
 
@@ -95,7 +109,7 @@ impl Host {
         let mut versions = self.directory.subscribe();
         // A bootstrap may have found an existing cluster that had other initial machines.
         let name = self.directory.current().name(Group::Placement);
-        self.running.retain(|_, replica| *replica.node.group() == name);
+        self.running.retain(|_, replica| *replica.service.node().group() == name);
         let mut stored = self.stored_groups().await?;
         loop {
             let may_delete = self.directory.is_confirmed();
@@ -152,38 +166,25 @@ impl Host {
             .data_dir(&self.raft_dir)
             .options(self.options.clone())
             .initial_conf(join(new.into_iter().flat_map(|assignment| &assignment.replicas)));
-        let replica = match group {
-            Group::Placement => self.start_placement(builder).await,
-            Group::Shard(shard) => {
-                shard::start(builder, &self.database, shard).await.map(Replica::new)
-            }
+        let service = match group {
+            Group::Placement => start_placement(builder).await,
+            Group::Shard(it) => shard::start(builder, &self.database, it).await.map(Service::Shard),
         };
-        let mut replica = replica.map_err(|error| format!("cannot start {name}: {error}"))?;
-        let (node, directory) = (replica.node.clone(), Arc::clone(&self.directory));
-        replica.tasks.spawn(membership::run(group, node, directory, self.log.clone()));
-        Ok(replica)
-    }
-
-    async fn start_placement(
-        &self,
-        builder: RaftGroupBuilder,
-    ) -> std::result::Result<Replica, jraft_core::StartError> {
-        let service = builder.start_app(Placement::default()).await?;
-        service.serve::<Placement>(
-            |identity, _| is_trusted(identity),
-            |it, known| (known != (it.cluster_id, it.version)).then(|| it.clone()),
-        )?;
-        let controller = controller::run(self.runtime.clone(), service.handle().clone());
-        let mut replica = Replica::new(service);
-        replica.tasks.spawn(controller);
-        Ok(replica)
+        let service = service.map_err(|error| format!("cannot start {name}: {error}"))?;
+        let (node, directory) = (service.node().clone(), Arc::clone(&self.directory));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(membership::run(group, node, directory, self.log.clone()));
+        if let Service::Placement(service) = &service {
+            tasks.spawn(controller::run(self.runtime.clone(), service.handle().clone()));
+        }
+        Ok(Replica { service, _tasks: tasks })
     }
 
     /// Deletes a replica. After a crash, the next start finds what remains of it.
     async fn delete(&mut self, placement: &Placement, group: Group) -> Result<()> {
         let name = placement.name(group);
         if let Some(replica) = self.running.remove(&group) {
-            replica.shutdown.into_inner().await;
+            replica.service.shutdown().await;
         }
         // The rows go first. A log without rows can be repaired if the shard is assigned to this
         // machine again, but rows without a log prevent the start.
@@ -206,7 +207,7 @@ impl Host {
             )
             .into());
         }
-        for Replica { node, .. } in self.running.values() {
+        for node in self.running.values().map(|replica| replica.service.node()) {
             let status = node.status();
             if let Some(error) = status.error.or_else(|| status.halted.map(|it| it.reason)) {
                 return Err(format!("{} has failed: {error}", node.group()).into());
@@ -214,4 +215,13 @@ impl Host {
         }
         Ok(())
     }
+}
+
+async fn start_placement(builder: RaftGroupBuilder) -> std::result::Result<Service, StartError> {
+    let service = builder.start_app(Placement::default()).await?;
+    service.serve::<Placement>(
+        |identity, _| is_trusted(identity),
+        |it, known| (known != (it.cluster_id, it.version)).then(|| it.clone()),
+    )?;
+    Ok(Service::Placement(service))
 }
