@@ -359,9 +359,7 @@ impl Sender {
             && call.evicted_at.replace(index).is_none()
         {
             let status = Status::new(RaftError::ENOENT, "the member does not have the reply");
-            call.uncertainty = Some(status.clone());
-            self.waiting.push_back(call);
-            return Some(status);
+            return self.on_result(call, CommandResult::Unknown(status));
         }
         let Some(status) = retry_reason(&result).cloned() else {
             // The group may have evicted the session, or its time may have changed in a restore.
