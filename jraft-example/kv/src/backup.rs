@@ -190,7 +190,7 @@ async fn save_shard(
     let mut replicas: Vec<&Endpoint> = assignment.hosts().collect();
     fastrand::shuffle(&mut replicas);
     // The shard may have moved since `placement` was read, so finally try the other machines.
-    let others = placement.machines.keys().filter(|id| assignment.hosts().all(|host| host != *id));
+    let others = placement.machines.keys().filter(|id| !assignment.is_hosted_on(id));
     let mut candidates: Vec<&Endpoint> = replicas.into_iter().chain(others).collect();
     let survey = placement::Survey::take(runtime, placement).await;
     candidates.sort_by_key(|id| !survey.is_up(id));

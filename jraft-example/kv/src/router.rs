@@ -28,6 +28,12 @@ const MAX_BATCH_BYTES: usize = 512 << 10;
 /// The reply to an operation, with the memory that it occupies.
 pub type Response = oneshot::Receiver<(Reply, Charge)>;
 
+/// Waits for the reply to an operation, and releases its memory.
+pub async fn reply(response: &mut Response) -> Reply {
+    let stopped = |_| Reply::Error("UNKNOWN the server is shutting down".into());
+    response.await.map_or_else(stopped, |(reply, _)| reply)
+}
+
 /// The workers of all shards.
 pub struct Router {
     writes: Vec<Queue<Write>>,

@@ -119,11 +119,7 @@ impl Status {
                 clients: placement.machines[id].address.clone(),
                 is_up: survey.is_up(id),
                 is_draining: placement.machines[id].is_draining,
-                replicas: placement
-                    .shards
-                    .iter()
-                    .filter(|it| it.hosts().any(|host| host == id))
-                    .count(),
+                replicas: placement.shards.iter().filter(|it| it.is_hosted_on(id)).count(),
                 leaders: survey.leaders.iter().filter(leads).count(),
                 not_ready: survey.up.get(id).copied().unwrap_or(0),
             }

@@ -11,7 +11,7 @@ use crate::command::Global;
 use crate::limits::MAX_MESSAGE_BYTES;
 use crate::memory::Charge;
 use crate::resp::Reply;
-use crate::router::{Response, Router};
+use crate::router::{self, Response, Router};
 use crate::shard::HASH_BITS;
 use crate::shard::api::{Read, Write};
 
@@ -135,11 +135,10 @@ impl Shards<'_> {
     }
 }
 
-async fn receive(response: Response) -> Result<Reply, Reply> {
-    match response.await {
-        Ok((error @ Reply::Error(_), _)) => Err(error),
-        Ok((reply, _)) => Ok(reply),
-        Err(_) => Err(Reply::Error("UNKNOWN the server is shutting down".into())),
+async fn receive(mut response: Response) -> Result<Reply, Reply> {
+    match router::reply(&mut response).await {
+        error @ Reply::Error(_) => Err(error),
+        reply => Ok(reply),
     }
 }
 

@@ -5,6 +5,7 @@
 //! A global command waits for all earlier commands, and all later ones wait for it.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
 use futures_util::FutureExt;
@@ -15,7 +16,7 @@ use super::server::Server;
 use crate::command::Command;
 use crate::memory::Charge;
 use crate::resp::{Protocol, Reply};
-use crate::router::{Response, Router};
+use crate::router::{self, Response, Router};
 
 /// The maximum number of commands in flight, and the size of their arguments and expected replies.
 const MAX_COMMANDS: usize = 1024;
@@ -125,8 +126,7 @@ impl<'a> Pipeline<'a> {
         let Some(first) = self.commands.front_mut() else { return Poll::Pending };
         let reply = match &mut first.state {
             State::Read(_, response) | State::Write(_, response) => {
-                let stopped = |_| Reply::Error("UNKNOWN the server is shutting down".into());
-                ready!(response.poll_unpin(context)).map_or_else(stopped, |(reply, _)| reply)
+                ready!(pin!(router::reply(response)).poll(context))
             }
             State::Global(future, _charge) => ready!(future.poll_unpin(context)),
             State::Done(reply, _charge) => std::mem::replace(reply, Reply::Null),

@@ -115,7 +115,7 @@ impl Host {
             let may_delete = self.directory.is_confirmed();
             let placement = Arc::clone(&versions.borrow_and_update());
             let is_hosted = |(group, it): (Group, &Assignment)| {
-                it.hosts().any(|host| *host == self.directory.me).then_some(group)
+                it.is_hosted_on(&self.directory.me).then_some(group)
             };
             let hosted: BTreeSet<Group> = placement.groups().filter_map(is_hosted).collect();
             self.start_missing(&placement, &hosted).await?;

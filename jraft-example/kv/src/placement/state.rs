@@ -305,6 +305,11 @@ impl Assignment {
         self.replicas.iter().chain(&self.leaving)
     }
 
+    /// Returns whether `machine` must run a replica.
+    pub fn is_hosted_on(&self, machine: &Endpoint) -> bool {
+        self.replicas.contains(machine) || self.leaving.contains(machine)
+    }
+
     /// Returns whether the members are known to be the desired replicas.
     pub fn is_settled(&self) -> bool {
         self.joining.is_empty() && self.leaving.is_empty()
