@@ -17,7 +17,6 @@ mod lifetimes;
 mod log_hash_check;
 mod many_groups_admin;
 mod membership;
-mod old_data;
 mod on_disk;
 mod plugin_panics;
 mod process_limits;

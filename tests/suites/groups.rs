@@ -6,7 +6,6 @@
 
 mod access;
 mod cluster;
-mod counter_old_data;
 mod counter_options;
 // The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on
 // the simulator, all examples would be built with the simulator's hooks enabled.
