@@ -131,6 +131,9 @@ const ALL_PEERS: &str = "a:1,b:1,c:1";
 /// SOFAJRaft's message, followed by a hint that jraft adds.
 const UNKNOWN_GROUP_MESSAGE: &str = "Empty nodes in group test; this server hosts group g";
 
+// SOFAJRaft: BaseCliRequestProcessorTest.testOK, BaseCliRequestProcessorTest.testSingleNode,
+// BaseCliRequestProcessorTest.testEmptyNodes, BaseCliRequestProcessorTest.testManyNodes,
+// BaseCliRequestProcessorTest.testPeerIdNotFound
 #[test]
 fn request_is_routed_or_rejected_with_reason() {
     in_virtual_time(async {
@@ -161,6 +164,7 @@ fn request_is_routed_or_rejected_with_reason() {
     });
 }
 
+// SOFAJRaft: BaseCliRequestProcessorTest.testDisableCli
 #[test]
 fn disable_cli_rejects_every_cli_request() {
     in_virtual_time(async {
@@ -236,6 +240,7 @@ fn invalid_cli_requests_are_rejected_with_reason() {
     });
 }
 
+// SOFAJRaft: CliServiceTest.testLearnerServices
 #[test]
 fn adds_removes_and_promotes_learners() {
     in_virtual_time(async {
@@ -269,6 +274,7 @@ fn adds_removes_and_promotes_learners() {
     });
 }
 
+// SOFAJRaft: CliServiceTest.testAddPeerRemovePeer, CliServiceTest.testChangePeers
 #[test]
 fn adds_removes_and_replaces_voters() {
     in_virtual_time(async {
@@ -295,6 +301,7 @@ fn adds_removes_and_replaces_voters() {
     });
 }
 
+// SOFAJRaft: CliServiceTest.testSnapshot
 #[test]
 fn saves_snapshot_on_cli_request() {
     in_virtual_time(async {
@@ -314,6 +321,8 @@ fn saves_snapshot_on_cli_request() {
     });
 }
 
+// SOFAJRaft: CliServiceTest.testTransferLeader, CliServiceTest.testGetPeers,
+// CliServiceTest.testGetAlivePeers
 #[test]
 fn leader_lists_live_peers() {
     in_virtual_time(async {
@@ -334,6 +343,7 @@ fn leader_lists_live_peers() {
     });
 }
 
+// SOFAJRaft: CliServiceTest.testRebalance, CliServiceTest.testRebalanceOnLeaderFail, CliServiceTest
 #[test]
 fn rebalance_spreads_leaders_over_members() {
     in_virtual_time(async {
@@ -387,6 +397,9 @@ fn rebalance_spreads_leaders_over_members() {
     });
 }
 
+// SOFAJRaft: RouteTableTest.testUpdateConfSelectLeader, RouteTableTest.testUpdateLeaderNull,
+// RouteTableTest.testRefreshLeaderWhenLeaderStops, RouteTableTest.testRefreshConfiguration,
+// RouteTableTest.testRefreshConfigurationFail
 #[test]
 fn route_table_finds_leader_and_members() {
     in_virtual_time(async {

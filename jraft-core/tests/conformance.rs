@@ -1,4 +1,4 @@
-//! Scenarios of SOFAJRaft's test suite that need complete nodes. See `tests/SCENARIOS.md`.
+//! Scenarios of SOFAJRaft's test suite that need complete nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +47,7 @@ fn node_returns_its_options() {
     });
 }
 
+// SOFAJRaft: NodeTest.testTripleNodes
 #[test]
 fn indexes_advance_by_one_per_task() {
     in_virtual_time(async {
@@ -65,6 +66,7 @@ fn indexes_advance_by_one_per_task() {
     });
 }
 
+// SOFAJRaft: NodeTest.testNodeMetrics, ReplicatorTest.testMetricRemoveOnDestroy
 #[test]
 fn report_counts_commands_and_lists_replicators() {
     in_virtual_time(async {
@@ -84,6 +86,8 @@ fn report_counts_commands_and_lists_replicators() {
     });
 }
 
+// SOFAJRaft: FSMCallerTest.testOnSnapshotLoad, FSMCallerTest.testOnSnapshotSave
+// SOFAJRaft: NodeTest.testRestoreSnasphot
 #[test]
 fn own_snapshot_is_loaded_only_on_restart() {
     in_virtual_time(async {
@@ -104,6 +108,7 @@ fn own_snapshot_is_loaded_only_on_restart() {
     });
 }
 
+// SOFAJRaft: FSMCallerTest.testOnSnapshotSaveEmptyConf
 #[test]
 fn node_without_configuration_saves_no_snapshot() {
     in_virtual_time(async {
@@ -134,6 +139,9 @@ async fn restore_wiped_follower(bytes_per_sec: u64) -> Duration {
     clock.now().since(started)
 }
 
+// SOFAJRaft: NodeTest.testInstallSnapshotWithThrottle,
+// NodeTest.testInstallLargeSnapshotWithThrottle, NodeTest.testInstallSnapshot,
+// ThroughputSnapshotThrottleTest
 #[test]
 fn wiped_follower_installs_snapshot_at_throttled_rate() {
     assert!(in_virtual_time(restore_wiped_follower(0)) < Duration::from_secs(3));
@@ -156,6 +164,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
     })
 }
 
+// SOFAJRaft: LocalRaftMetaStorageTest.testSaveFail
 #[test]
 fn failed_meta_write_denies_vote_and_calls_on_error_once() {
     in_virtual_time(async {
@@ -255,6 +264,7 @@ fn node_responds_while_its_own_requests_are_in_flight() {
     }
 }
 
+// SOFAJRaft: the subclasses of AbstractCliRequestProcessorTest
 #[test]
 fn membership_commands_return_old_and_new_peers() {
     in_virtual_time(async {
@@ -313,6 +323,7 @@ fn reset_peer_makes_survivor_sole_voter() {
     });
 }
 
+// SOFAJRaft: RouteTableTest.testRefreshLeaderWhenFirstPeerDown, RouteTableTest.testRefreshFail
 #[test]
 fn route_table_skips_unreachable_peers() {
     in_virtual_time(async {
@@ -371,6 +382,9 @@ mod snapshot_download {
         (response, requests.lock().unwrap().clone())
     }
 
+    // SOFAJRaft: CopySessionTest.testSendNextRpc, CopySessionTest.testSendNextRpcWithBuffer,
+    // CopySessionTest.testOnRpcReturnedEOF, CopySessionTest.testOnRpcReturnedOK,
+    // CopySessionTest.testOnRpcReturnedRetry
     #[test]
     fn retries_failed_chunk_after_delay() {
         in_virtual_time(async {
@@ -386,6 +400,7 @@ mod snapshot_download {
         });
     }
 
+    // SOFAJRaft: LocalSnapshotCopierTest.testCancelByRemote
     #[test]
     fn read_error_on_leader_fails_download_but_not_follower() {
         in_virtual_time(async {

@@ -83,6 +83,7 @@ fn peer(i: usize) -> PeerId {
     NODES[i].parse().unwrap()
 }
 
+// SOFAJRaft: NodeTest.testTransferShouldWorkAfterInstallSnapshot
 #[test]
 fn new_member_installs_snapshot_then_leads() {
     in_virtual_time(async {
@@ -114,6 +115,7 @@ fn new_member_installs_snapshot_then_leads() {
     });
 }
 
+// SOFAJRaft: NodeTest.testChangePeersChaosWithSnapshot
 #[test]
 fn change_peers_at_random_with_snapshots() {
     in_virtual_time(async {

@@ -190,6 +190,7 @@ fn callback_panic_is_isolated() {
     });
 }
 
+// SOFAJRaft: NodeTest.testNodeTaskOverload
 #[test]
 fn every_callback_runs_once_under_overload() {
     in_virtual_time(async {

@@ -42,6 +42,8 @@ async fn start_with_unapplied_entry(
     (runtime, service, resume)
 }
 
+// SOFAJRaft: ReadOnlyServiceTest.testAddRequestOnResponsePending,
+// ReadOnlyServiceTest.testAddRequestOnResponseSuccess, ReadOnlyServiceTest.testOnApplied
 #[test]
 fn read_waits_until_its_index_is_applied() {
     in_virtual_time(async {
@@ -60,6 +62,7 @@ fn read_waits_until_its_index_is_applied() {
     });
 }
 
+// SOFAJRaft: NodeTest.testReadIndexTimeout
 #[test]
 fn read_times_out_if_apply_stalls() {
     in_virtual_time(async {
@@ -93,6 +96,7 @@ fn local_read_times_out_if_apply_stalls() {
     });
 }
 
+// SOFAJRaft: NodeTest.testRollbackStateMachineWithReadIndex_Issue317
 #[test]
 fn read_fails_when_state_machine_fails() {
     in_virtual_time(async {
@@ -144,6 +148,7 @@ async fn read_succeeds_immediately(node: &Node) -> bool {
     }
 }
 
+// SOFAJRaft: NodeTest.testReadIndexChaos
 #[test]
 fn voters_and_learners_read_during_writes() {
     read_on_every_node(ReadOnlyOption::Safe);

@@ -72,6 +72,7 @@ fn only_snapshot(dir: &Path) -> PathBuf {
     paths[0].clone()
 }
 
+// SOFAJRaft: NodeTest.testBootStrapWithSnapshot
 #[test]
 fn bootstrap_with_snapshot() {
     in_virtual_time(async {

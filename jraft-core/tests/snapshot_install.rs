@@ -112,6 +112,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
     })
 }
 
+// SOFAJRaft: SnapshotExecutorTest.testRetryInstallSnapshot
 #[test]
 fn retried_install_request_replaces_original() {
     in_virtual_time(async {
@@ -162,6 +163,7 @@ fn installs_snapshot_whose_configuration_omits_node() {
     });
 }
 
+// SOFAJRaft: LocalSnapshotCopierTest.testInterrupt
 #[test]
 fn newer_snapshot_cancels_older_download() {
     in_virtual_time(async {
@@ -183,6 +185,7 @@ fn newer_snapshot_cancels_older_download() {
     });
 }
 
+// SOFAJRaft: SnapshotExecutorTest.testInterruptInstallaling
 #[test]
 fn new_leader_cancels_download_from_old_leader() {
     in_virtual_time(async {
@@ -348,6 +351,7 @@ fn halted_node_loads_installed_snapshot_after_restart() {
     });
 }
 
+// SOFAJRaft: FSMCallerTest.testOnSnapshotLoadFSMError
 #[test]
 fn snapshot_load_failure_halts_state_machine() {
     in_virtual_time(async {

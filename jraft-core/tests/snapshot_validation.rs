@@ -378,6 +378,10 @@ fn peer_response(to: &Endpoint, request: &RaftRequest) -> RpcResult {
     }
 }
 
+// SOFAJRaft: LocalFileReaderTest, SnapshotFileReaderTest.testReadMetaFile,
+// SnapshotFileReaderTest.testReadFile, FileServiceTest.testAddRemove,
+// FileServiceTest.testGetFileNotFoundReader, FileServiceTest.testGetFileNotFound,
+// FileServiceTest.testGetFileData
 #[test]
 fn leader_serves_files_only_from_offered_snapshot() {
     in_virtual_time(async {

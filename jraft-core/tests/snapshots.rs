@@ -175,6 +175,7 @@ fn installs_snapshot_with_throttle() {
     }));
 }
 
+// SOFAJRaft: NodeTest.testInstallLargeSnapshot, FileServiceTest.testGetLargeFileData
 #[test]
 fn installs_large_snapshot_in_small_chunks() {
     in_virtual_time(Group::assert_installs_snapshot(|options| {
@@ -182,11 +183,13 @@ fn installs_large_snapshot_in_small_chunks() {
     }));
 }
 
+// SOFAJRaft: LocalSnapshotCopierTest.testStartJoinFinishOK
 #[test]
 fn installs_snapshot_on_lagging_follower() {
     in_virtual_time(Group::assert_installs_snapshot(|_| {}));
 }
 
+// SOFAJRaft: NodeTest.testAutoSnapshot
 #[test]
 fn saves_snapshots_periodically() {
     in_virtual_time(async {
@@ -203,6 +206,7 @@ fn saves_snapshots_periodically() {
     });
 }
 
+// SOFAJRaft: NodeTest.testSnapshotSync
 #[test]
 fn saves_snapshots_while_entries_are_applied() {
     in_virtual_time(async {
@@ -261,6 +265,7 @@ async fn wait_for_leadership(service: &RaftGroupService) {
     service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
 }
 
+// SOFAJRaft: NodeTest.testNoSnapshot
 #[test]
 fn snapshot_fails_if_unsupported() {
     in_virtual_time(async {
@@ -280,6 +285,7 @@ fn snapshot_fails_if_unsupported() {
     });
 }
 
+// SOFAJRaft: NodeTest.testShutdownAndJoinWorkAfterInitFails
 #[test]
 fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
     in_virtual_time(async {

@@ -44,6 +44,7 @@ fn assert_failed(result: Result<(u64, Bytes), UserLogError>, code: RaftError, me
     assert!(status.is(code) && status.message().contains(message), "{status}");
 }
 
+// SOFAJRaft: NodeTest.readCommittedUserLog
 #[test]
 fn reads_committed_user_log() {
     in_virtual_time(async {
@@ -89,6 +90,8 @@ fn reads_committed_user_log() {
     });
 }
 
+// SOFAJRaft: NodeTest.testTripleNodesWithSoftMemLimit, LogManagerTest.testSetAppliedId,
+// LogManagerTest.testSetAppliedId2
 #[test]
 fn evicted_entries_are_read_from_disk() {
     in_virtual_time(async {

@@ -12,6 +12,10 @@ fn networks() -> [Arc<dyn Net>; 2] {
     [Arc::new(TcpNet), Arc::new(PipeNet::new())]
 }
 
+// SOFAJRaft: AbstractClientServiceTest.testInvokeWithDoneOK,
+// AbstractClientServiceTest.testInvokeWithDOneOnErrorResponse, NodeRequestProcessorTest.testOK,
+// NodeRequestProcessorTest.testInvalidPeerId, NodeRequestProcessorTest.testPeerIdNotFound
+// SOFAJRaft: PingRequestProcessorTest
 #[test]
 fn raft_requests_round_trip() {
     for net in networks() {

@@ -38,6 +38,8 @@ fn first_calls_wait_for_connection() {
     });
 }
 
+// SOFAJRaft: AbstractClientServiceTest.testConnect, AbstractClientServiceTest.testConnectFailure,
+// AbstractClientServiceTest.testConnectException, DefaultRaftClientServiceTest.testPreVote
 #[test]
 fn calls_fail_fast_while_reconnecting_in_background() {
     run_paused(async {
@@ -62,6 +64,7 @@ fn calls_fail_fast_while_reconnecting_in_background() {
     });
 }
 
+// SOFAJRaft: ConnectionRefreshTest
 #[test]
 fn lost_connection_fails_calls_and_reconnects() {
     run_paused(async {
@@ -224,6 +227,7 @@ fn connect_times_out_and_bounds_queued_calls() {
     });
 }
 
+// SOFAJRaft: AbstractClientServiceTest.testInvokeWithDoneOnException
 #[test]
 fn calls_time_out_individually_ignoring_late_responses() {
     run_paused(async {
@@ -353,6 +357,7 @@ fn stalled_server_causes_backpressure() {
     });
 }
 
+// SOFAJRaft: AbstractClientServiceTest.testInvokeWithDoneException
 #[test]
 fn oversized_request_is_not_sent() {
     run_paused(async {
@@ -392,6 +397,7 @@ fn malformed_response_closes_connection() {
     });
 }
 
+// SOFAJRaft: AbstractClientServiceTest.testDisconnect
 #[test]
 fn dropping_client_closes_connections_and_fails_calls() {
     run_paused(async {

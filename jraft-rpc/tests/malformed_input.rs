@@ -186,6 +186,7 @@ const CLI_REQUESTS: [(Class, &str, bool); 10] = [
     (Class::SnapshotRequest, "peer_id", false),
 ];
 
+// SOFAJRaft: BaseCliRequestProcessorTest.testInvalidPeerId
 #[test]
 fn rejects_invalid_cli_requests() {
     run_with_healthy_client(RpcOptions::default(), |server| async move {
@@ -309,6 +310,7 @@ fn responds_to_ten_thousand_pipelined_pings() {
     });
 }
 
+// SOFAJRaft: AppendEntriesRequestProcessorTest.testTooManyPendingResponses
 #[test]
 fn stops_reading_at_in_flight_limit() {
     let mut options = RpcOptions::default();

@@ -21,6 +21,7 @@ fn test_options() -> NodeOptions {
     cluster::options(election_timeout_ms)
 }
 
+// SOFAJRaft: NodeTest.testInitShutdown
 #[test]
 fn node_starts_and_shuts_down() {
     let world = World::with_virtual_time();
@@ -78,6 +79,7 @@ fn overloaded_node_completes_every_task() {
     world.block_on(service.shutdown());
 }
 
+// SOFAJRaft: NodeTest.testSingleNode, NodeTest.testBootStrapWithoutSnapshot
 #[test]
 fn single_node_group_commits() {
     let world = World::with_virtual_time();
@@ -176,6 +178,7 @@ fn three_nodes_replicate_with_soft_memory_limit() {
     cluster.shutdown();
 }
 
+// SOFAJRaft: NodeTest.testChecksum
 #[test]
 fn group_replicates_with_checksums() {
     let world = World::with_virtual_time();
@@ -195,6 +198,7 @@ fn group_replicates_with_checksums() {
     cluster.shutdown();
 }
 
+// SOFAJRaft: NodeTest.testLeaderFail
 #[test]
 fn group_survives_leader_failure() {
     let world = World::with_virtual_time();
@@ -212,6 +216,7 @@ fn group_survives_leader_failure() {
     cluster.shutdown();
 }
 
+// SOFAJRaft: NodeTest.testLeaderShouldNotChange
 #[test]
 fn leader_remains_stable() {
     let world = World::with_virtual_time();
@@ -226,6 +231,7 @@ fn leader_remains_stable() {
     cluster.shutdown();
 }
 
+// SOFAJRaft: NodeTest.testRecoverFollower
 #[test]
 fn restarted_follower_recovers() {
     let world = World::with_virtual_time();

@@ -177,6 +177,7 @@ fn learners_can_be_reset() {
     assert_eq!((group.applied_numbers(5).len(), group.applied_numbers(3).len()), (10, 20));
 }
 
+// SOFAJRaft: NodeTest.testTripleNodesWithStaticLearners
 #[test]
 fn learner_in_initial_configuration_catches_up_after_late_start() {
     let mut group = TestGroup::<4>::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
@@ -214,6 +215,7 @@ fn learners_receive_entries_but_do_not_count_toward_quorum() {
     group.await_convergence(&[leader, 3, 4]);
 }
 
+// SOFAJRaft: NodeTest.testRemoveLeaderWithPriority
 #[test]
 fn removing_leader_lowers_target_priority() {
     let mut group = TestGroup::<3>::without_running_nodes(cluster::options(ELECTION_TIMEOUT_MS));
@@ -272,6 +274,7 @@ fn removed_follower_rejoins_after_wipe() {
     group.await_convergence(&[0, 1, 2]);
 }
 
+// SOFAJRaft: NodeTest.testPreVote
 #[test]
 fn removed_member_does_not_increase_term() {
     let group = TestGroup::<3>::start();
@@ -307,6 +310,7 @@ fn change_peers_moves_group_between_nodes() {
     group.await_convergence(&[3]);
 }
 
+// SOFAJRaft: NodeTest.testChangePeersChaosWithoutSnapshot, NodeTest.testChangePeersChaosApplyTasks
 #[test]
 fn random_membership_changes_under_load() {
     let group = TestGroup::<5>::start();

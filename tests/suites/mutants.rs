@@ -86,8 +86,7 @@ fn replay_violation(sim: &Path, plan: &str, mutant: Option<&str>) -> Option<Stri
     replay.args(["replay", plan]);
     let output = run_in_copy(replay, mutant);
     let printed = stdout_and_stderr(&output);
-    // A violation is printed with the name of the invariant first, such as `I-9`.
-    let violation = printed.lines().find(|line| line.starts_with("I-"));
+    let violation = printed.lines().find_map(|line| line.strip_prefix("violation: "));
     assert_eq!(output.status.code(), Some(violation.is_some().into()), "{plan}:\n{printed}");
     violation.map(str::to_owned)
 }
@@ -141,10 +140,10 @@ fn every_mutant_is_detected() {
         failure_message(programs, detector, Some(&mutant.name))
     });
     let (mut survivors, mut table) = (Vec::new(), String::new());
-    for ((Mutant { name, description, .. }, detector), printed) in trials.iter().zip(printed) {
+    for ((Mutant { name, .. }, detector), printed) in trials.iter().zip(printed) {
         let text: String = printed.as_deref().unwrap_or("SURVIVES").chars().take(90).collect();
         let detector_name = detector.to_string();
-        writeln!(table, "{name:<4} {description:<48} {detector_name:<42} {text}").unwrap();
+        writeln!(table, "{name:<40} {detector_name:<42} {text}").unwrap();
         if !printed.is_some_and(|printed| printed.starts_with(&detector.expected_prefix)) {
             survivors.push(format!(
                 "{name} by {detector_name}: expected {:?}, got: {text}",
@@ -187,8 +186,7 @@ fn mutant_failure_is_replayed_and_shrunk() {
     let sim = |arguments: &[&str]| {
         let mut sim = Command::new(&programs.sim);
         sim.args(arguments);
-        // With mutant M7, a follower acknowledges entries before the fsync.
-        let output = run_in_copy(sim, Some("M7"));
+        let output = run_in_copy(sim, Some("early_ack"));
         (output.status.code(), stdout_and_stderr(&output))
     };
     let out = tempfile::tempdir().unwrap();

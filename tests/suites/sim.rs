@@ -170,17 +170,17 @@ fn excessive_clock_drift_breaks_lease_reads() {
         fs::read_to_string(root().join("tests/sim/corpus/leases-within-their-bound.plan"));
     let mut plan: Plan = plan_text.unwrap().parse().unwrap();
     // Drifts are in parts per million. They stay below +30%, because with a faster clock another
-    // check would fail before the linearizability check (invariant I-22) does.
+    // check would fail before the linearizability check (invariant `linearizability`) does.
     plan.drifts = vec![-500_000, 290_000, 290_000];
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), plan.to_string()).unwrap();
     let output = sim(&["replay", file.path().to_str().unwrap()]);
     assert_eq!(exit_code(&output), 1);
-    assert!(text(&output).contains("I-22"), "{}", text(&output));
+    assert!(text(&output).contains("linearizability"), "{}", text(&output));
 }
 
 /// Two simulator processes produce the same results, even with different numbers of threads
-/// (invariant I-34).
+/// (invariant `determinism`).
 #[test]
 #[ignore = "builds the simulator and takes minutes"]
 fn runs_are_deterministic_across_processes() {

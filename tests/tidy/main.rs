@@ -2,16 +2,12 @@
 //! that violates the rule, to prove that they detect it.
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
-mod cycles;
 mod documents;
-mod invariants;
 mod languages;
 mod layering;
-mod log_fields;
 mod manifests;
 mod monitoring;
 mod packages;
-mod scenarios;
 mod shape;
 mod source;
 mod writing;

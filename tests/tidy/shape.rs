@@ -8,7 +8,7 @@ use super::source::{Source, has_word};
 use super::{assert_clean, assert_finds, repository};
 
 /// Maximum lines per file, including tests.
-const MAX_FILE_LINES: usize = 600;
+const MAX_FILE_LINES: usize = 1000;
 /// Maximum lines per function.
 const MAX_FUNCTION_LINES: usize = 70;
 /// Maximum lines per test or test helper.

@@ -81,18 +81,11 @@ impl Source {
 
     /// Returns the full path of every import in the non-test code.
     pub(crate) fn import_paths(&self) -> Vec<String> {
-        self.imports().into_iter().map(|(path, _)| path).collect()
-    }
-
-    /// Returns the full path of every import in the non-test code, and whether it is a re-export.
-    pub(crate) fn imports(&self) -> Vec<(String, bool)> {
         let mut imports = Vec::new();
         for statement in self.non_test_code().split(';') {
-            let Some((is_public, tree)) = use_tree(statement) else { continue };
+            let Some(tree) = use_tree(statement) else { continue };
             let tree: String = tree.split_whitespace().collect::<Vec<_>>().join(" ");
-            let mut paths = Vec::new();
-            expand("", &tree, &mut paths);
-            imports.extend(paths.into_iter().map(|path| (path, is_public)));
+            expand("", &tree, &mut imports);
         }
         imports
     }
@@ -215,18 +208,15 @@ pub(crate) fn has_word(text: &str, word: &str) -> bool {
     words(text).any(|(_, candidate)| candidate == word)
 }
 
-/// Returns whether `statement` is a re-export, and the text after `use`. Returns `None` if it is
-/// not a `use` declaration.
-fn use_tree(statement: &str) -> Option<(bool, &str)> {
+/// Returns the text after `use`, or `None` if `statement` is not a `use` declaration.
+fn use_tree(statement: &str) -> Option<&str> {
     // Statements are split at `;`, so the text before `use` can be the end of a block, an attribute
     // or a visibility.
     let offset = words(statement).find(|(_, word)| *word == "use")?.0;
     let before = statement[..offset].trim_end();
     let is_statement_start =
         before.is_empty() || before.ends_with(['}', '{', ']', ')']) || before.ends_with("pub");
-    // A declaration is public if it has `pub`, or a restricted visibility such as `pub(crate)`.
-    let is_public = before.ends_with("pub") || before.ends_with(')');
-    is_statement_start.then(|| (is_public, statement[offset + 3..].trim()))
+    is_statement_start.then(|| statement[offset + 3..].trim())
 }
 
 /// Expands `a::{b, c::{d, e}}` to `a::b`, `a::c::d` and `a::c::e`.

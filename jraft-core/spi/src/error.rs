@@ -197,6 +197,7 @@ impl std::error::Error for Status {}
 mod tests {
     use super::*;
 
+    // SOFAJRaft: RpcResponseFactoryTest
     #[test]
     fn status_displays_message_then_code() {
         let busy = Status::new(RaftError::EBUSY, "apply queue is full");

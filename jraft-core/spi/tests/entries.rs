@@ -34,6 +34,7 @@ fn slice_checksum_matches_sofajraft() {
     }
 }
 
+// SOFAJRaft: LogEntryTest.testChecksum
 #[test]
 fn checksum_detects_corruption() {
     let id = LogId::new(LogIndex(5), Term(1));
@@ -51,6 +52,10 @@ fn checksum_detects_corruption() {
     assert_eq!(entry.verify_checksum(), Ok(()));
 }
 
+// SOFAJRaft: BaseLogEntryCodecFactoryTest.testEncodeDecodeEmpty,
+// BaseLogEntryCodecFactoryTest.testEmptyData,
+// LogEntryV2CodecFactoryTest.testEncodeDecodeWithLearners,
+// LogEntryV2CodecFactoryTest.testDecodeV1LogEntry, LogEntryTest
 #[test]
 fn entry_encodings_match_sofajraft() {
     for row in rows("entries.tsv") {
@@ -74,6 +79,7 @@ fn entry_encodings_match_sofajraft() {
     }
 }
 
+// SOFAJRaft: LogEntryTest.testSliceReadOnlyData
 #[test]
 fn decode_bytes_does_not_copy_payload() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));

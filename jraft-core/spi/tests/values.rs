@@ -8,6 +8,7 @@ use crate::vectors::{hex, rows, unquote};
 use jraft_spi::entity::crc64;
 use jraft_spi::{Ballot, Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
 
+// SOFAJRaft: CrcUtilTest
 #[test]
 fn crc64_matches_sofajraft() {
     for row in rows("crc64.tsv") {
@@ -40,6 +41,7 @@ fn error_codes_match_sofajraft() {
     assert_eq!(rows.len(), RaftError::ALL.len());
 }
 
+// SOFAJRaft: UtilsTest
 #[test]
 fn group_ids_match_sofajraft() {
     for row in rows("group_id.tsv") {
@@ -51,6 +53,7 @@ fn group_ids_match_sofajraft() {
     }
 }
 
+// SOFAJRaft: PeerIdTest
 #[test]
 fn peer_ids_match_sofajraft() {
     for row in rows("peer_id.tsv") {
@@ -90,6 +93,7 @@ fn peer_id_equality_matches_sofajraft() {
     }
 }
 
+// SOFAJRaft: PeerIdTest.testToStringParse
 #[test]
 fn configuration_parsing_matches_sofajraft() {
     let list = |peers: &[PeerId]| {
@@ -113,6 +117,7 @@ fn configuration_parsing_matches_sofajraft() {
     }
 }
 
+// SOFAJRaft: ConfigurationTest.testCopy, ConfigurationTest.testReset, ConfigurationTest.testDiff
 #[test]
 fn configuration_diff_matches_sofajraft() {
     let list = |peers: Vec<PeerId>| {
@@ -130,6 +135,7 @@ fn configuration_diff_matches_sofajraft() {
     }
 }
 
+// SOFAJRaft: BallotTest.testGrant
 #[test]
 fn ballots_match_sofajraft() {
     for row in rows("ballot.tsv") {

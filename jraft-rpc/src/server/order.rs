@@ -80,6 +80,7 @@ const MAX_IDLE_PAIRS: usize = 64;
 mod tests {
     use super::*;
 
+    // SOFAJRaft: AppendEntriesRequestProcessorTest.testSendSequenceResponse
     #[test]
     fn sends_responses_in_request_order() {
         let mut order = ResponseOrder::new();
@@ -97,6 +98,8 @@ mod tests {
         assert_eq!(sent, [2, 0, 1, 3]);
     }
 
+    // SOFAJRaft:
+    // AppendEntriesRequestProcessorTest.testGetPeerRequestContextRemovePeerRequestContext
     #[test]
     fn drops_ordering_state_of_idle_peer_pairs() {
         let mut order = ResponseOrder::new();

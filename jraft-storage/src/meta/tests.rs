@@ -49,6 +49,7 @@ fn vectors() -> [(&'static [u8], RaftMeta); 7] {
     ]
 }
 
+// SOFAJRaft: ProtobufFileTest.testSaveLoad
 #[test]
 fn matches_sofajraft_bytes_except_for_checksum() {
     let message = |bytes: &[u8]| proto_file::decode(MESSAGE_NAME, bytes).unwrap().to_vec();
@@ -68,6 +69,7 @@ fn matches_sofajraft_bytes_except_for_checksum() {
     }
 }
 
+// SOFAJRaft: LocalRaftMetaStorageTest.testGetAndSetReload
 #[test]
 fn saved_metadata_survives_crash() {
     let mut disk = new_disk();

@@ -13,8 +13,8 @@ struct Change<'a> {
     mutated_code: &'a str,
 }
 
-/// Returns the source with each edit inserted as `if jraft_spi::is_mutant_active("M7") { mutated }
-/// else { original }`. Each element of `edits` is the name of a mutant, such as `M7`, and one of
+/// Returns the source with each edit inserted as `if jraft_spi::is_mutant_active(NAME) { mutated }
+/// else { original }`. Each element of `edits` is the name of a mutant, and one of
 /// its edits.
 ///
 /// # Errors

@@ -12,7 +12,7 @@ pub const MUTANTS_FILE: &str = "tests/sim/mutants.txt";
 /// A mutant: a deliberate bug that the tests must detect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mutant {
-    /// The mutant ID, such as `M7`.
+    /// The name, such as `early_ack`.
     pub name: String,
     /// A description of the bug.
     pub description: String,
@@ -113,7 +113,7 @@ pub fn parse(text: &str) -> Result<Vec<Mutant>, String> {
     Ok(mutants)
 }
 
-/// Parses a detector such as `plan early-vote: I-12`.
+/// Parses a detector such as `plan early-vote: durable_vote`.
 fn parse_detector(text: &str) -> Option<Detector> {
     let (detector, expected_prefix) = text.split_once(": ").unwrap_or((text, ""));
     let (kind, name) = detector.split_once(' ').unwrap_or((detector, ""));
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn parses_detectors_and_edits() {
-        let text = "# Note\n\nM1: too early\n  found by plan early: I-2\n  found by schedules\n  a.rs\n    if [-a-]\n      {+b+}\n";
+        let text = "# Note\n\nM1: too early\n  found by plan early: append_only\n  found by schedules\n  a.rs\n    if [-a-]\n      {+b+}\n";
         let mutants = parse(text).unwrap();
         assert_eq!(
             (mutants[0].name.as_str(), mutants[0].description.as_str()),
@@ -147,7 +147,7 @@ mod tests {
         let detectors: Vec<_> = mutants[0].detectors.iter().map(ToString::to_string).collect();
         assert_eq!(
             (detectors, mutants[0].detectors[0].expected_prefix.as_str()),
-            (vec!["plan early".to_owned(), "schedules".to_owned()], "I-2")
+            (vec!["plan early".to_owned(), "schedules".to_owned()], "append_only")
         );
         let edit = &mutants[0].edits[0];
         assert_eq!((edit.file.as_str(), edit.line), ("a.rs", 6));

@@ -1,5 +1,5 @@
-//! Invariant I-12 of `tests/sim/INVARIANTS.md`: a node acknowledges entries only after it has
-//! persisted both the entries and the term in its response.
+//! Invariant `durable_ack`: a node acknowledges entries only after it has persisted both the
+//! entries and the term in its response.
 //!
 //! A response may be sent after the node has moved to a newer term. In that case everything that
 //! the response acknowledges must have been durable before the term changed.
@@ -28,7 +28,8 @@ struct TermChange {
     durable_term: Term,
 }
 
-/// Checks that acknowledged entries are durable (I-12). Holds the recent term changes of each node.
+/// Checks that acknowledged entries are durable (`durable_ack`). Holds the recent term changes of
+/// each node.
 pub struct Acceptance(Vec<VecDeque<TermChange>>);
 
 impl Acceptance {
@@ -65,7 +66,7 @@ impl Acceptance {
         let (request_term, new_term) = (request.term, change.new_term);
         if received_at > change.at {
             return Err(format!(
-                "I-12: node {node} accepted a request of term {request_term} that arrived \
+                "durable_ack: node {node} accepted a request of term {request_term} that arrived \
                  in term {new_term}"
             ));
         }
@@ -78,7 +79,7 @@ impl Acceptance {
             return Ok(());
         }
         Err(format!(
-            "I-12: node {node} acknowledged {last:?} in term {request_term}, which was not \
+            "durable_ack: node {node} acknowledged {last:?} in term {request_term}, which was not \
          durable before term {new_term}"
         ))
     }
@@ -124,7 +125,8 @@ fn check_append(
     if response.term != request.term {
         let (request_term, response_term) = (request.term, response.term);
         return Err(format!(
-            "I-12: node {node} accepted a request of term {request_term} in term {response_term}"
+            "durable_ack: node {node} accepted a request of term {request_term} in term \
+             {response_term}"
         ));
     }
     let mut durability = facts.nodes[node].durability.lock();
@@ -132,7 +134,8 @@ fn check_append(
     if durable_term < response.term {
         let term = response.term;
         return Err(format!(
-            "I-12: node {node} acknowledged in term {term}, but its durable term is {durable_term}"
+            "durable_ack: node {node} acknowledged in term {term}, but its durable term is \
+             {durable_term}"
         ));
     }
     // If the node has since moved to a newer term, a new leader may legally have truncated these
@@ -145,7 +148,9 @@ fn check_append(
     let missing_id = ids.find(|&id| !facts.holds_durably(&mut durability, id));
     let Some(LogId { index, term }) = missing_id else { return Ok(()) };
     let disk = durability.describe();
-    Err(format!("I-12: node {node} acknowledged {index}@{term}, which is not durable: {disk}"))
+    Err(format!(
+        "durable_ack: node {node} acknowledged {index}@{term}, which is not durable: {disk}"
+    ))
 }
 
 /// Checks that an acknowledged snapshot and the response's term are durable.
@@ -157,7 +162,8 @@ fn check_install(node: usize, last: LogId, term: Term, facts: &Facts) -> Verdict
     }
     let disk = durability.describe();
     Err(format!(
-        "I-12: node {node} acknowledged a snapshot up to {last}, which is not durable: {disk}"
+        "durable_ack: node {node} acknowledged a snapshot up to {last}, which is not durable: \
+         {disk}"
     ))
 }
 
@@ -198,11 +204,11 @@ mod tests {
     fn detects_non_durable_entries() {
         let mut world = world();
         for request in [append(1, 3, (2, 3), &[3]), append(1, 3, (0, 0), &[1, 2])] {
-            assert_violates(&world.responds(0, &request, &append_response(3)), "I-12");
+            assert_violates(&world.responds(0, &request, &append_response(3)), "durable_ack");
         }
         assert_violates(
             &world.responds(0, &append(1, 3, (1, 2), &[3]), &append_response(3)),
-            "I-12",
+            "durable_ack",
         );
     }
 
@@ -213,7 +219,7 @@ mod tests {
         world.responds(0, &append(1, 3, (0, 0), &[1]), &append_response(3)).unwrap();
         assert_violates(
             &world.responds(0, &append(1, 3, (1, 1), &[3]), &append_response(3)),
-            "I-12",
+            "durable_ack",
         );
     }
 
@@ -222,11 +228,11 @@ mod tests {
         let mut world = world();
         assert_violates(
             &world.responds(0, &append(1, 4, (2, 3), &[]), &append_response(4)),
-            "I-12",
+            "durable_ack",
         );
         assert_violates(
             &world.responds(0, &append(1, 2, (2, 3), &[]), &append_response(3)),
-            "I-12",
+            "durable_ack",
         );
     }
 
@@ -240,12 +246,12 @@ mod tests {
         world.persist_entries(0, &[3]);
         assert_violates(
             &world.responds(0, &append(1, 3, (2, 3), &[3]), &append_response(3)),
-            "I-12",
+            "durable_ack",
         );
         world.persist_meta(0, 5, None);
         assert_violates(
             &world.responds(0, &append(1, 4, (2, 3), &[]), &append_response(4)),
-            "I-12",
+            "durable_ack",
         );
         world.responds(0, &append(1, 5, (2, 3), &[3]), &append_response(5)).unwrap();
     }
@@ -254,18 +260,27 @@ mod tests {
     fn detects_non_durable_snapshot() {
         let mut world = world();
         world.responds(0, &install(1, 3, (2, 3)), &install_response(3)).unwrap();
-        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
+        assert_violates(
+            &world.responds(0, &install(1, 3, (3, 3)), &install_response(3)),
+            "durable_ack",
+        );
         let mut disk = world.facts.nodes[0].durability.lock();
         // A sealed snapshot is complete, but it is not durable until it has been published.
         disk.on_snapshot_sealed(id(3, 3));
         drop(disk);
-        assert_violates(&world.responds(0, &install(1, 3, (3, 3)), &install_response(3)), "I-12");
+        assert_violates(
+            &world.responds(0, &install(1, 3, (3, 3)), &install_response(3)),
+            "durable_ack",
+        );
         world.facts.nodes[0]
             .durability
             .lock()
             .on_snapshot_published(/* disk operation number */ 1);
         world.responds(0, &install(1, 3, (3, 3)), &install_response(3)).unwrap();
-        assert_violates(&world.responds(0, &install(1, 4, (3, 3)), &install_response(4)), "I-12");
+        assert_violates(
+            &world.responds(0, &install(1, 4, (3, 3)), &install_response(4)),
+            "durable_ack",
+        );
     }
 
     #[test]
@@ -278,6 +293,6 @@ mod tests {
         // The request first arrived before the change to term 5, so the node may acknowledge it.
         world.responds(0, &stale_request, &append_response(3)).unwrap();
         world.receives(0, &stale_request).unwrap();
-        assert_violates(&world.responds(0, &stale_request, &append_response(3)), "I-12");
+        assert_violates(&world.responds(0, &stale_request, &append_response(3)), "durable_ack");
     }
 }

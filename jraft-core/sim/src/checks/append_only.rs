@@ -1,4 +1,4 @@
-//! Invariant I-2 of `tests/sim/INVARIANTS.md`: a leader's log only grows during its term.
+//! Invariant `append_only`: a leader's log only grows during its term.
 //!
 //! This check compares only indexes and terms. An entry that is replaced by another of the same
 //! term is detected by [`super::log_matching`] instead.
@@ -6,7 +6,7 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a leader only appends to its log (I-2).
+/// Checks that a leader only appends to its log (`append_only`).
 pub struct AppendOnly;
 
 impl Check for AppendOnly {
@@ -25,7 +25,8 @@ impl Check for AppendOnly {
         }
         let (term, previous_last, last) = (view.term(), previous.last, view.last_log());
         Err(format!(
-            "I-2: leader {node} of term {term} removed {previous_last}; its log now ends at {last}"
+            "append_only: leader {node} of term {term} removed {previous_last}; its log now ends \
+             at {last}"
         ))
     }
 }
@@ -54,7 +55,7 @@ mod tests {
         for log in [&[1, 1][..], &[1, 1, 2, 3]] {
             let mut world = World::new(AppendOnly);
             world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 1, 3])).unwrap();
-            assert_violates(&world.inspect(0, &FakeNode::new(Role::Leader, 3, log)), "I-2");
+            assert_violates(&world.inspect(0, &FakeNode::new(Role::Leader, 3, log)), "append_only");
         }
     }
 }

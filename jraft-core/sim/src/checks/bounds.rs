@@ -1,4 +1,4 @@
-//! Invariant I-30 of `tests/sim/INVARIANTS.md`: queues and buffers stay within their limits.
+//! Invariant `bounded_queues`: queues and buffers stay within their limits.
 
 use jraft_core::NodeOptions;
 
@@ -12,7 +12,7 @@ const MAX_DEFERRED: usize = 2 * 8192;
 /// Estimated bytes per entry, excluding its payload.
 const ENTRY_OVERHEAD: usize = 1024;
 
-/// Checks that queues and buffers stay within their limits (I-30).
+/// Checks that queues and buffers stay within their limits (`bounded_queues`).
 pub struct Bounds {
     /// The payload size of the largest entry so far, in bytes, but at least 64 KiB.
     max_payload: usize,
@@ -29,7 +29,7 @@ impl Check for Bounds {
         match observation {
             Observation::Inspected { node, view } => {
                 check_limits(*view, &facts.options, self.max_payload)
-                    .map_err(|violation| format!("I-30: node {node}: {violation}"))
+                    .map_err(|violation| format!("bounded_queues: node {node}: {violation}"))
             }
             Observation::Appends { entries, .. } => {
                 let max_payload = entries.iter().map(|entry| entry.data.len()).max();
@@ -102,14 +102,17 @@ mod tests {
     #[test]
     fn detects_exceeded_limits() {
         let mut world = World::new(Bounds::default());
-        assert_violates(&world.inspect(0, &leader(257)), "I-30");
+        assert_violates(&world.inspect(0, &leader(257)), "bounded_queues");
         assert_violates(
             &world.inspect(0, &FakeNode { deferred: MAX_DEFERRED + 1, ..leader(0) }),
-            "I-30",
+            "bounded_queues",
         );
-        assert_violates(&world.inspect(0, &FakeNode { bytes: 260 << 20, ..leader(0) }), "I-30");
+        assert_violates(
+            &world.inspect(0, &FakeNode { bytes: 260 << 20, ..leader(0) }),
+            "bounded_queues",
+        );
         world.facts.options.raft.replicator_pipeline = false;
         world.inspect(0, &leader(1)).unwrap();
-        assert_violates(&world.inspect(0, &leader(2)), "I-30");
+        assert_violates(&world.inspect(0, &leader(2)), "bounded_queues");
     }
 }

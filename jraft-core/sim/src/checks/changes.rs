@@ -1,6 +1,6 @@
-//! Checks invariant I-19 of `tests/sim/INVARIANTS.md`: a leader makes one membership change at a
-//! time. To change the voters, it first appends a joint configuration, and appends the new
-//! configuration only after the joint one is committed.
+//! Checks invariant `single_change`: a leader makes one membership change at a time. To change the
+//! voters, it first appends a joint configuration, and appends the new configuration only after the
+//! joint one is committed.
 //!
 //! The first entry of a leader's term repeats the current configuration, and must be committed
 //! before the leader starts a change. [`super::election_safety`] and [`super::commit_rule`] check
@@ -14,7 +14,7 @@ use super::membership::describe_conf;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a leader makes one membership change at a time (I-19).
+/// Checks that a leader makes one membership change at a time (`single_change`).
 pub struct Changes;
 
 /// Returns the configuration that a leader has just appended, and the configuration that precedes
@@ -48,7 +48,7 @@ impl Check for Changes {
         };
         let violation = |reason: &str| {
             Err(format!(
-                "I-19: leader {node} appended {} after {}: {reason}",
+                "single_change: leader {node} appended {} after {}: {reason}",
                 describe_conf(new),
                 describe_conf(old)
             ))
@@ -141,17 +141,20 @@ mod tests {
     #[test]
     fn detects_change_before_first_commit() {
         let joint = conf(3, 3, &[0, 1], &[0, 1, 2]);
-        assert_violates(&world().inspect(0, &leader(joint, &[1, 3, 3], 1)), "I-19");
+        assert_violates(&world().inspect(0, &leader(joint, &[1, 3, 3], 1)), "single_change");
     }
 
     #[test]
     fn detects_change_without_joint_configuration() {
         assert_violates(
             &world().inspect(0, &leader(conf(3, 3, &[0, 1], &[]), &[1, 3, 3], 2)),
-            "I-19",
+            "single_change",
         );
         let wrong_old_voters = conf(3, 3, &[0, 1], &[1, 2]);
-        assert_violates(&world().inspect(0, &leader(wrong_old_voters, &[1, 3, 3], 2)), "I-19");
+        assert_violates(
+            &world().inspect(0, &leader(wrong_old_voters, &[1, 3, 3], 2)),
+            "single_change",
+        );
     }
 
     #[test]
@@ -159,13 +162,16 @@ mod tests {
         for next in [conf(4, 3, &[1, 2], &[]), conf(4, 3, &[0], &[0, 1])] {
             let mut world = world();
             world.inspect(0, &leader(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
-            assert_violates(&world.inspect(0, &leader(next, &[1, 3, 3, 3], 3)), "I-19");
+            assert_violates(&world.inspect(0, &leader(next, &[1, 3, 3, 3], 3)), "single_change");
         }
     }
 
     #[test]
     fn detects_change_in_first_entry() {
         let mut world = World::new(Changes);
-        assert_violates(&world.inspect(0, &leader(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)), "I-19");
+        assert_violates(
+            &world.inspect(0, &leader(conf(2, 3, &[0, 1], &[]), &[1, 3], 0)),
+            "single_change",
+        );
     }
 }

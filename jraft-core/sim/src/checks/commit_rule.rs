@@ -1,6 +1,6 @@
-//! Invariant I-10: a leader commits an entry only if it is from the leader's own term and is
-//! durable on a quorum of the configuration in effect at that entry. Other nodes commit only what a
-//! leader has committed.
+//! Invariant `commit_rule`: a leader commits an entry only if it is from the leader's own term and
+//! is durable on a quorum of the configuration in effect at that entry. Other nodes commit only
+//! what a leader has committed.
 
 use jraft_core::PeerId;
 use jraft_core::storage::{LogId, LogIndex, Term};
@@ -10,9 +10,9 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks the commit rule (I-10) by comparing each inspection of a node with the previous one.
-/// `Facts` holds what the simulator has observed so far: each node's last state and disk, and the
-/// committed entries.
+/// Checks the commit rule (`commit_rule`) by comparing each inspection of a node with the previous
+/// one. `Facts` holds what the simulator has observed so far: each node's last state and disk, and
+/// the committed entries.
 pub struct CommitRule;
 
 impl Check for CommitRule {
@@ -24,7 +24,7 @@ impl Check for CommitRule {
         }
         let Some(term) = view.term_at(committed) else {
             return Err(format!(
-                "I-10: node {node} committed {committed}, which is not in its log"
+                "commit_rule: node {node} committed {committed}, which is not in its log"
             ));
         };
         let id = LogId::new(committed, term);
@@ -39,7 +39,9 @@ impl Check for CommitRule {
         } else if facts.committed_at(committed).is_some() {
             return Ok(());
         } else {
-            return Err(format!("I-10: node {node} committed {id}, which no leader has committed"));
+            return Err(format!(
+                "commit_rule: node {node} committed {id}, which no leader has committed"
+            ));
         };
         // If the state is on disk, the commit index also waits for the leader's own disk. It can
         // then stop short of the entry that the quorum has persisted.
@@ -53,7 +55,7 @@ impl Check for CommitRule {
 }
 
 /// Checks that the node's committed entries equal the entries known to be committed. By log
-/// matching (I-3), it suffices to compare the last index that both sequences contain.
+/// matching (`log_matching`), it suffices to compare the last index that both sequences contain.
 fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict {
     let prefix_len = (view.committed().0 as usize).min(facts.committed.len());
     let Some(entry) = prefix_len.checked_sub(1).map(|position| facts.committed[position].id) else {
@@ -62,7 +64,7 @@ fn check_committed_prefix(node: usize, view: &dyn NodeView, facts: &Facts) -> Ve
     match view.term_at(entry.index) {
         Some(term) if term == entry.term => Ok(()),
         other => Err(format!(
-            "I-10: node {node} committed an entry of term {other:?} in place of {entry}"
+            "commit_rule: node {node} committed an entry of term {other:?} in place of {entry}"
         )),
     }
 }
@@ -76,7 +78,7 @@ fn check_quorum(
 ) -> Verdict {
     if id.term != leader_term {
         return Err(format!(
-            "I-10: leader {node} of term {leader_term} committed {id} of another term by \
+            "commit_rule: leader {node} of term {leader_term} committed {id} of another term by \
              counting replicas"
         ));
     }
@@ -92,7 +94,7 @@ fn check_quorum(
     };
     let disk = facts.nodes[node].durability.lock().describe();
     Err(format!(
-        "I-10: leader {node} committed {id}, durable on only {count} of {voters}; its own \
+        "commit_rule: leader {node} committed {id}, durable on only {count} of {voters}; its own \
          disk: {disk}"
     ))
 }
@@ -136,7 +138,7 @@ mod tests {
     fn detects_commit_by_minority() {
         let mut world = world(&[1]);
         world.persist_entries(0, &[3]);
-        assert_violates(&world.inspect(0, &leader(3, &[1, 3], 2)), "I-10");
+        assert_violates(&world.inspect(0, &leader(3, &[1, 3], 2)), "commit_rule");
         // A node that lost its data may have stored the entry earlier, so the check counts it.
         world.facts.nodes[1].lost_data = true;
         world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
@@ -144,9 +146,9 @@ mod tests {
 
     #[test]
     fn detects_old_term_commit_and_early_follower_commit() {
-        assert_violates(&world(&[1, 2]).inspect(0, &leader(3, &[1, 2], 2)), "I-10");
+        assert_violates(&world(&[1, 2]).inspect(0, &leader(3, &[1, 2], 2)), "commit_rule");
         let follower = FakeNode::new(Role::Follower, 3, &[1, 3]).committed(2);
-        assert_violates(&world(&[1, 3]).inspect(1, &follower), "I-10");
+        assert_violates(&world(&[1, 3]).inspect(1, &follower), "commit_rule");
     }
 
     #[test]
@@ -154,6 +156,6 @@ mod tests {
         let mut world = world(&[1, 3]);
         world.inspect(0, &leader(3, &[1, 3], 2)).unwrap();
         let follower = FakeNode::new(Role::Follower, 4, &[1, 2]).committed(2);
-        assert_violates(&world.inspect(1, &follower), "I-10");
+        assert_violates(&world.inspect(1, &follower), "commit_rule");
     }
 }

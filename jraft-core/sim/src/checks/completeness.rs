@@ -1,5 +1,4 @@
-//! Leader completeness: a leader has every entry committed in an earlier term. This is invariant
-//! I-4 in `tests/sim/INVARIANTS.md`.
+//! Invariant `leader_completeness`: a leader has every entry committed in an earlier term.
 //!
 //! A leader may lack entries that were committed in a later term than its own, because delayed
 //! votes can elect it after the later term has begun.
@@ -9,8 +8,8 @@ use jraft_core::storage::Term;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks leader completeness (I-4). Stores, for each node, the last term in which it was leader
-/// and the number of committed entries checked in that term.
+/// Checks leader completeness (`leader_completeness`). Stores, for each node, the last term in
+/// which it was leader and the number of committed entries checked in that term.
 pub struct Completeness(Vec<(Term, usize)>);
 
 impl Completeness {
@@ -33,12 +32,13 @@ impl Check for Completeness {
         }
         for entry in &facts.committed[*checked_count..] {
             let (id, commit_term) = (entry.id, entry.commit_term);
-            // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
+            // Compacted entries are in a snapshot, which the `snapshots` module checks
+            // (`snapshot_content`).
             let is_compacted = id.index < view.first_log_index().prev();
             if commit_term < *term && !is_compacted && view.term_at(id.index) != Some(id.term) {
                 return Err(format!(
-                    "I-4: leader {node} of term {term} lacks {id}, committed in term \
-                     {commit_term}"
+                    "leader_completeness: leader {node} of term {term} lacks {id}, committed in \
+                     term {commit_term}"
                 ));
             }
         }
@@ -73,8 +73,14 @@ mod tests {
 
     #[test]
     fn detects_leader_missing_committed_entry() {
-        assert_violates(&world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
-        assert_violates(&world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1])), "I-4");
+        assert_violates(
+            &world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])),
+            "leader_completeness",
+        );
+        assert_violates(
+            &world().inspect(1, &FakeNode::new(Role::Leader, 4, &[1])),
+            "leader_completeness",
+        );
     }
 
     #[test]
@@ -82,6 +88,9 @@ mod tests {
         let mut world = World::new(Completeness::new(3));
         world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])).unwrap();
         world.inspect(0, &FakeNode::new(Role::Leader, 3, &[1, 3]).committed(2)).unwrap();
-        assert_violates(&world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])), "I-4");
+        assert_violates(
+            &world.inspect(1, &FakeNode::new(Role::Leader, 4, &[1, 2, 4])),
+            "leader_completeness",
+        );
     }
 }

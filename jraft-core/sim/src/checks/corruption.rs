@@ -1,4 +1,4 @@
-//! Invariants I-42 and I-44 of `tests/sim/INVARIANTS.md`: a node that has lost entries to a corrupt
+//! Invariants `detected_corruption` and `readmission`: a node that has lost entries to a corrupt
 //! file detects the loss, and does not vote until a leader has repaired the node.
 
 use jraft_core::rpc::message::{
@@ -10,8 +10,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that corruption is never silent (I-42), and that a node that has lost data does not vote
-/// (I-44).
+/// Checks that corruption is never silent (`detected_corruption`), and that a node that has lost
+/// data does not vote (`readmission`).
 pub struct Corruption(Vec<NodeHistory>);
 
 #[derive(Clone, Default)]
@@ -52,7 +52,8 @@ impl Corruption {
                 && !((meta.lost_data || is_empty) && meta.incarnation != old_incarnation)
             {
                 return Err(format!(
-                    "I-42: node {node} lost {last} to corruption, but started with {meta:?}"
+                    "detected_corruption: node {node} lost {last} to corruption, but started with \
+                     {meta:?}"
                 ));
             }
         }
@@ -70,7 +71,7 @@ impl Corruption {
         if request.needs_all_votes || !self.0[node].is_incarnation_unrecorded {
             return Ok(());
         }
-        Err(format!("I-44: node {node} has lost data, but supports {}", request.server))
+        Err(format!("readmission: node {node} has lost data, but supports {}", request.server))
     }
 }
 
@@ -125,7 +126,7 @@ mod tests {
         let node = |log| FakeNode::new(Role::Follower, 1, log);
         corrupted_world(false).inspect(0, &node(&[1, 1])).unwrap();
         corrupted_world(true).inspect(0, &node(&[1])).unwrap();
-        assert_violates(&corrupted_world(false).inspect(0, &node(&[1])), "I-42");
+        assert_violates(&corrupted_world(false).inspect(0, &node(&[1])), "detected_corruption");
     }
 
     #[test]
@@ -136,8 +137,8 @@ mod tests {
         let request =
             vote(/* candidate */ 1, /* term */ 2, (1, 1), /* pre_vote */ false);
         world.responds(0, &request, &vote_response(2, false)).unwrap();
-        assert_violates(&world.responds(0, &request, &vote_response(2, true)), "I-44");
-        assert_violates(&world.sends(0, &vote(0, 2, (1, 1), true)), "I-44");
+        assert_violates(&world.responds(0, &request, &vote_response(2, true)), "readmission");
+        assert_violates(&world.sends(0, &vote(0, 2, (1, 1), true)), "readmission");
         node.conf.record_incarnation(&peer(0), NEW_INCARNATION);
         world.inspect(0, &node).unwrap();
         world.responds(0, &request, &vote_response(2, true)).unwrap();

@@ -1,5 +1,5 @@
-//! Invariants I-63, I-65 and I-66 of `tests/sim/INVARIANTS.md`, which concern state machines on
-//! disk, and the part of I-5 that forbids repeating `on_time`.
+//! Invariants `database_behind_log`, `full_snapshot` and `lost_database`, which concern state
+//! machines on disk, and the part of `state_machine_safety` that forbids repeating `on_time`.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,9 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a database is never ahead of the log (I-63), that only full snapshots are sent
-/// (I-65), and the repair of a lost database (I-66). Holds the current process of each node.
+/// Checks that a database is never ahead of the log (`database_behind_log`), that only full
+/// snapshots are sent (`full_snapshot`), and the repair of a lost database (`lost_database`). Holds
+/// the current process of each node.
 pub struct Databases(Vec<Process>);
 
 #[derive(Clone, Default)]
@@ -43,13 +44,16 @@ impl Databases {
         // A node ignores its checkpoint if it considers the database lost.
         if view.snapshot().index < process.checkpoint {
             if !facts.nodes[node].lost_data {
-                return Err(format!("I-66: node {node} treats its intact database as lost"));
+                return Err(format!(
+                    "lost_database: node {node} treats its intact database as lost"
+                ));
             }
             let old_incarnation = meta.incarnation;
             process.repair = Some(Repair { old_incarnation, has_received_from_leader: false });
         } else if database > last.index && !meta.lost_data {
             return Err(format!(
-                "I-63: node {node} started with a database at {database}, but its log ends at {last}"
+                "database_behind_log: node {node} started with a database at {database}, but its \
+                 log ends at {last}"
             ));
         }
         Ok(())
@@ -59,7 +63,8 @@ impl Databases {
     fn check_leader_appeared(&self, node: usize, action: &str) -> Verdict {
         match self.0[node].repair {
             Some(repair) if !repair.has_received_from_leader => Err(format!(
-                "I-66: node {node} has lost its database, and {action} before a leader appeared"
+                "lost_database: node {node} has lost its database, and {action} before a leader \
+                 appeared"
             )),
             _ => Ok(()),
         }
@@ -69,7 +74,9 @@ impl Databases {
         self.check_leader_appeared(node, action)?;
         match self.0[node].repair {
             Some(repair) if facts.durable_meta(node).incarnation == repair.old_incarnation => {
-                Err(format!("I-66: node {node} {action} before its new incarnation was durable"))
+                Err(format!(
+                    "lost_database: node {node} {action} before its new incarnation was durable"
+                ))
             }
             _ => Ok(()),
         }
@@ -83,7 +90,10 @@ fn check_transaction(node: usize, last: LogId, facts: &Facts) -> Verdict {
         return Ok(());
     }
     let disk = disk.describe();
-    Err(format!("I-63: the database of node {node} holds {last}, which is not durable: {disk}"))
+    Err(format!(
+        "database_behind_log: the database of node {node} holds {last}, which is not durable: \
+         {disk}"
+    ))
 }
 
 impl Check for Databases {
@@ -103,13 +113,17 @@ impl Check for Databases {
             Observation::TimeDelivered { node, at, .. }
                 if at.index <= facts.nodes[node].database_index =>
             {
-                return Err(format!("I-5: node {node} received the time of entry {at} again"));
+                return Err(format!(
+                    "state_machine_safety: node {node} received the time of entry {at} again"
+                ));
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
                 if !self.0[node].full_snapshots.contains(&install.last.id.index) =>
             {
                 let last = install.last.id;
-                return Err(format!("I-65: node {node} has no full snapshot at {last} to send"));
+                return Err(format!(
+                    "full_snapshot: node {node} has no full snapshot at {last} to send"
+                ));
             }
             Observation::Receives {
                 node,
@@ -159,22 +173,22 @@ mod tests {
     fn detects_database_ahead_of_log_and_repeated_time() {
         let follower = FakeNode { snapshot: id(1, 1), ..FakeNode::new(Role::Follower, 1, &[1, 1]) };
         world(2).inspect(0, &follower).unwrap();
-        assert_violates(&world(3).inspect(0, &follower), "I-63");
+        assert_violates(&world(3).inspect(0, &follower), "database_behind_log");
         world(1).observe(&Observation::Stores { node: 0, last: id(2, 1) }).unwrap();
         assert_violates(
             &world(1).observe(&Observation::Stores { node: 0, last: id(3, 1) }),
-            "I-63",
+            "database_behind_log",
         );
         let time =
             Observation::TimeDelivered { node: 0, at: id(2, 1), time: GroupTime(5), sent_at: None };
         world(1).observe(&time).unwrap();
-        assert_violates(&world(2).observe(&time), "I-5");
+        assert_violates(&world(2).observe(&time), "state_machine_safety");
     }
 
     #[test]
     fn detects_sent_checkpoint() {
         let mut world = world(1);
-        assert_violates(&world.sends(0, &install(0, 1, (1, 1))), "I-65");
+        assert_violates(&world.sends(0, &install(0, 1, (1, 1))), "full_snapshot");
         let full = Observation::HasSnapshot { node: 0, last: LogIndex(1), is_checkpoint: false };
         world.observe(&full).unwrap();
         world.sends(0, &install(0, 1, (1, 1))).unwrap();
@@ -183,10 +197,10 @@ mod tests {
     #[test]
     fn detects_premature_repair() {
         let (mut world, empty) = (world(0), FakeNode::new(Role::Follower, 1, &[]));
-        assert_violates(&self::world(1).inspect(0, &empty), "I-66");
+        assert_violates(&self::world(1).inspect(0, &empty), "lost_database");
         world.observe(&Observation::DatabaseReplaced { node: 0 }).unwrap();
         world.inspect(0, &empty).unwrap();
-        assert_violates(&world.sends(0, &vote(0, 2, (0, 0), /* pre_vote */ true)), "I-66");
+        assert_violates(&world.sends(0, &vote(0, 2, (0, 0), /* pre_vote */ true)), "lost_database");
         let reset = Observation::Resets { node: 0, next: LogIndex(1) };
         assert!(world.observe(&reset).unwrap_err().ends_with("before a leader appeared"));
         world.receives(0, &append(1, 1, (2, 1), &[])).unwrap();

@@ -1,5 +1,5 @@
-//! Invariant I-1 of `tests/sim/INVARIANTS.md`: each term has at most one leader, elected by the
-//! durable votes of a quorum.
+//! Invariant `election_safety`: each term has at most one leader, elected by the durable votes of a
+//! quorum.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks election safety (I-1). The map holds, for each term, the index of the node that led it.
+/// Checks election safety (`election_safety`). The map holds, for each term, the index of the node
+/// that led it.
 #[derive(Default)]
 pub struct ElectionSafety(BTreeMap<Term, usize>);
 
@@ -25,9 +26,9 @@ impl Check for ElectionSafety {
         let term = view.term();
         match self.0.get(&term) {
             Some(other_leader) if other_leader == node => Ok(()),
-            Some(other_leader) => {
-                Err(format!("I-1: nodes {other_leader} and {node} both lead term {term}"))
-            }
+            Some(other_leader) => Err(format!(
+                "election_safety: nodes {other_leader} and {node} both lead term {term}"
+            )),
             None => {
                 self.0.insert(term, *node);
                 check_vote_quorum(*node, *view, facts)
@@ -48,7 +49,8 @@ fn check_vote_quorum(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
     };
     match find_voter_set_without_quorum(view.conf(), has_voted) {
         Some((count, voters)) => Err(format!(
-            "I-1: node {node} leads term {term} with durable votes from only {count} of {voters}"
+            "election_safety: node {node} leads term {term} with durable votes from only {count} \
+             of {voters}"
         )),
         None => Ok(()),
     }
@@ -85,7 +87,7 @@ mod tests {
         world.persist_meta(0, 3, Some(0));
         world.persist_meta(2, 3, Some(0));
         world.inspect(0, &leader(3)).unwrap();
-        assert_violates(&world.inspect(1, &leader(3)), "I-1");
+        assert_violates(&world.inspect(1, &leader(3)), "election_safety");
     }
 
     #[test]
@@ -93,6 +95,6 @@ mod tests {
         let mut world = World::new(ElectionSafety::default());
         world.persist_meta(0, 3, Some(0));
         world.persist_meta(2, 3, Some(1));
-        assert_violates(&world.inspect(0, &leader(3)), "I-1");
+        assert_violates(&world.inspect(0, &leader(3)), "election_safety");
     }
 }

@@ -1,5 +1,5 @@
-//! Invariant I-14 in `tests/sim/INVARIANTS.md`: after a disk failure, a node enters the error
-//! state, and neither acknowledges requests nor commits entries.
+//! Invariant `fail_stop`: after a disk failure, a node enters the error state, and neither
+//! acknowledges requests nor commits entries.
 //!
 //! A failed node may still send responses that it prepared before the failure. The check therefore
 //! considers only responses to requests that arrived after the failure.
@@ -28,7 +28,7 @@ struct Process {
     inspected_at: u64,
 }
 
-/// Checks that a node stops acknowledging and committing after a disk failure (I-14).
+/// Checks that a node stops acknowledging and committing after a disk failure (`fail_stop`).
 pub struct StopOnDiskFailure(Vec<Process>);
 
 impl StopOnDiskFailure {
@@ -44,7 +44,7 @@ impl StopOnDiskFailure {
             if process.error_state_since.is_some() && view.committed() > previous_commit {
                 let commit_index = view.committed();
                 return Err(format!(
-                    "I-14: failed node {node} advanced its commit index from \
+                    "fail_stop: failed node {node} advanced its commit index from \
                      {previous_commit} to {commit_index}"
                 ));
             }
@@ -53,12 +53,14 @@ impl StopOnDiskFailure {
             && facts.nodes[node].durability.lock().has_received_disk_error()
         {
             if process.error_state_since.is_some() {
-                return Err(format!("I-14: node {node} left the error state without a restart"));
+                return Err(format!(
+                    "fail_stop: node {node} left the error state without a restart"
+                ));
             }
             process.time_since_disk_error +=
                 (facts.now - process.inspected_at.min(facts.now)).min(MAX_COUNTED_GAP);
             if process.time_since_disk_error > MAX_DETECTION_DELAY {
-                return Err(format!("I-14: node {node} kept running after a disk failure"));
+                return Err(format!("fail_stop: node {node} kept running after a disk failure"));
             }
         }
         process.inspected_at = facts.now;
@@ -71,7 +73,7 @@ impl StopOnDiskFailure {
     fn check_send(&self, node: usize, received_at: u64, kind: &str) -> Verdict {
         match self.0[node].error_state_since {
             Some(error_state_since) if received_at > error_state_since => {
-                Err(format!("I-14: failed node {node} sent {kind}"))
+                Err(format!("fail_stop: failed node {node} sent {kind}"))
             }
             _ => Ok(()),
         }
@@ -158,10 +160,10 @@ mod tests {
         world.advance_ms(1);
         world.receives(0, &heartbeat).unwrap();
         world.receives(0, &vote_request).unwrap();
-        assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "I-14");
+        assert_violates(&world.responds(0, &heartbeat, &append_response(3)), "fail_stop");
         let granted_vote = vote_response(4, /* granted */ true);
-        assert_violates(&world.responds(0, &vote_request, &granted_vote), "I-14");
-        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), pre_vote)), "I-14");
+        assert_violates(&world.responds(0, &vote_request, &granted_vote), "fail_stop");
+        assert_violates(&world.sends(0, &vote(0, 4, (0, 0), pre_vote)), "fail_stop");
         // A failed node may still reject a vote request.
         world.responds(0, &vote_request, &vote_response(4, /* granted */ false)).unwrap();
         world.start(0).unwrap();
@@ -181,7 +183,7 @@ mod tests {
             world.inspect(0, &follower()).unwrap();
         }
         world.advance_ms(50);
-        assert_violates(&world.inspect(0, &follower()), "I-14");
+        assert_violates(&world.inspect(0, &follower()), "fail_stop");
     }
 
     #[test]
@@ -191,7 +193,7 @@ mod tests {
         let failed_node = FakeNode::new(Role::Error, 3, &[3; 9]);
         world.inspect(0, &failed_node.clone().committed(5)).unwrap();
         world.inspect(0, &failed_node.clone().committed(5)).unwrap();
-        assert_violates(&world.inspect(0, &failed_node.committed(6)), "I-14");
+        assert_violates(&world.inspect(0, &failed_node.committed(6)), "fail_stop");
     }
 
     #[test]
@@ -199,6 +201,6 @@ mod tests {
         let mut world = World::new(StopOnDiskFailure::new(3));
         break_disk(&world);
         world.inspect(0, &failed_node()).unwrap();
-        assert_violates(&world.inspect(0, &follower()), "I-14");
+        assert_violates(&world.inspect(0, &follower()), "fail_stop");
     }
 }

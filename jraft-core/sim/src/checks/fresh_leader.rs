@@ -1,5 +1,5 @@
-//! Invariant I-32 of `tests/sim/INVARIANTS.md`: a node with recent leader contact does not
-//! campaign, unless the leader transfers leadership or the leader's host refuses connections.
+//! Invariant `leader_stickiness`: a node with recent leader contact does not campaign, unless the
+//! leader transfers leadership or the leader's host refuses connections.
 //!
 //! The check measures the simulator's global time, but a node's own clock may run up to 1.3 times
 //! as fast. A node may therefore campaign once three quarters of an election timeout have passed in
@@ -19,7 +19,7 @@ struct ContactHistory {
     early_campaign_allowed_at: Option<u64>,
 }
 
-/// Checks that a node with recent leader contact does not campaign (I-32).
+/// Checks that a node with recent leader contact does not campaign (`leader_stickiness`).
 pub struct FreshLeader(Vec<ContactHistory>);
 
 impl FreshLeader {
@@ -38,7 +38,9 @@ impl FreshLeader {
             return Ok(());
         }
         let micros = (facts.now - contact) / 1000;
-        Err(format!("I-32: node {node} sent a {kind} only {micros} us after leader contact"))
+        Err(format!(
+            "leader_stickiness: node {node} sent a {kind} only {micros} us after leader contact"
+        ))
     }
 }
 
@@ -117,7 +119,7 @@ mod tests {
             let mut world = world();
             world.advance_ms(649);
             let request = vote(0, 4, (0, 0), pre_vote);
-            assert_violates(&world.sends(0, &request), "I-32");
+            assert_violates(&world.sends(0, &request), "leader_stickiness");
             world.observe(&Observation::ClockJumps { node: 0 }).unwrap();
             world.sends(0, &request).unwrap();
         }

@@ -1,6 +1,6 @@
-//! Checks invariant I-41 of `tests/sim/INVARIANTS.md`. Group time is the replicated clock that
-//! state machines receive. It must never decrease, and must be the same on all members at the same
-//! entry. `time_rate.rs` checks how fast it advances.
+//! Checks invariant `monotonic_time`. Group time is the replicated clock that state machines
+//! receive. It must never decrease, and must be the same on all members at the same entry.
+//! `time_rate.rs` checks how fast it advances.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use jraft_core::storage::LogIndex;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks that group time is monotonic and the same on all members (I-41).
+/// Checks that group time is monotonic and the same on all members (`monotonic_time`).
 pub struct GroupTimes {
     /// For each entry, the time that was delivered to the first state machine that applied it.
     by_index: BTreeMap<LogIndex, GroupTime>,
@@ -38,13 +38,15 @@ impl Check for GroupTimes {
         let previous = std::mem::replace(&mut self.last[node], time);
         if time < previous {
             return Err(format!(
-                "I-41: the time on node {node} decreased from {previous} to {time} at {at}"
+                "monotonic_time: the time on node {node} decreased from {previous} to {time} at \
+                 {at}"
             ));
         }
         let expected = *self.by_index.entry(at.index).or_insert(time);
         if time != expected {
             return Err(format!(
-                "I-41: the time at entry {at} is {time} on node {node}, but {expected} on others"
+                "monotonic_time: the time at entry {at} is {time} on node {node}, but {expected} \
+                 on others"
             ));
         }
         Ok(())
@@ -82,7 +84,7 @@ mod tests {
     fn detects_decreasing_or_diverging_time() {
         let mut world = World::new(GroupTimes::new(3));
         deliver(&mut world, 0, 2, 7).unwrap();
-        assert_violates(&deliver(&mut world, 1, 2, 8), "I-41");
-        assert_violates(&deliver(&mut world, 0, 3, 6), "I-41");
+        assert_violates(&deliver(&mut world, 1, 2, 8), "monotonic_time");
+        assert_violates(&deliver(&mut world, 0, 3, 6), "monotonic_time");
     }
 }

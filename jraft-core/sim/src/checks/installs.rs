@@ -1,5 +1,5 @@
-//! Checks invariant I-36 of `tests/sim/INVARIANTS.md`: once a node has installed a snapshot, the
-//! leader does not send it another one, as long as the node keeps responding.
+//! Checks invariant `single_install`: once a node has installed a snapshot, the leader does not
+//! send it another one, as long as the node keeps responding.
 //!
 //! To avoid a second snapshot, the leader must retain the entries that follow the first snapshot.
 //! The check is skipped if `log_retention_for_peer_bytes` is too low for that.
@@ -24,8 +24,8 @@ struct Install {
     is_complete: bool,
 }
 
-/// Checks that a responsive node is not sent a second snapshot (I-36). Holds the latest snapshot
-/// sent to each responsive node, keyed by leader and follower.
+/// Checks that a responsive node is not sent a second snapshot (`single_install`). Holds the latest
+/// snapshot sent to each responsive node, keyed by leader and follower.
 #[derive(Default)]
 pub struct Installs(BTreeMap<(usize, usize), Install>);
 
@@ -97,7 +97,8 @@ impl Installs {
         }
         let old = old.last;
         Err(format!(
-            "I-36: leader {node} sent node {peer} a snapshot up to {last} after one up to {old}"
+            "single_install: leader {node} sent node {peer} a snapshot up to {last} after one up \
+             to {old}"
         ))
     }
 }
@@ -158,7 +159,7 @@ mod tests {
             world.advance_ms(900);
             receive_response(&mut world, &append(1, 3, (7, 2), &[3]), &append_response(3));
         }
-        assert_violates(&world.sends(1, &install(1, 3, (9, 2))), "I-36");
+        assert_violates(&world.sends(1, &install(1, 3, (9, 2))), "single_install");
         world.sends(1, &install(1, 4, (9, 2))).unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! Part of invariant I-20 of `tests/sim/INVARIANTS.md`: a learner never campaigns or leads.
+//! Part of invariant `learners`: a learner never campaigns or leads.
 //!
 //! The other part, that learners never count toward a quorum, is covered by
 //! [`super::election_safety`] and [`super::commit_rule`], because those checks count only voters.
@@ -11,7 +11,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a learner never campaigns or leads (I-20).
+/// Checks that a learner never campaigns or leads (`learners`).
 pub struct Learners {
     /// For each node, whether it was a learner when it was last inspected.
     was_learner: Vec<bool>,
@@ -27,7 +27,7 @@ impl Learners {
         self.was_learner[node] = is_learner(&facts.peers[node], view);
         let role = view.role();
         if self.was_learner[node] && (role == Role::Candidate || role.is_leader_like()) {
-            return Err(format!("I-20: learner {node} is a {role} in term {}", view.term()));
+            return Err(format!("learners: learner {node} is a {role} in term {}", view.term()));
         }
         Ok(())
     }
@@ -50,7 +50,7 @@ impl Check for Learners {
             Observation::Sends { node, request: request @ RaftRequest::RequestVote(_) }
                 if self.was_learner[*node] =>
             {
-                return Err(format!("I-20: learner {node} sent a {}", request.name()));
+                return Err(format!("learners: learner {node} sent a {}", request.name()));
             }
             _ => {}
         }
@@ -99,10 +99,10 @@ mod tests {
     fn detects_campaigning_learner() {
         for role in [Role::Candidate, Role::Leader, Role::Transferring] {
             let mut world = World::new(Learners::new(3));
-            assert_violates(&world.inspect(0, &view(role, &[])), "I-20");
+            assert_violates(&world.inspect(0, &view(role, &[])), "learners");
         }
         let mut world = World::new(Learners::new(3));
         world.inspect(0, &view(Role::Follower, &[])).unwrap();
-        assert_violates(&world.sends(0, &pre_vote_request(0)), "I-20");
+        assert_violates(&world.sends(0, &pre_vote_request(0)), "learners");
     }
 }

@@ -1,5 +1,5 @@
-//! Invariant I-3 of `tests/sim/INVARIANTS.md` (log matching): entries with the same index and term
-//! are identical, and so are all entries before them.
+//! Invariant `log_matching`: entries with the same index and term are identical, and
+//! so are all entries before them.
 
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::{LogEntry, Term};
@@ -15,8 +15,8 @@ struct KnownEntry {
     prev_term: Option<Term>,
 }
 
-/// Checks log matching (I-3). Holds every entry ever written or sent, in one list per log index. A
-/// list has several entries only if leaders of different terms used that index.
+/// Checks log matching (`log_matching`). Holds every entry ever written or sent, in one list per
+/// log index. A list has several entries only if leaders of different terms used that index.
 #[derive(Default)]
 pub struct LogMatching(Vec<Vec<KnownEntry>>);
 
@@ -53,7 +53,7 @@ impl LogMatching {
         };
         if known.fingerprint != fingerprint {
             return Err(format!(
-                "I-3: entry {} differs between node {node} and others",
+                "log_matching: entry {} differs between node {node} and others",
                 fingerprint.id
             ));
         }
@@ -61,7 +61,7 @@ impl LogMatching {
             (Some(known_term), Some(term)) if known_term != term => {
                 let id = fingerprint.id;
                 Err(format!(
-                    "I-3: entry {id} follows term {term} on node {node}, but term \
+                    "log_matching: entry {id} follows term {term} on node {node}, but term \
                      {known_term} on others"
                 ))
             }
@@ -119,7 +119,7 @@ mod tests {
     fn detects_different_payload() {
         let mut world = World::new(LogMatching::default());
         observe_append(&mut world, Some(0), &[entry(1, 1, "x")]).unwrap();
-        assert_violates(&observe_append(&mut world, Some(0), &[entry(1, 1, "y")]), "I-3");
+        assert_violates(&observe_append(&mut world, Some(0), &[entry(1, 1, "y")]), "log_matching");
     }
 
     #[test]
@@ -127,6 +127,6 @@ mod tests {
         let mut world = World::new(LogMatching::default());
         observe_append(&mut world, None, &entries(1, &[3])).unwrap();
         world.sends(0, &append(0, 3, (1, 1), &[3])).unwrap();
-        assert_violates(&world.sends(0, &append(0, 3, (1, 2), &[3])), "I-3");
+        assert_violates(&world.sends(0, &append(0, 3, (1, 2), &[3])), "log_matching");
     }
 }

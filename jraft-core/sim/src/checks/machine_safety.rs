@@ -1,6 +1,6 @@
-//! Checks invariant I-5 of `tests/sim/INVARIANTS.md`: all state machines apply the same entries in
-//! order and without gaps, and apply each entry at most once between restarts. A state machine on
-//! disk continues after the last entry that its database holds.
+//! Checks invariant `state_machine_safety`: all state machines apply the same entries in order and
+//! without gaps, and apply each entry at most once between restarts. A state machine on disk
+//! continues after the last entry that its database holds.
 //!
 //! State machines receive only user entries, so a gap in the applied indexes is not always an
 //! error. The check does not know the type of an entry. It therefore reports that a node skipped an
@@ -10,7 +10,7 @@ use super::facts::Facts;
 use super::record::Fingerprint;
 use super::{Check, Observation, Verdict};
 
-/// Checks state machine safety (I-5).
+/// Checks state machine safety (`state_machine_safety`).
 pub struct MachineSafety;
 
 impl Check for MachineSafety {
@@ -22,11 +22,14 @@ impl Check for MachineSafety {
         let Some(entry) = facts.committed_at(id.index).filter(|entry| entry.id == id) else {
             let committed = facts.committed_at(id.index).map(|entry| entry.id);
             return Err(format!(
-                "I-5: node {node} applied {id}, but the committed entry is {committed:?}"
+                "state_machine_safety: node {node} applied {id}, but the committed entry is \
+                 {committed:?}"
             ));
         };
         if entry.fingerprint.is_some_and(|known| known != *fingerprint) {
-            return Err(format!("I-5: node {node} applied a different entry {id} than others"));
+            return Err(format!(
+                "state_machine_safety: node {node} applied a different entry {id} than others"
+            ));
         }
         check_no_gap(*node, fingerprint, facts)?;
         // A fingerprint (an entry's ID and the hash of its content) is recorded once some node has
@@ -36,15 +39,16 @@ impl Check for MachineSafety {
                 return Ok(());
             }
             return Err(format!(
-                "I-5: the state of node {node} after {id} differs from that of others"
+                "state_machine_safety: the state of node {node} after {id} differs from that of \
+                 others"
             ));
         }
         // This is the first node to apply the entry. Any node whose applied index has already
         // reached the entry must therefore have skipped it.
         match facts.nodes.iter().position(|other| other.applied >= id.index) {
-            Some(other) => {
-                Err(format!("I-5: node {node} applied {id}, which node {other} skipped"))
-            }
+            Some(other) => Err(format!(
+                "state_machine_safety: node {node} applied {id}, which node {other} skipped"
+            )),
             None => Ok(()),
         }
     }
@@ -54,13 +58,14 @@ fn check_no_gap(node: usize, fingerprint: &Fingerprint, facts: &Facts) -> Verdic
     let index = fingerprint.id.index;
     let applied = facts.nodes[node].applied.max(facts.nodes[node].database_index);
     if index <= applied {
-        return Err(format!("I-5: node {node} applied {index} after {applied}"));
+        return Err(format!("state_machine_safety: node {node} applied {index} after {applied}"));
     }
     let between = &facts.committed[applied.0 as usize..index.prev().0 as usize];
     match between.iter().find(|entry| entry.fingerprint.is_some()) {
-        Some(skipped) => {
-            Err(format!("I-5: node {node} applied {index} but skipped {}", skipped.id))
-        }
+        Some(skipped) => Err(format!(
+            "state_machine_safety: node {node} applied {index} but skipped {}",
+            skipped.id
+        )),
         None => Ok(()),
     }
 }
@@ -102,18 +107,36 @@ mod tests {
     fn detects_uncommitted_or_different_entry() {
         let mut world = world();
         observe_apply(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
-        assert_violates(&observe_apply(&mut world, 1, fingerprint(2, 1, "b")), "I-5");
-        assert_violates(&observe_apply(&mut world, 1, fingerprint(2, 2, "a")), "I-5");
-        assert_violates(&observe_apply(&mut world, 1, fingerprint(4, 2, "a")), "I-5");
+        assert_violates(
+            &observe_apply(&mut world, 1, fingerprint(2, 1, "b")),
+            "state_machine_safety",
+        );
+        assert_violates(
+            &observe_apply(&mut world, 1, fingerprint(2, 2, "a")),
+            "state_machine_safety",
+        );
+        assert_violates(
+            &observe_apply(&mut world, 1, fingerprint(4, 2, "a")),
+            "state_machine_safety",
+        );
     }
 
     #[test]
     fn detects_duplicated_and_skipped_entries() {
         let mut world = world();
         observe_apply(&mut world, 0, fingerprint(2, 1, "a")).unwrap();
-        assert_violates(&observe_apply(&mut world, 0, fingerprint(2, 1, "a")), "I-5");
-        assert_violates(&observe_apply(&mut world, 1, fingerprint(3, 2, "b")), "I-5");
+        assert_violates(
+            &observe_apply(&mut world, 0, fingerprint(2, 1, "a")),
+            "state_machine_safety",
+        );
+        assert_violates(
+            &observe_apply(&mut world, 1, fingerprint(3, 2, "b")),
+            "state_machine_safety",
+        );
         observe_apply(&mut world, 0, fingerprint(3, 2, "b")).unwrap();
-        assert_violates(&observe_apply(&mut world, 1, fingerprint(1, 1, "c")), "I-5");
+        assert_violates(
+            &observe_apply(&mut world, 1, fingerprint(1, 1, "c")),
+            "state_machine_safety",
+        );
     }
 }

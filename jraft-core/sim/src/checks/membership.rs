@@ -1,5 +1,5 @@
-//! Invariant I-18: a node uses the newest configuration in its log, committed or not. If the log
-//! contains no configuration, the node uses the initial one.
+//! Invariant `latest_configuration`: a node uses the newest configuration in its log, committed or
+//! not. If the log contains no configuration, the node uses the initial one.
 
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::LogId;
@@ -9,7 +9,7 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a node uses the newest configuration in its log (I-18).
+/// Checks that a node uses the newest configuration in its log (`latest_configuration`).
 pub struct Membership;
 
 impl Check for Membership {
@@ -25,7 +25,8 @@ impl Check for Membership {
                     confs.filter_map(|conf| Some((facts.confs.get(conf.id)?.clone(), conf)));
                 match known.find(|(known, conf)| !entries_have_same_members(known, conf)) {
                     Some((known, conf)) => Err(format!(
-                        "I-18: node {node} wrote {}, but the known entry with that ID is {}",
+                        "latest_configuration: node {node} wrote {}, but the known entry with that \
+                         ID is {}",
                         describe_conf(&conf),
                         describe_conf(&known)
                     )),
@@ -57,7 +58,7 @@ fn check_uses_newest(node: usize, view: &dyn NodeView, facts: &Facts) -> Verdict
         return Ok(());
     }
     Err(format!(
-        "I-18: node {node} uses {}, but the newest in its log is {}",
+        "latest_configuration: node {node} uses {}, but the newest in its log is {}",
         describe_conf(current),
         describe_conf(newest)
     ))
@@ -119,7 +120,7 @@ mod tests {
             (conf(0, 0, &[0, 1], &[]), &[]),
             (conf(0, 0, &[], &[]), &[]),
         ] {
-            assert_violates(&world().inspect(1, &follower(conf, log)), "I-18");
+            assert_violates(&world().inspect(1, &follower(conf, log)), "latest_configuration");
         }
     }
 
@@ -128,7 +129,10 @@ mod tests {
         let mut world = World::new(Membership);
         world.facts.confs = super::super::confs::Confs::new(conf(0, 0, &[0, 1], &[]).conf);
         world.inspect(2, &follower(conf(0, 0, &[], &[]), &[])).unwrap();
-        assert_violates(&world.inspect(1, &follower(conf(0, 0, &[], &[]), &[])), "I-18");
+        assert_violates(
+            &world.inspect(1, &follower(conf(0, 0, &[], &[]), &[])),
+            "latest_configuration",
+        );
     }
 
     #[test]
@@ -139,6 +143,6 @@ mod tests {
             world().observe(&Observation::Appends { node: 0, prev_term: None, entries: &entries })
         };
         observe_write(conf(2, 1, &[0, 1], &[0, 1, 2])).unwrap();
-        assert_violates(&observe_write(conf(2, 1, &[0, 1], &[])), "I-18");
+        assert_violates(&observe_write(conf(2, 1, &[0, 1], &[])), "latest_configuration");
     }
 }

@@ -265,7 +265,7 @@ pub trait Check {
     ///
     /// # Errors
     ///
-    /// Returns the violation, prefixed with the invariant's number, as in `I-1: ...`.
+    /// Returns the violation, prefixed with the invariant's name, as in `election_safety: ...`.
     fn observe(&mut self, observation: &Observation<'_>, facts: &Facts) -> Verdict;
 }
 

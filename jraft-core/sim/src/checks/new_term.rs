@@ -1,5 +1,5 @@
-//! Checks invariant I-35 of `tests/sim/INVARIANTS.md`: a node that campaigns or leads has
-//! incremented its term since it started.
+//! Checks invariant `new_term`: a node that campaigns or leads has incremented its term since it
+//! started.
 //!
 //! A node that restarts with a vote for itself may have been the leader of that term, and may have
 //! sent entries that it lost in the crash. If it were elected in the same term again, it could
@@ -12,7 +12,7 @@ use jraft_core::storage::Term;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a candidate or leader has incremented its term since it started (I-35).
+/// Checks that a candidate or leader has incremented its term since it started (`new_term`).
 pub struct NewTerm;
 
 fn check_term_is_new(node: usize, term: Term, action: &str, facts: &Facts) -> Verdict {
@@ -20,7 +20,9 @@ fn check_term_is_new(node: usize, term: Term, action: &str, facts: &Facts) -> Ve
     if term > recovered_term {
         return Ok(());
     }
-    Err(format!("I-35: node {node} {action} in term {term}, but started in term {recovered_term}"))
+    Err(format!(
+        "new_term: node {node} {action} in term {term}, but started in term {recovered_term}"
+    ))
 }
 
 impl Check for NewTerm {
@@ -75,9 +77,12 @@ mod tests {
     #[test]
     fn detects_campaign_in_recovered_term() {
         for role in [Role::Candidate, Role::Leader] {
-            assert_violates(&restarted_world().inspect(0, &FakeNode::new(role, 3, &[])), "I-35");
+            assert_violates(
+                &restarted_world().inspect(0, &FakeNode::new(role, 3, &[])),
+                "new_term",
+            );
         }
         let request = vote(0, 3, (0, 0), /* pre_vote */ false);
-        assert_violates(&restarted_world().sends(0, &request), "I-35");
+        assert_violates(&restarted_world().sends(0, &request), "new_term");
     }
 }

@@ -1,5 +1,5 @@
-//! Checks invariants I-6 and I-11 of `tests/sim/INVARIANTS.md`: a node's term and commit index
-//! never decrease, and its commit index lies between its applied index and its last log index.
+//! Checks invariants `monotonic_state` and `index_order`: a node's term and commit index never
+//! decrease, and its commit index lies between its applied index and its last log index.
 //!
 //! A restart resets the commit index. It may also lower the term, but only if the higher term was
 //! not yet durable and the node neither voted nor acknowledged entries in it.
@@ -19,7 +19,8 @@ struct NodeHistory {
     acknowledged_term: Term,
 }
 
-/// Checks that the term and commit index never decrease (I-6), and the order of log indexes (I-11).
+/// Checks that the term and commit index never decrease (`monotonic_state`), and the order of log
+/// indexes (`index_order`).
 pub struct Order(Vec<NodeHistory>);
 
 impl Order {
@@ -39,14 +40,14 @@ impl Order {
         let (term, committed) = (view.term(), view.committed());
         if term < min_term {
             return Err(format!(
-                "I-6: the term of node {node} decreased from {min_term} to {term}"
+                "monotonic_state: the term of node {node} decreased from {min_term} to {term}"
             ));
         }
         if committed < previous.committed {
             let previous_commit = previous.committed;
             return Err(format!(
-                "I-6: the commit index of node {node} decreased from {previous_commit} to \
-                 {committed}"
+                "monotonic_state: the commit index of node {node} decreased from {previous_commit} \
+                 to {committed}"
             ));
         }
         check_index_order(node, view)
@@ -62,17 +63,19 @@ impl Order {
 fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
     let (first, last, committed) = (view.first_log_index(), view.last_log(), view.committed());
     if committed > last.index {
-        return Err(format!("I-11: node {node} committed {committed}, but its log ends at {last}"));
+        return Err(format!(
+            "index_order: node {node} committed {committed}, but its log ends at {last}"
+        ));
     }
     if first == LogIndex::ZERO || first > last.index.next() || first > committed.next() {
         return Err(format!(
-            "I-11: node {node} has first index {first}, commit index {committed} and last \
+            "index_order: node {node} has first index {first}, commit index {committed} and last \
              entry {last}"
         ));
     }
     if last.term > view.term() {
         return Err(format!(
-            "I-11: node {node} is in term {}, but its last entry {last} has a higher term",
+            "index_order: node {node} is in term {}, but its last entry {last} has a higher term",
             view.term()
         ));
     }
@@ -115,7 +118,7 @@ impl Check for Order {
             {
                 let (applied, committed) = (fingerprint.id.index, facts.nodes[*node].committed);
                 return Err(format!(
-                    "I-11: node {node} applied {applied} beyond its commit index {committed}"
+                    "index_order: node {node} applied {applied} beyond its commit index {committed}"
                 ));
             }
             _ => {}
@@ -165,8 +168,8 @@ mod tests {
             world.inspect(0, &follower(3, &[1, 2], 2)).unwrap();
             world
         };
-        assert_violates(&world().inspect(0, &follower(2, &[1, 2], 2)), "I-6");
-        assert_violates(&world().inspect(0, &follower(3, &[1, 2], 1)), "I-6");
+        assert_violates(&world().inspect(0, &follower(2, &[1, 2], 2)), "monotonic_state");
+        assert_violates(&world().inspect(0, &follower(3, &[1, 2], 1)), "monotonic_state");
     }
 
     #[test]
@@ -176,23 +179,23 @@ mod tests {
         // Node 0 accepts a heartbeat from node 1 in term 3, and then restarts.
         world.responds(0, &append(1, 3, (1, 1), &[]), &append_response(3)).unwrap();
         world.start(0).unwrap();
-        assert_violates(&world.inspect(0, &follower(2, &[1], 0)), "I-6");
+        assert_violates(&world.inspect(0, &follower(2, &[1], 0)), "monotonic_state");
     }
 
     #[test]
     fn detects_misordered_indexes() {
         let mut world = World::new(Order::new(3));
         // The commit index is beyond the end of the log.
-        assert_violates(&world.inspect(0, &follower(3, &[1, 2], 3)), "I-11");
+        assert_violates(&world.inspect(0, &follower(3, &[1, 2], 3)), "index_order");
         // The last entry has a higher term than the node.
-        assert_violates(&world.inspect(0, &follower(1, &[1, 2], 0)), "I-11");
+        assert_violates(&world.inspect(0, &follower(1, &[1, 2], 0)), "index_order");
         // The first index leaves a gap after the last entry.
         let compacted = FakeNode { first: 4, ..follower(3, &[1, 2], 2) };
-        assert_violates(&world.inspect(0, &compacted), "I-11");
+        assert_violates(&world.inspect(0, &compacted), "index_order");
         // An uncommitted entry is applied.
         world.inspect(1, &follower(3, &[1, 2], 1)).unwrap();
         let observation =
             Observation::Applies { node: 1, fingerprint: fingerprint(2, 2, "x"), state_hash: 1 };
-        assert_violates(&world.observe(&observation), "I-11");
+        assert_violates(&world.observe(&observation), "index_order");
     }
 }

@@ -1,6 +1,5 @@
-//! The voter's side of invariant I-32 in `tests/sim/INVARIANTS.md`: a node must not grant a
-//! pre-vote while it is the leader, has recent leader contact, or has a higher term than the
-//! candidate.
+//! The voter's side of invariant `leader_stickiness`: a node must not grant a pre-vote while it is
+//! the leader, has recent leader contact, or has a higher term than the candidate.
 //!
 //! A node may send its response some time after it decided to grant the pre-vote. A grant is
 //! therefore a violation only if one of these conditions held from the arrival of the request until
@@ -33,7 +32,7 @@ struct NodeHistory {
     leader_contact: Option<(u64, Term)>,
 }
 
-/// Checks the conditions for granting a pre-vote (I-32).
+/// Checks the conditions for granting a pre-vote (`leader_stickiness`).
 pub struct PreVotes(Vec<NodeHistory>);
 
 /// Maximum pending requests per node. Some never get a response, so the oldest is evicted.
@@ -84,7 +83,7 @@ fn check_grant(
 ) -> Verdict {
     let (voter, candidate) = (&facts.nodes[node], &request.server);
     let violation = |reason: &str| {
-        Err(format!("I-32: node {node} granted {candidate} a pre-vote but {reason}"))
+        Err(format!("leader_stickiness: node {node} granted {candidate} a pre-vote but {reason}"))
     };
     if request.term < pending.term {
         return violation(&format!("is in term {}, not {}", pending.term, request.term));
@@ -206,17 +205,17 @@ mod tests {
 
     #[test]
     fn detects_grant_despite_live_leader() {
-        assert_violates(&grant_pre_vote(&mut world(), 4), "I-32");
+        assert_violates(&grant_pre_vote(&mut world(), 4), "leader_stickiness");
         let mut leader = world();
         leader.advance_ms(2_000);
         leader.inspect(0, &FakeNode::new(Role::Leader, 4, &[])).unwrap();
-        assert_violates(&grant_pre_vote(&mut leader, 5), "I-32");
+        assert_violates(&grant_pre_vote(&mut leader, 5), "leader_stickiness");
     }
 
     #[test]
     fn detects_grant_for_older_term() {
         let mut world = world();
         world.advance_ms(2_000);
-        assert_violates(&grant_pre_vote(&mut world, 2), "I-32");
+        assert_violates(&grant_pre_vote(&mut world, 2), "leader_stickiness");
     }
 }

@@ -1,5 +1,5 @@
-//! Invariants I-27 and I-28 of `tests/sim/INVARIANTS.md`: after faults end, entries are committed
-//! again and elections terminate.
+//! Invariants `progress` and `election_termination`: after faults end, entries are committed again
+//! and elections terminate.
 //!
 //! Faults end in two phases. In the first, they end only for a quorum of the nodes, called the
 //! healthy quorum. Clients keep submitting commands, and the check ignores the terms of the nodes
@@ -54,7 +54,8 @@ struct Window {
     needs_snapshot: bool,
 }
 
-/// Checks that commits resume (I-27) and elections terminate (I-28) after faults end.
+/// Checks that commits resume (`progress`) and elections terminate (`election_termination`) after
+/// faults end.
 #[derive(Default)]
 pub struct Progress(Option<Window>);
 
@@ -70,8 +71,8 @@ impl Window {
         }
     }
 
-    /// Checks that elections terminate (I-28). `is_backlog_delivered` is true once all messages
-    /// sent during the faults have arrived.
+    /// Checks that elections terminate (`election_termination`). `is_backlog_delivered` is true
+    /// once all messages sent during the faults have arrived.
     fn check_term(&mut self, node: usize, term: Term, is_backlog_delivered: bool) -> Verdict {
         if !self.quorum.is_empty() && !self.quorum.contains(&node) {
             return Ok(());
@@ -82,14 +83,14 @@ impl Window {
         if let Some(stable_term) = self.stable_term.filter(|stable_term| term > *stable_term) {
             let kind = "the stable leader was deposed";
             return Err(format!(
-                "I-28: {kind}: node {node} is in term {term}, was in {stable_term}"
+                "election_termination: {kind}: node {node} is in term {term}, was in {stable_term}"
             ));
         }
         if term.0 > self.baseline_term.0 + MAX_NEW_TERMS {
             let initial_term = self.baseline_term;
             return Err(format!(
-                "I-28: elections do not terminate: term {term}, was {initial_term} when \
-                 faults ended"
+                "election_termination: elections do not terminate: term {term}, was {initial_term} \
+                 when faults ended"
             ));
         }
         Ok(())
@@ -148,7 +149,7 @@ impl Check for Progress {
         }
         let millis = waited / 1_000_000;
         Err(format!(
-            "I-27: no commit for {millis} ms after index {}: {}",
+            "progress: no commit for {millis} ms after index {}: {}",
             window.initial_commit_count,
             describe_nodes(facts)
         ))
@@ -188,9 +189,9 @@ fn describe_nodes(facts: &Facts) -> String {
     facts.nodes.iter().enumerate().map(node).collect::<Vec<_>>().join("; ")
 }
 
-/// Checks convergence (I-27) at the end of a run, after clients have stopped and nodes have caught
-/// up: there is one leader, and every running node has the same term, last entry and commit index
-/// as that leader.
+/// Checks convergence (`progress`) at the end of a run, after clients have stopped and nodes have
+/// caught up: there is one leader, and every running node has the same term, last entry and commit
+/// index as that leader.
 pub fn check_converged(facts: &Facts) -> Verdict {
     let running_nodes = || facts.nodes.iter().filter(|node| node.up);
     let state =
@@ -198,7 +199,7 @@ pub fn check_converged(facts: &Facts) -> Verdict {
     let mut leaders = running_nodes().filter(|node| node.role.is_leader_like());
     let (Some(leader), None) = (leaders.next(), leaders.next()) else {
         return Err(format!(
-            "I-27: expected exactly one leader at the end: {}",
+            "progress: expected exactly one leader at the end: {}",
             describe_nodes(facts)
         ));
     };
@@ -207,7 +208,7 @@ pub fn check_converged(facts: &Facts) -> Verdict {
     if is_converged {
         Ok(())
     } else {
-        Err(format!("I-27: the nodes differ at the end: {}", describe_nodes(facts)))
+        Err(format!("progress: the nodes differ at the end: {}", describe_nodes(facts)))
     }
 }
 
@@ -269,14 +270,17 @@ mod tests {
         world.inspect(0, &leader(1)).unwrap();
         let mut world = healed_world();
         world.advance_ms(17_001);
-        assert_violates(&world.inspect(0, &leader(1)), "I-27");
+        assert_violates(&world.inspect(0, &leader(1)), "progress");
     }
 
     #[test]
     fn detects_endless_elections() {
         let mut world = healed_world();
         world.inspect(1, &FakeNode::new(Role::Candidate, 13, &[])).unwrap();
-        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])), "I-28");
+        assert_violates(
+            &world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])),
+            "election_termination",
+        );
     }
 
     #[test]
@@ -287,7 +291,10 @@ mod tests {
         world.inspect(1, &FakeNode::new(Role::Candidate, 20, &[])).unwrap();
         world.advance_ms(1);
         world.inspect(1, &FakeNode::new(Role::Candidate, 30, &[])).unwrap();
-        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 31, &[])), "I-28");
+        assert_violates(
+            &world.inspect(1, &FakeNode::new(Role::Candidate, 31, &[])),
+            "election_termination",
+        );
     }
 
     /// Returns a group in which nodes 0 and 1 are healthy and node 2 is not.
@@ -309,7 +316,7 @@ mod tests {
         world.advance_ms(17_000);
         world.inspect(0, &leader(9)).unwrap();
         world.advance_ms(1);
-        assert_violates(&world.inspect(0, &leader(9)), "I-27");
+        assert_violates(&world.inspect(0, &leader(9)), "progress");
     }
 
     #[test]
@@ -317,7 +324,10 @@ mod tests {
         let mut world = healthy_quorum_world();
         world.inspect(2, &FakeNode::new(Role::Candidate, 99, &[])).unwrap();
         world.inspect(1, &FakeNode::new(Role::Candidate, 13, &[])).unwrap();
-        assert_violates(&world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])), "I-28");
+        assert_violates(
+            &world.inspect(1, &FakeNode::new(Role::Candidate, 14, &[])),
+            "election_termination",
+        );
     }
 
     #[test]
@@ -327,7 +337,10 @@ mod tests {
         world.observe(&Observation::StableLeader).unwrap();
         world.inspect(0, &leader(2)).unwrap();
         world.inspect(2, &FakeNode::new(Role::Candidate, 8, &[])).unwrap();
-        assert_violates(&world.inspect(1, &FakeNode::new(Role::Follower, 4, &[3; 9])), "I-28");
+        assert_violates(
+            &world.inspect(1, &FakeNode::new(Role::Follower, 4, &[3; 9])),
+            "election_termination",
+        );
         // When node 2 joins the healthy quorum, its higher term may legitimately depose the leader.
         world.observe(&Observation::HealthyQuorum { members: &[0, 1, 2] }).unwrap();
         world.inspect(1, &FakeNode::new(Role::Follower, 8, &[3; 9])).unwrap();
@@ -343,8 +356,8 @@ mod tests {
         world.inspect(1, &follower).unwrap();
         check_converged(&world.facts).unwrap();
         world.inspect(1, &follower.committed(8)).unwrap_or_default();
-        assert_violates(&check_converged(&world.facts), "I-27");
+        assert_violates(&check_converged(&world.facts), "progress");
         world.inspect(0, &FakeNode { role: Role::Follower, ..leader(9) }).unwrap();
-        assert_violates(&check_converged(&world.facts), "I-27");
+        assert_violates(&check_converged(&world.facts), "progress");
     }
 }

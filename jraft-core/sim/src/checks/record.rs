@@ -1,5 +1,5 @@
 //! Tracks what a node wrote to its disk and which part is durable, meaning that it survives power
-//! loss. Labels such as I-15 refer to the invariants in `tests/sim/INVARIANTS.md`.
+//! loss.
 
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -320,7 +320,7 @@ impl DurabilityTracker {
     }
 
     /// Records the recovered log, and checks that a crash could have produced it from the recorded
-    /// writes (I-15, I-16).
+    /// writes (`crash_recovery`, `verified_reads`).
     pub fn on_log_opened(&mut self, recovered: &DiskLog, op: u64) {
         self.advance_durable();
         if self.may_lose_data {
@@ -332,8 +332,8 @@ impl DurabilityTracker {
         if self.lost_writes_on_restart && !self.is_valid_after_crash(recovered) {
             let (recovered, description) = (recovered.as_slice(), self.describe());
             let violation = format!(
-                "I-15: recovered entries {} to {}, which no crash could produce from this \
-                 state: {description}",
+                "crash_recovery: recovered entries {} to {}, which no crash could produce from \
+                 this state: {description}",
                 recovered.first,
                 recovered.last()
             );
@@ -345,11 +345,13 @@ impl DurabilityTracker {
     }
 
     /// Records the log that remains after the storage has reported data loss. A crash alone must
-    /// not cause such a report (I-42).
+    /// not cause such a report (`detected_corruption`).
     pub fn on_log_opened_with_loss(&mut self, recovered: &DiskLog, loss: &str, op: u64) {
         self.advance_durable();
         if !self.may_lose_data {
-            self.violation.get_or_insert_with(|| format!("I-42: no file is corrupt, but: {loss}"));
+            self.violation.get_or_insert_with(|| {
+                format!("detected_corruption: no file is corrupt, but: {loss}")
+            });
         }
         self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
         self.notify_listener();
@@ -400,7 +402,8 @@ impl DurabilityTracker {
     }
 
     /// Records the recovered term and vote, and checks that they were either durable or being saved
-    /// (I-15). If the storage has reported data loss, they may also be older, or missing.
+    /// (`crash_recovery`). If the storage has reported data loss, they may also be older, or
+    /// missing.
     pub fn on_meta_loaded(&mut self, recovered: Option<&RaftMeta>, has_lost_data: bool, op: u64) {
         self.advance_durable();
         self.recovered_term = recovered.map(|meta| meta.term).unwrap_or_default();
@@ -410,12 +413,13 @@ impl DurabilityTracker {
         let last = self.written_log().as_slice().fingerprints.last().map(|entry| entry.id);
         if !is_known {
             let violation =
-                format!("I-15: recovered {recovered:?}, but {:?} was durable", self.meta);
+                format!("crash_recovery: recovered {recovered:?}, but {:?} was durable", self.meta);
             self.violation.get_or_insert(violation);
         } else if let Some(last) = last.filter(|last| last.term > self.recovered_term)
             && !has_lost_data
         {
-            self.violation.get_or_insert_with(|| format!("I-15: recovered {last} before its term"));
+            self.violation
+                .get_or_insert_with(|| format!("crash_recovery: recovered {last} before its term"));
         }
         self.meta_pending.clear();
         if let Some(recovered) = recovered {
@@ -496,7 +500,8 @@ impl DurabilityTracker {
     }
 
     /// Records the last entry of the recovered snapshot, and checks that the snapshot was either
-    /// durable or pending (I-15). An older snapshot is accepted only if the disk was corrupted.
+    /// durable or pending (`crash_recovery`). An older snapshot is accepted only if the disk was
+    /// corrupted.
     pub fn on_snapshot_opened(&mut self, recovered: LogId, op: u64) {
         self.advance_durable();
         let is_pending = self.snapshots_pending.iter().any(|(last, _)| *last == recovered);
@@ -504,7 +509,8 @@ impl DurabilityTracker {
             && std::mem::take(&mut self.snapshot_may_be_corrupt);
         if recovered != self.snapshot && !is_pending && !is_older_after_corruption {
             let violation = format!(
-                "I-15: recovered a snapshot up to {recovered}, but one up to {} was durable",
+                "crash_recovery: recovered a snapshot up to {recovered}, but one up to {} was \
+                 durable",
                 self.snapshot
             );
             self.violation.get_or_insert(violation);

@@ -1,5 +1,5 @@
-//! Invariants I-15 and I-16 of `tests/sim/INVARIANTS.md`: after a crash, a node must recover one of
-//! the states that the crash could have left on its disk.
+//! Invariants `crash_recovery` and `verified_reads`: after a crash, a node must recover one of the
+//! states that the crash could have left on its disk.
 //!
 //! [`DurabilityTracker`](super::record::DurabilityTracker) compares the recovered state with the
 //! earlier writes. This check only reports the violations that the tracker finds.
@@ -7,8 +7,8 @@
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the state that a node recovers after a crash (I-15, I-16). The vector has one flag per
-/// node: whether the node has been inspected since it last started.
+/// Checks the state that a node recovers after a crash (`crash_recovery`, `verified_reads`). The
+/// vector has one flag per node: whether the node has been inspected since it last started.
 pub struct Recovery(Vec<bool>);
 
 impl Recovery {
@@ -76,7 +76,10 @@ mod tests {
             world.persist_entries(0, &[1, 1]);
             world.start(0).unwrap();
             open_log(&world, &recovered);
-            assert_violates(&world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1])), "I-15");
+            assert_violates(
+                &world.inspect(0, &FakeNode::new(Role::Follower, 1, &[1])),
+                "crash_recovery",
+            );
         }
     }
 
@@ -86,6 +89,6 @@ mod tests {
         world.persist_entries(0, &[1]);
         world.start(0).unwrap();
         open_log(&world, &[]);
-        assert_violates(&world.observe(&Observation::Exited { node: 0 }), "I-15");
+        assert_violates(&world.observe(&Observation::Exited { node: 0 }), "crash_recovery");
     }
 }

@@ -1,5 +1,5 @@
-//! Invariant I-8: a leader's match index and next index for each peer are consistent with each
-//! other, and with the log on that peer's disk.
+//! Invariant `match_index`: a leader's match index and next index for each peer are consistent with
+//! each other, and with the log on that peer's disk.
 
 use jraft_core::PeerId;
 use jraft_core::sim::PeerProgress;
@@ -25,8 +25,8 @@ struct Leadership {
     peers: Vec<PeerState>,
 }
 
-/// Checks a leader's match and next indexes (I-8). The vector holds, for each node, the indexes
-/// that were seen when it was last inspected as a leader.
+/// Checks a leader's match and next indexes (`match_index`). The vector holds, for each node, the
+/// indexes that were seen when it was last inspected as a leader.
 pub struct Replication(Vec<Leadership>);
 
 impl Replication {
@@ -51,7 +51,7 @@ impl Replication {
             position += 1;
             if (state.matched, state.next) != (progress.matched, progress.next) {
                 verdict = check_progress(state, &progress, view, facts).map_err(|violation| {
-                    format!("I-8: leader {node} of term {}: {violation}", view.term())
+                    format!("match_index: leader {node} of term {}: {violation}", view.term())
                 });
                 (state.matched, state.next) = (progress.matched, progress.next);
             }
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn detects_inconsistent_indexes() {
         for (matched, next) in [(2, 2), (0, 0), (1, 5)] {
-            assert_violates(&world().inspect(0, &leader(matched, next)), "I-8");
+            assert_violates(&world().inspect(0, &leader(matched, next)), "match_index");
         }
     }
 
@@ -188,10 +188,10 @@ mod tests {
     fn detects_decreasing_or_wrong_match_index() {
         let mut decreasing = world();
         decreasing.inspect(0, &leader(2, 3)).unwrap();
-        assert_violates(&decreasing.inspect(0, &leader(1, 3)), "I-8");
-        assert_violates(&world().inspect(0, &leader(3, 4)), "I-8");
+        assert_violates(&decreasing.inspect(0, &leader(1, 3)), "match_index");
+        assert_violates(&world().inspect(0, &leader(3, 4)), "match_index");
         let conflicting_leader = FakeNode { log: vec![1, 2, 3], ..leader(2, 3) };
-        assert_violates(&world().inspect(0, &conflicting_leader), "I-8");
+        assert_violates(&world().inspect(0, &conflicting_leader), "match_index");
     }
 
     #[test]

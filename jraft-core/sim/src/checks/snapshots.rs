@@ -1,9 +1,9 @@
-//! Invariant I-21 of `tests/sim/INVARIANTS.md`: a snapshot contains exactly the state after its
-//! last entry, and loading one never moves a state machine backwards.
+//! Invariant `snapshot_content`: a snapshot contains exactly the state after its last entry, and
+//! loading one never moves a state machine backwards.
 //!
-//! This module also checks the snapshot part of I-11: only entries covered by a snapshot are
-//! compacted, and a snapshot may be ahead of the node's durable log only if it was installed from
-//! the leader.
+//! This module also checks the snapshot part of `index_order`: only entries covered by a snapshot
+//! are compacted, and a snapshot may be ahead of the node's durable log only if it was installed
+//! from the leader.
 
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::storage::{LogId, LogIndex};
@@ -14,7 +14,7 @@ use super::membership::describe_conf;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks snapshot contents (I-21) and compaction (part of I-11).
+/// Checks snapshot contents (`snapshot_content`) and compaction (part of `index_order`).
 pub struct Snapshots;
 
 impl Check for Snapshots {
@@ -28,7 +28,8 @@ impl Check for Snapshots {
                 let applied = facts.nodes[*node].applied;
                 if last.index < applied {
                     return Err(format!(
-                        "I-21: node {node} loaded a snapshot up to {last} after applying {applied}"
+                        "snapshot_content: node {node} loaded a snapshot up to {last} after \
+                         applying {applied}"
                     ));
                 }
                 check_contents(*node, *last, *state_hash, facts)
@@ -40,7 +41,7 @@ impl Check for Snapshots {
                     return Ok(());
                 }
                 Err(format!(
-                    "I-11: node {node} discarded entries before {next}, but its snapshot \
+                    "index_order: node {node} discarded entries before {next}, but its snapshot \
                      ends at {snapshot}"
                 ))
             }
@@ -54,12 +55,13 @@ fn check_contents(node: usize, last: LogId, state_hash: u64, facts: &Facts) -> V
     let expected = facts.committed_at(last.index).map(|expected| expected.id);
     if expected != Some(last) {
         return Err(format!(
-            "I-21: node {node} has a snapshot up to {last}, but the committed entry is {expected:?}"
+            "snapshot_content: node {node} has a snapshot up to {last}, but the committed entry is \
+             {expected:?}"
         ));
     }
     match facts.state_hash_at(last.index) {
         Some(expected) if expected != state_hash => Err(format!(
-            "I-21: node {node} has a snapshot that differs from the state after {last}"
+            "snapshot_content: node {node} has a snapshot that differs from the state after {last}"
         )),
         _ => Ok(()),
     }
@@ -82,14 +84,15 @@ fn check_against_disk(
     {
         let (actual, expected) = (describe_conf(last), describe_conf(committed));
         return Err(format!(
-            "I-21: node {node} has a snapshot with configuration {actual}, expected {expected}"
+            "snapshot_content: node {node} has a snapshot with configuration {actual}, expected \
+             {expected}"
         ));
     }
     let mut disk = facts.nodes[node].durability.lock();
     let term = disk.durable_meta_term();
     if id.term > term {
         return Err(format!(
-            "I-15: node {node} has a snapshot up to {id}, but its durable term is {term}"
+            "crash_recovery: node {node} has a snapshot up to {id}, but its durable term is {term}"
         ));
     }
     let log_id = disk.durable_log().get(id.index).map(|fingerprint| fingerprint.id);
@@ -100,7 +103,7 @@ fn check_against_disk(
         return Ok(());
     }
     let disk = disk.describe();
-    Err(format!("I-11: node {node} has a snapshot up to {id}, ahead of its log: {disk}"))
+    Err(format!("index_order: node {node} has a snapshot up to {id}, ahead of its log: {disk}"))
 }
 
 /// Checks that compacted index <= snapshot index <= commit index.
@@ -111,7 +114,7 @@ fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
         return Ok(());
     }
     Err(format!(
-        "I-11: node {node} has compacted index {compacted}, snapshot index {snapshot} and \
+        "index_order: node {node} has compacted index {compacted}, snapshot index {snapshot} and \
          commit index {committed}"
     ))
 }
@@ -176,16 +179,16 @@ mod tests {
     fn detects_wrong_snapshot_contents() {
         // The cases are: a wrong state, a wrong term, an uncommitted index, loading a wrong state,
         // loading a snapshot behind the applied index, and a wrong configuration.
-        assert_violates(&publish(&mut world(), 0, id(3, 3), 8, SAVED_LOCALLY), "I-21");
-        assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "I-21");
-        assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "I-21");
+        assert_violates(&publish(&mut world(), 0, id(3, 3), 8, SAVED_LOCALLY), "snapshot_content");
+        assert_violates(&publish(&mut world(), 0, id(3, 1), 7, SAVED_LOCALLY), "snapshot_content");
+        assert_violates(&publish(&mut world(), 0, id(4, 3), 7, SAVED_LOCALLY), "snapshot_content");
         assert_violates(
             &world().observe(&Observation::LoadsSnapshot {
                 node: 1,
                 last: id(3, 3),
                 state_hash: 8,
             }),
-            "I-21",
+            "snapshot_content",
         );
         assert_violates(
             &world().observe(&Observation::LoadsSnapshot {
@@ -193,7 +196,7 @@ mod tests {
                 last: id(1, 1),
                 state_hash: 7,
             }),
-            "I-21",
+            "snapshot_content",
         );
         let empty_conf = ConfigurationEntry { id: id(3, 3), ..ConfigurationEntry::default() };
         let observation = Observation::Publishes {
@@ -202,15 +205,15 @@ mod tests {
             state_hash: 7,
             is_from_leader: false,
         };
-        assert_violates(&world().observe(&observation), "I-21");
+        assert_violates(&world().observe(&observation), "snapshot_content");
     }
 
     #[test]
     fn detects_snapshot_ahead_of_disk() {
         let mut world = world();
-        assert_violates(&publish(&mut world, 1, id(3, 3), 7, INSTALLED), "I-15");
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, INSTALLED), "crash_recovery");
         world.persist_meta(1, 3, None);
-        assert_violates(&publish(&mut world, 1, id(3, 3), 7, SAVED_LOCALLY), "I-11");
+        assert_violates(&publish(&mut world, 1, id(3, 3), 7, SAVED_LOCALLY), "index_order");
     }
 
     #[test]
@@ -224,19 +227,22 @@ mod tests {
         drop(disk);
         let compaction = |next| Observation::Compacts { node: 0, first_kept: LogIndex(next) };
         world.observe(&compaction(3)).unwrap();
-        assert_violates(&world.observe(&compaction(4)), "I-11");
+        assert_violates(&world.observe(&compaction(4)), "index_order");
         world.observe(&Observation::Resets { node: 0, next: LogIndex(3) }).unwrap();
         assert_violates(
             &world.observe(&Observation::Resets { node: 0, next: LogIndex(4) }),
-            "I-11",
+            "index_order",
         );
         let follower = FakeNode::new(Role::Follower, 3, &[1, 1, 3]).committed(2);
         // `first` is the first index that remains in the log after compaction.
         world.inspect(0, &FakeNode { first: 3, snapshot: id(2, 1), ..follower.clone() }).unwrap();
         assert_violates(
             &world.inspect(0, &FakeNode { first: 4, snapshot: id(2, 1), ..follower.clone() }),
-            "I-11",
+            "index_order",
         );
-        assert_violates(&world.inspect(0, &FakeNode { snapshot: id(3, 3), ..follower }), "I-11");
+        assert_violates(
+            &world.inspect(0, &FakeNode { snapshot: id(3, 3), ..follower }),
+            "index_order",
+        );
     }
 }

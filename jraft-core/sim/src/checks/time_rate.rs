@@ -1,5 +1,6 @@
-//! Checks invariants I-47 to I-49 of `tests/sim/INVARIANTS.md`: the group time advances at the rate
-//! of real time, and is set from the wall clocks only if no voter has an estimate of it.
+//! Checks invariants `time_upper_rate`, `time_lower_rate` and `time_jumps`: the group time advances
+//! at the rate of real time, and is set from the wall clocks only if no voter has an estimate of
+//! it.
 //!
 //! Like a client, the checks know only that a command gets its timestamp at some moment between
 //! being sent and being applied. They assume accurate monotonic clocks, and are disabled once such
@@ -23,7 +24,8 @@ const TOLERANCE: i128 = 10 * MILLISECOND;
 /// How far the leader may overestimate a wall clock. The error depends on the message delay.
 const WALL_CLOCK_TOLERANCE: i128 = 10_000 * MILLISECOND;
 
-/// Checks the rate of the group time (I-47, I-48) and its jumps (I-49).
+/// Checks the rate of the group time (`time_upper_rate`, `time_lower_rate`) and its jumps
+/// (`time_jumps`).
 #[derive(Default)]
 pub struct TimeRate {
     /// When each leader first sent each value of the group time.
@@ -168,17 +170,17 @@ impl TimeRate {
         let checks = [
             (
                 self.upper_bound.map(|bound| nanos - bound - applied * 101 / 100),
-                "I-47",
+                "time_upper_rate",
                 "ahead of an earlier command's time plus the real time since",
             ),
             (
                 self.lower_bound.map(|bound| bound + sent * 99 / 100 - nanos),
-                "I-48",
+                "time_lower_rate",
                 "behind an earlier command's time plus the real time since",
             ),
             (
                 Some(nanos - wall_bound - WALL_CLOCK_TOLERANCE - applied * 101 / 100),
-                "I-49",
+                "time_jumps",
                 "ahead of what a quorum of wall clocks has reached",
             ),
         ];
@@ -235,7 +237,7 @@ mod tests {
     #[test]
     fn detects_fast_or_slow_time() {
         for (error_ms, invariant) in
-            [(20, None), (-20, None), (21, Some("I-47")), (-21, Some("I-48"))]
+            [(20, None), (-20, None), (21, Some("time_upper_rate")), (-21, Some("time_lower_rate"))]
         {
             let mut world = World::new(TimeRate::default());
             apply(&mut world, 2, 999, 0).unwrap();
@@ -251,6 +253,9 @@ mod tests {
     #[test]
     fn detects_time_ahead_of_wall_clocks() {
         apply(&mut World::new(TimeRate::default()), 2, 1000, 10_000).unwrap();
-        assert_violates(&apply(&mut World::new(TimeRate::default()), 2, 1000, 11_000), "I-49");
+        assert_violates(
+            &apply(&mut World::new(TimeRate::default()), 2, 1000, 11_000),
+            "time_jumps",
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Invariant I-37 of `tests/sim/INVARIANTS.md`: a leader sends TimeoutNow only when all its entries
-//! are committed, and are durable on the transfer target.
+//! Invariant `leader_transfer`: a leader sends TimeoutNow only when all its entries are committed,
+//! and are durable on the transfer target.
 //!
 //! A target that lacks entries might lose the election, and a client whose entry is uncommitted
 //! might never learn whether it commits. The rule does not apply to a leader that sends TimeoutNow
@@ -11,7 +11,7 @@ use jraft_core::status::Role;
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the conditions for sending TimeoutNow (I-37).
+/// Checks the conditions for sending TimeoutNow (`leader_transfer`).
 pub struct Transfer;
 
 impl Check for Transfer {
@@ -27,14 +27,17 @@ impl Check for Transfer {
         // `last` is the ID of the leader's last entry, and `request.peer` is the transfer target.
         let (last, committed) = (leader.last, leader.committed);
         if committed < last.index {
-            return Err(format!("I-37: node {node} sent TimeoutNow before committing {last}"));
+            return Err(format!(
+                "leader_transfer: node {node} sent TimeoutNow before committing {last}"
+            ));
         }
         match facts.node_index(&request.peer) {
             Some(target)
                 if !facts.nodes[target].lost_data && !facts.counts_as_durable(target, last) =>
             {
                 Err(format!(
-                    "I-37: node {node} sent TimeoutNow to node {target}, which lacks {last}"
+                    "leader_transfer: node {node} sent TimeoutNow to node {target}, which lacks \
+                     {last}"
                 ))
             }
             _ => Ok(()),
@@ -75,7 +78,7 @@ mod tests {
 
     #[test]
     fn detects_premature_transfer() {
-        assert_violates(&transfer(Role::Transferring, 1, &[1, 2]), "I-37");
-        assert_violates(&transfer(Role::Transferring, 2, &[1]), "I-37");
+        assert_violates(&transfer(Role::Transferring, 1, &[1, 2]), "leader_transfer");
+        assert_violates(&transfer(Role::Transferring, 2, &[1]), "leader_transfer");
     }
 }

@@ -1,4 +1,4 @@
-//! Invariant I-7 of `tests/sim/INVARIANTS.md`: no node truncates a committed entry.
+//! Invariant `truncation`: no node truncates a committed entry.
 //!
 //! The check applies when the node truncates its in-memory log. It cannot wait until the truncation
 //! reaches a slow disk: by then, a heartbeat may have committed the new entry at the same index,
@@ -14,7 +14,8 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that no committed entry is truncated (I-7). Holds the terms of each node's in-memory log.
+/// Checks that no committed entry is truncated (`truncation`). Holds the terms of each node's
+/// in-memory log.
 pub struct Truncation(Vec<Vec<Term>>);
 
 impl Truncation {
@@ -33,7 +34,8 @@ impl Truncation {
         let leader_term = previous.term.max(last.term);
         while let Some(&term) = log.last() {
             let index = LogIndex(log.len() as u64);
-            // Compacted entries are in a snapshot, which the `snapshots` module checks (I-21).
+            // Compacted entries are in a snapshot, which the `snapshots` module checks
+            // (`snapshot_content`).
             let is_compacted = index < view.first_log_index().prev();
             if is_compacted || view.term_at(index) == Some(term) {
                 break;
@@ -41,15 +43,15 @@ impl Truncation {
             log.pop();
             if index <= previous.committed {
                 return Err(format!(
-                    "I-7: node {node} truncated {index}@{term} despite its commit index {}",
+                    "truncation: node {node} truncated {index}@{term} despite its commit index {}",
                     previous.committed
                 ));
             }
             let committed_entry = facts.committed_at(index).filter(|entry| entry.id.term == term);
             if let Some(entry) = committed_entry.filter(|entry| entry.commit_term <= leader_term) {
                 return Err(format!(
-                    "I-7: node {node} truncated {} in term {leader_term}, but it was committed \
-                     in term {}",
+                    "truncation: node {node} truncated {} in term {leader_term}, but it was \
+                     committed in term {}",
                     entry.id, entry.commit_term
                 ));
             }
@@ -117,13 +119,16 @@ mod tests {
     fn detects_truncation_of_committed_entry() {
         let mut shortened = world();
         shortened.inspect(1, &follower(3, &[1, 1])).unwrap();
-        assert_violates(&shortened.inspect(1, &follower(3, &[1])), "I-7");
+        assert_violates(&shortened.inspect(1, &follower(3, &[1])), "truncation");
         let mut replaced = world();
         replaced.inspect(1, &follower(2, &[1, 1])).unwrap();
-        assert_violates(&replaced.inspect(1, &follower(4, &[1, 4])), "I-7");
+        assert_violates(&replaced.inspect(1, &follower(4, &[1, 4])), "truncation");
         let mut committed_locally = World::new(Truncation::new(3));
         committed_locally.inspect(0, &follower(2, &[1, 1]).committed(2)).unwrap();
         committed_locally.facts.committed.clear();
-        assert_violates(&committed_locally.inspect(0, &follower(2, &[1]).committed(2)), "I-7");
+        assert_violates(
+            &committed_locally.inspect(0, &follower(2, &[1]).committed(2)),
+            "truncation",
+        );
     }
 }

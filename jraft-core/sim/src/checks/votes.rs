@@ -1,5 +1,5 @@
-//! Checks invariants I-9 and I-13 of `tests/sim/INVARIANTS.md`: a node votes for at most one
-//! candidate per term, even across restarts, and sends a vote only after it is durable.
+//! Checks invariants `single_vote` and `durable_vote`: a node votes for at most one candidate per
+//! term, even across restarts, and sends a vote only after it is durable.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,9 @@ use super::facts::Facts;
 use super::node_view::NodeView;
 use super::{Check, Observation, Verdict};
 
-/// Checks that a node casts at most one vote per term (I-9), and persists it first (I-13). The
-/// field maps a node and a term to the candidate that the node voted for in that term.
+/// Checks that a node casts at most one vote per term (`single_vote`), and persists it first
+/// (`durable_vote`). The field maps a node and a term to the candidate that the node voted for in
+/// that term.
 #[derive(Default)]
 pub struct Votes(BTreeMap<(usize, Term), PeerId>);
 
@@ -35,7 +36,7 @@ fn check_vote_unchanged(node: usize, view: &dyn NodeView, facts: &Facts) -> Verd
                 |vote: Option<&PeerId>| vote.map_or_else(|| "none".to_owned(), PeerId::to_string);
             let (old, new) = (name(vote), name(current_vote));
             return Err(format!(
-                "I-9: node {node} changed its vote in term {term} from {old} to {new}"
+                "single_vote: node {node} changed its vote in term {term} from {old} to {new}"
             ));
         }
     }
@@ -52,13 +53,14 @@ impl Votes {
         if !durability.was_vote_durable(term, candidate) {
             let durable = durability.durable_meta();
             return Err(format!(
-                "I-13: node {node} voted for {candidate} in term {term}, but its durable \
+                "durable_vote: node {node} voted for {candidate} in term {term}, but its durable \
                  state is {durable:?}"
             ));
         }
         match self.0.get(&(node, term)) {
             Some(first_vote) if first_vote != candidate => Err(format!(
-                "I-9: node {node} voted for both {first_vote} and {candidate} in term {term}"
+                "single_vote: node {node} voted for both {first_vote} and {candidate} in term \
+                 {term}"
             )),
             Some(_) => Ok(()),
             None => {
@@ -75,7 +77,7 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
     let voter = &facts.nodes[node];
     if term != request.term {
         return Err(format!(
-            "I-9: node {node} in term {term} granted a vote for term {}",
+            "single_vote: node {node} in term {term} granted a vote for term {}",
             request.term
         ));
     }
@@ -83,7 +85,7 @@ fn check_grant(node: usize, request: &RequestVoteRequest, term: Term, facts: &Fa
     // `request.server` is the candidate.
     if is_candidate_or_leader && voter.term == term && request.server != facts.peers[node] {
         let (role, other) = (voter.role, &request.server);
-        return Err(format!("I-9: node {node}, {role} of term {term}, voted for {other}"));
+        return Err(format!("single_vote: node {node}, {role} of term {term}, voted for {other}"));
     }
     Ok(())
 }
@@ -102,7 +104,9 @@ impl Check for Votes {
             {
                 if request.server != facts.peers[*node] {
                     let other = &request.server;
-                    return Err(format!("I-9: node {node} requested votes on behalf of {other}"));
+                    return Err(format!(
+                        "single_vote: node {node} requested votes on behalf of {other}"
+                    ));
                 }
                 self.record_vote(*node, request, facts)
             }
@@ -166,13 +170,13 @@ mod tests {
     #[test]
     fn detects_non_durable_vote() {
         let mut world = World::new(Votes::default());
-        assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
+        assert_violates(&grant_vote(&mut world, 1, 3), "durable_vote");
         persist_vote(&world, 2, 3);
-        assert_violates(&grant_vote(&mut world, 1, 3), "I-13");
+        assert_violates(&grant_vote(&mut world, 1, 3), "durable_vote");
         // From now on, no write of node 0 becomes durable.
         world.disks[0].make_durable_below(0);
         persist_vote(&world, 0, 4);
-        assert_violates(&world.sends(0, &vote_request(0, 4)), "I-13");
+        assert_violates(&world.sends(0, &vote_request(0, 4)), "durable_vote");
     }
 
     #[test]
@@ -182,7 +186,7 @@ mod tests {
         grant_vote(&mut world, 1, 3).unwrap();
         world.start(0).unwrap();
         persist_vote(&world, 2, 3);
-        assert_violates(&grant_vote(&mut world, 2, 3), "I-9");
+        assert_violates(&grant_vote(&mut world, 2, 3), "single_vote");
     }
 
     #[test]
@@ -194,12 +198,12 @@ mod tests {
         let mut world = World::new(Votes::default());
         world.inspect(0, &follower(3, None)).unwrap();
         world.inspect(0, &follower(3, Some(1))).unwrap();
-        assert_violates(&world.inspect(0, &follower(3, Some(2))), "I-9");
-        assert_violates(&world.inspect(0, &follower(3, None)), "I-9");
+        assert_violates(&world.inspect(0, &follower(3, Some(2))), "single_vote");
+        assert_violates(&world.inspect(0, &follower(3, None)), "single_vote");
         world.inspect(0, &follower(4, None)).unwrap();
         persist_vote(&world, 2, 4);
         world.start(0).unwrap();
-        assert_violates(&world.inspect(0, &follower(4, None)), "I-9");
+        assert_violates(&world.inspect(0, &follower(4, None)), "single_vote");
         world.inspect(0, &follower(4, Some(2))).unwrap();
     }
 
@@ -209,9 +213,9 @@ mod tests {
         persist_vote(&world, 1, 3);
         let candidate = FakeNode { vote: Some(peer(1)), ..FakeNode::new(Role::Candidate, 3, &[]) };
         world.inspect(0, &candidate).unwrap();
-        assert_violates(&grant_vote(&mut world, 1, 3), "I-9");
+        assert_violates(&grant_vote(&mut world, 1, 3), "single_vote");
         let request = vote_request(1, 3);
-        assert_violates(&world.responds(0, &request, &vote_response(4, GRANTED)), "I-9");
-        assert_violates(&world.sends(0, &request), "I-9");
+        assert_violates(&world.responds(0, &request, &vote_response(4, GRANTED)), "single_vote");
+        assert_violates(&world.sends(0, &request), "single_vote");
     }
 }

@@ -1,10 +1,10 @@
-//! Invariant I-15 of `tests/sim/INVARIANTS.md`: a node writes a term to its log before any entry of
-//! that term. Otherwise a crash could leave entries that are newer than the stored term.
+//! Invariant `crash_recovery`: a node writes a term to its log before any entry of that term.
+//! Otherwise a crash could leave entries that are newer than the stored term.
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
 
-/// Checks the write order that crash recovery requires (I-15).
+/// Checks the write order that crash recovery requires (`crash_recovery`).
 pub struct WriteOrder;
 
 impl Check for WriteOrder {
@@ -15,7 +15,9 @@ impl Check for WriteOrder {
         if id.term <= written_term {
             return Ok(());
         }
-        Err(format!("I-15: node {node} wrote {id}, but its stored term is {written_term}"))
+        Err(format!(
+            "crash_recovery: node {node} wrote {id}, but its stored term is {written_term}"
+        ))
     }
 }
 
@@ -40,6 +42,6 @@ mod tests {
             .unwrap();
         let newer_entries =
             Observation::Appends { node: 0, prev_term: None, entries: &newer_entries };
-        assert_violates(&world.observe(&newer_entries), "I-15");
+        assert_violates(&world.observe(&newer_entries), "crash_recovery");
     }
 }

@@ -276,6 +276,7 @@ mod tests {
         assert_eq!((conf.peers().len(), conf.learners().len()), (1, 0));
     }
 
+    // SOFAJRaft: ConfigurationTest.testLearnerStuff
     #[test]
     fn duplicate_learners_are_ignored() {
         let parse = |text: &str| text.parse::<Configuration>().unwrap();

@@ -174,6 +174,8 @@ mod tests {
         peers.iter().map(ToString::to_string).collect()
     }
 
+    // SOFAJRaft: ConfigurationEntryTest.testStuffMethods, ConfigurationEntryTest.testIsValid,
+    // ConfigurationEntryTest.testIsStable
     #[test]
     fn is_stable_unless_joint() {
         assert!(entry("a:1", "").is_stable());

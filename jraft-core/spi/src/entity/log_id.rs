@@ -172,6 +172,7 @@ mod tests {
         LogId::new(LogIndex(index), Term(term))
     }
 
+    // SOFAJRaft: LogIdTest
     #[test]
     fn orders_by_term_then_index() {
         assert!(id(1, 2) > id(9, 1));

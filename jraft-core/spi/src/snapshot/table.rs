@@ -323,6 +323,8 @@ mod tests {
         SnapshotTable { last, files: vec![file], group: None }
     }
 
+    // SOFAJRaft: LocalSnapshotMetaTableTest.testAddRemove,
+    // LocalSnapshotMetaTableTest.testSaveLoadFile, LocalSnapshotMetaTableTest.testSaveLoadIoBuffer
     #[test]
     fn snapshot_table_round_trips() {
         let mut table = SnapshotTable { group: "g".parse().ok(), ..table() };

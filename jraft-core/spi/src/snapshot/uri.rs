@@ -43,6 +43,8 @@ impl FromStr for SnapshotUri {
 mod tests {
     use super::*;
 
+    // SOFAJRaft: LocalSnapshotReaderTest.testListFiles,
+    // LocalSnapshotReaderTest.testGenerateUriForCopy
     #[test]
     fn sofajraft_uri_round_trips() {
         let text = "remote://127.0.0.1:18081/293157512576299543";
@@ -51,6 +53,7 @@ mod tests {
         assert_eq!(uri.to_string(), text);
     }
 
+    // SOFAJRaft: RemoteFileCopierTest.testInit, RemoteFileCopierTest.testInitFail
     #[test]
     fn rejects_invalid_snapshot_uris() {
         for text in [

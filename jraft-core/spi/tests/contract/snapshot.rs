@@ -112,6 +112,7 @@ fn prune(storage: &mut dyn SnapshotStorage) {
     storage.prune(&|_| Ok(())).unwrap();
 }
 
+// SOFAJRaft: LocalSnapshotStorageTest.testGetLastSnapshotIndex
 fn published_snapshot_becomes_newest(restart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (0, NO_INSTALL_PENDING));
     for index in [5, 20, 100] {
@@ -153,6 +154,7 @@ fn draft_rejects_invalid_names(restart: StorageFactory<'_>) {
     assert!(draft.create("a").is_err(), "a directory must not be usable as a file");
 }
 
+// SOFAJRaft: LocalSnapshotWriterTest.testClose
 fn only_sealed_drafts_are_published(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     save(&mut *storage, 5, TAKEN_LOCALLY).unwrap();
@@ -208,6 +210,7 @@ fn older_snapshot_is_not_published(restart: StorageFactory<'_>) {
     assert_eq!(open_and_verify(&mut *restart()), (5, NO_INSTALL_PENDING));
 }
 
+// SOFAJRaft: LocalSnapshotStorageTest.testCreateOpen
 fn snapshot_in_use_is_not_pruned(restart: StorageFactory<'_>) {
     let mut storage = open_storage(restart);
     let snapshots = [5, 6, 7].map(|index| save(&mut *storage, index, TAKEN_LOCALLY).unwrap());

@@ -44,7 +44,7 @@ pub(super) fn assert_timers_match_roles(group: &Group) {
 }
 
 /// Removes all faults, and asserts that the group converges on one leader and one log (invariant
-/// I-27 in `tests/sim/INVARIANTS.md`).
+/// `progress`).
 pub(super) fn heal_and_converge(group: &mut Group) {
     group.heal();
     for i in 0..group.members.len() {

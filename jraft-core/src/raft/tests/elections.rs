@@ -119,6 +119,7 @@ fn role_term_and_vote_change_in_one_step() {
     );
 }
 
+// SOFAJRaft: ElectSelfPersistOrderTest.testPersistFailurePreventsRpcSend
 #[test]
 fn vote_requests_wait_for_own_vote_to_persist() {
     let mut group = Group::new(3);

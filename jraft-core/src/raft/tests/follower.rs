@@ -52,6 +52,7 @@ fn check_append(
     assert_eq!(terms(&group), final_terms, "{sent_terms:?} after {prev}");
 }
 
+// SOFAJRaft: LogManagerTest.testAppendEntriesConflicts
 #[test]
 fn append_checks_previous_entry_and_truncates_only_conflicts() {
     let accepted = (9, true, None);
@@ -148,6 +149,7 @@ fn check_commit(prev: LogId, sent_terms: &[u64], leader_commit: u64, committed: 
     assert_eq!(group.members[0].applied, LogIndex(committed));
 }
 
+// SOFAJRaft: BallotBoxTest.testSetLastCommittedIndex
 #[test]
 fn commit_index_is_bounded_by_matched_prefix() {
     check_commit(at(4, 2), &[], 3, 3);
@@ -159,6 +161,7 @@ fn commit_index_is_bounded_by_matched_prefix() {
     check_commit(at(1, 1), &[1, 2, 2], 3, 3);
 }
 
+// SOFAJRaft: BallotBoxTest.testSetLastCommittedIndexLessThan
 #[test]
 fn commit_index_never_decreases() {
     let mut group = follower(9, &[1, 1]);
@@ -169,6 +172,7 @@ fn commit_index_never_decreases() {
     assert_eq!(group.state(0).committed(), LogIndex(2));
 }
 
+// SOFAJRaft: LogManagerTest.testAppendEntriesBeforeAppliedIndex
 #[test]
 fn conflict_with_committed_entry_is_fatal() {
     let mut group = follower(9, &[1, 1, 2]);

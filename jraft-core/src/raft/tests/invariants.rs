@@ -1,6 +1,5 @@
 //! Checks the safety invariants of the group after every *step* (one call of a node's event
-//! handler) and whenever a message is sent. Labels such as I-1 refer to the invariants in
-//! `tests/sim/INVARIANTS.md`.
+//! handler) and whenever a message is sent.
 
 use std::collections::BTreeMap;
 
@@ -89,9 +88,10 @@ pub(super) struct InvariantChecker {
 }
 
 impl InvariantChecker {
-    /// Checks the safety invariants after a step of node `i`: election safety (I-1), append-only
-    /// leaders (I-2), leader completeness (I-4), state machine safety (I-5), monotonicity (I-6),
-    /// replication progress (I-8), the commit rule (I-10) and leases (I-25).
+    /// Checks the safety invariants after a step of node `i`: election safety (`election_safety`),
+    /// append-only leaders (`append_only`), leader completeness (`leader_completeness`), state
+    /// machine safety (`state_machine_safety`), monotonicity (`monotonic_state`), replication
+    /// progress (`match_index`), the commit rule (`commit_rule`) and leases (`lease_safety`).
     pub(super) fn after_step(
         &mut self,
         i: usize,
@@ -104,13 +104,16 @@ impl InvariantChecker {
             return;
         }
         let (role, term, last) = (state.role(), state.term(), state.last_log().index);
-        assert!(term >= before.term, "I-6: the term of {i} decreased");
-        assert!(state.committed() >= before.committed, "I-6: the commit index of {i} decreased");
-        assert!(state.committed() <= last, "I-6: {i} committed beyond its log");
+        assert!(term >= before.term, "monotonic_state: the term of {i} decreased");
+        assert!(
+            state.committed() >= before.committed,
+            "monotonic_state: the commit index of {i} decreased"
+        );
+        assert!(state.committed() <= last, "monotonic_state: {i} committed beyond its log");
         // `is_leader_like` also covers a leader that is transferring leadership.
         let was_leader =
             before.role.is_leader_like() && term == before.term && role.is_leader_like();
-        assert!(!was_leader || last >= before.last, "I-2: leader {i} shortened its log");
+        assert!(!was_leader || last >= before.last, "append_only: leader {i} shortened its log");
         if role.is_leader_like() {
             self.check_leader(i, was_leader, state, members);
             self.check_leases(i, now, state, members);
@@ -123,7 +126,7 @@ impl InvariantChecker {
     /// `was_leader` is set if node `i` was already the leader of this term before the step.
     fn check_leader(&mut self, i: usize, was_leader: bool, state: &NodeState, members: &[Member]) {
         let recorded_leader = *self.leaders.entry(state.term()).or_insert(i);
-        assert_eq!(recorded_leader, i, "I-1: two leaders in term {}", state.term());
+        assert_eq!(recorded_leader, i, "election_safety: two leaders in term {}", state.term());
         if !was_leader {
             self.stats.elections += 1;
             for &(id, commit_term) in &self.committed {
@@ -131,7 +134,7 @@ impl InvariantChecker {
                     commit_term >= state.term() || state.log.term_at(id.index) == Some(id.term);
                 assert!(
                     has_entry,
-                    "I-4: leader {i} of {} lacks {id}, committed in {commit_term}",
+                    "leader_completeness: leader {i} of {} lacks {id}, committed in {commit_term}",
                     state.term()
                 );
             }
@@ -141,7 +144,7 @@ impl InvariantChecker {
             let is_ordered = matched < next && next <= state.last_log().index.next();
             assert!(
                 is_ordered,
-                "I-8: {} has the inconsistent match index {matched} and next index {next}",
+                "match_index: {} has the inconsistent match index {matched} and next index {next}",
                 replicator.peer
             );
             let Some(peer_member) = members.iter().find(|member| member.id == replicator.peer)
@@ -153,14 +156,14 @@ impl InvariantChecker {
                 assert_eq!(
                     durable_term,
                     state.log.term_at(matched),
-                    "I-8: {} differs from the leader at its match index {matched}",
+                    "match_index: {} differs from the leader at its match index {matched}",
                     replicator.peer
                 );
             }
         }
     }
 
-    /// Checks that no node holds a lease in a term older than that of leader `i` (I-25).
+    /// Checks that no node holds a lease in a term older than that of leader `i` (`lease_safety`).
     fn check_leases(&mut self, i: usize, now: MonoTime, state: &NodeState, members: &[Member]) {
         for (j, member) in members.iter().enumerate() {
             let Some(other) = &member.state else { continue };
@@ -169,7 +172,7 @@ impl InvariantChecker {
             let is_in_older_term = other.term() < state.term();
             assert!(
                 !is_leased || !is_in_older_term,
-                "I-25: {j} has a lease in term {} while {i} leads term {}",
+                "lease_safety: {j} has a lease in term {} while {i} leads term {}",
                 other.term(),
                 state.term()
             );
@@ -188,10 +191,13 @@ impl InvariantChecker {
             );
             match self.committed.get(index.0 as usize - 1) {
                 Some(&(committed_id, _)) => {
-                    assert_eq!(committed_id, id, "I-5: two entries are committed at one index")
+                    assert_eq!(
+                        committed_id, id,
+                        "state_machine_safety: two entries are committed at one index"
+                    )
                 }
                 None => {
-                    assert!(is_leader, "I-10: {id} was committed by a non-leader");
+                    assert!(is_leader, "commit_rule: {id} was committed by a non-leader");
                     self.committed.push((id, state.term()));
                     self.stats.commits += 1;
                     let conf = state.log.conf_at(index);
@@ -205,13 +211,13 @@ impl InvariantChecker {
     }
 
     /// Checks that the entry at the commit index is from the leader's term and durable on a quorum
-    /// (I-10).
+    /// (`commit_rule`).
     fn check_quorum(state: &NodeState, members: &[Member]) {
         let index = state.committed();
         assert_eq!(
             state.log.term_at(index),
             Some(state.term()),
-            "I-10: an entry of an older term was committed by counting replicas"
+            "commit_rule: an entry of an older term was committed by counting replicas"
         );
         let conf = state.log.conf_at(index);
         for voters in [&conf.conf, &conf.old_conf].into_iter().filter(|voters| !voters.is_empty()) {
@@ -222,12 +228,15 @@ impl InvariantChecker {
                 })
             };
             let count = voters.peers().iter().filter(has_entry).count();
-            assert!(count >= voters.quorum(), "I-10: {index} is durable on {count} of {voters}");
+            assert!(
+                count >= voters.quorum(),
+                "commit_rule: {index} is durable on {count} of {voters}"
+            );
         }
     }
 
-    /// Checks log matching (I-3): if two entries have the same index and term, their payloads are
-    /// equal, and so are the terms of their preceding entries.
+    /// Checks log matching (`log_matching`): if two entries have the same index and term, their
+    /// payloads are equal, and so are the terms of their preceding entries.
     pub(super) fn check_log_matching(&mut self, prev_term: Term, entries: &[LogEntry]) {
         if self.has_several_groups {
             return;
@@ -239,28 +248,28 @@ impl InvariantChecker {
             assert_eq!(
                 *known_entry,
                 (prev_term, entry.data.clone()),
-                "I-3: two different entries have the ID {}",
+                "log_matching: two different entries have the ID {}",
                 entry.id
             );
             prev_term = entry.id.term;
         }
     }
 
-    /// Checks that only committed entries are applied (I-5).
+    /// Checks that only committed entries are applied (`state_machine_safety`).
     pub(super) fn check_apply(&self, entry: &LogEntry) {
         let committed_id = self.committed.get(entry.id.index.0 as usize - 1).map(|&(id, _)| id);
         let is_committed = self.has_several_groups || committed_id == Some(entry.id);
-        assert!(is_committed, "I-5: an uncommitted entry was applied");
+        assert!(is_committed, "state_machine_safety: an uncommitted entry was applied");
     }
 
-    /// Checks that applied entries are never truncated (I-7).
+    /// Checks that applied entries are never truncated (`truncation`).
     pub(super) fn check_truncation(&mut self, member: &Member, last_kept: LogIndex) {
-        assert!(last_kept >= member.applied, "I-7: {} truncates applied entries", member.id);
+        assert!(last_kept >= member.applied, "truncation: {} truncates applied entries", member.id);
         self.stats.truncations += 1;
     }
 
-    /// Checks an outgoing request: vote durability (I-13), log matching (I-3), and the conditions
-    /// for TimeoutNow (I-37).
+    /// Checks an outgoing request: vote durability (`durable_vote`), log matching (`log_matching`),
+    /// and the conditions for TimeoutNow (`leader_transfer`).
     pub(super) fn check_request(&mut self, i: usize, members: &[Member], request: &RaftRequest) {
         let member = &members[i];
         match request {
@@ -283,21 +292,26 @@ impl InvariantChecker {
     }
 
     /// Checks that the target of TimeoutNow has persisted the leader's whole log, and that the
-    /// whole log is committed (I-37).
+    /// whole log is committed (`leader_transfer`).
     fn check_timeout_now(leader: &Member, target: &PeerId, members: &[Member]) {
         let Some(state) = leader.state.as_ref().filter(|state| state.role().is_leader_like())
         else {
             return;
         };
         let last = state.last_log();
-        assert_eq!(state.committed(), last.index, "I-37: the leader has uncommitted entries");
+        assert_eq!(
+            state.committed(),
+            last.index,
+            "leader_transfer: the leader has uncommitted entries"
+        );
         let Some(successor) = members.iter().find(|member| member.id == *target) else { return };
         let has_entry = successor.has_lost_data
             || successor.disk.durable.term_at(last.index) == Some(last.term);
-        assert!(has_entry, "I-37: {target} lacks {last}");
+        assert!(has_entry, "leader_transfer: {target} lacks {last}");
     }
 
-    /// Checks that the entries (I-12) or the vote (I-13) in an outgoing response are durable.
+    /// Checks that the entries (`durable_ack`) or the vote (`durable_vote`) in an outgoing response
+    /// are durable.
     pub(super) fn check_response(
         &mut self,
         i: usize,
@@ -323,19 +337,22 @@ impl InvariantChecker {
         }
     }
 
-    /// Checks that node `i` has persisted its vote for the candidate `request.server` (I-13), and
-    /// has not voted for another candidate in that term (I-9). `kind` describes the outgoing
-    /// message, for the assertion text.
+    /// Checks that node `i` has persisted its vote for the candidate `request.server`
+    /// (`durable_vote`), and has not voted for another candidate in that term (`single_vote`).
+    /// `kind` describes the outgoing message, for the assertion text.
     fn check_vote(&mut self, i: usize, member: &Member, request: &RequestVoteRequest, kind: &str) {
         let meta = &member.disk.durable.meta;
         let recorded = member.state.as_ref().and_then(|state| state.conf().incarnation(&member.id));
         let may_vote = !meta.lost_data || recorded == Some(meta.incarnation);
-        assert!(may_vote || request.needs_all_votes, "I-44: {i} sent {kind} after losing data");
+        assert!(
+            may_vote || request.needs_all_votes,
+            "readmission: {i} sent {kind} after losing data"
+        );
         let is_durable =
             meta.term == request.term && meta.voted_for.as_ref() == Some(&request.server);
         assert!(
             is_durable,
-            "I-13: {kind} was sent by {} in term {}, but its disk has {meta:?}",
+            "durable_vote: {kind} was sent by {} in term {}, but its disk has {meta:?}",
             i, request.term
         );
         if member.has_lost_data {
@@ -343,7 +360,11 @@ impl InvariantChecker {
         }
         let first_vote =
             self.votes.entry((i, request.term)).or_insert_with(|| request.server.clone());
-        assert_eq!(*first_vote, request.server, "I-9: {i} votes twice in term {}", request.term);
+        assert_eq!(
+            *first_vote, request.server,
+            "single_vote: {i} votes twice in term {}",
+            request.term
+        );
     }
 
     fn check_acknowledgement(
@@ -355,18 +376,23 @@ impl InvariantChecker {
         assert_eq!(response.term, request.term, "an acknowledgement must carry the leader's term");
         assert!(
             durable.meta.term >= response.term,
-            "I-12: {me} acknowledges in a term that is not durable"
+            "durable_ack: {me} acknowledges in a term that is not durable"
         );
         for entry in request.entries.entries() {
             let durable_term = durable.term_at(entry.id.index);
-            assert_eq!(durable_term, Some(entry.id.term), "I-12: {me} may lose {}", entry.id);
+            assert_eq!(
+                durable_term,
+                Some(entry.id.term),
+                "durable_ack: {me} may lose {}",
+                entry.id
+            );
         }
         if !request.entries.is_empty() {
             let durable_term = durable.term_at(request.prev.index);
             assert_eq!(
                 durable_term,
                 Some(request.prev.term),
-                "I-12: {me} may lose {}",
+                "durable_ack: {me} may lose {}",
                 request.prev
             );
         }

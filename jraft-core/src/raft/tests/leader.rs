@@ -159,6 +159,8 @@ fn responses_from_earlier_term_are_ignored() {
     );
 }
 
+// SOFAJRaft: ReplicatorTest.testOnRpcReturnedTermMismatch,
+// ReplicatorTest.testOnHeartbeatReturnedTermMismatch
 #[test]
 fn leader_steps_down_on_higher_term_in_any_append_response() {
     for kind in [AppendKind::Heartbeat, AppendKind::Probe, AppendKind::Entries] {
@@ -358,6 +360,7 @@ fn late_response_after_reset_is_ignored() {
     assert_eq!(group.state(0).committed(), LogIndex(3));
 }
 
+// SOFAJRaft: ReplicatorTest.testOnHeartbeatReturnedRpcError
 #[test]
 fn one_heartbeat_is_in_flight_per_peer() {
     let mut group = Group::new(3);

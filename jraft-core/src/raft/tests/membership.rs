@@ -58,6 +58,7 @@ pub(super) fn error_code(response: ResponseReceiver) -> RaftError {
     rejection_status(response).error()
 }
 
+// SOFAJRaft: NodeTest.testJoinNodes
 #[test]
 fn added_peer_counts_toward_quorum() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
@@ -77,6 +78,7 @@ fn added_peer_counts_toward_quorum() {
     assert_eq!(group.outcome(task), "pending");
 }
 
+// SOFAJRaft: NodeTest.testRemoveFollower
 #[test]
 fn peer_removal_takes_two_entries() {
     let mut group = Group::new(3);
@@ -86,6 +88,7 @@ fn peer_removal_takes_two_entries() {
     assert_eq!(group.state(0).last_log().index.0, last_index + 2);
 }
 
+// SOFAJRaft: NodeTest.testRemoveLeader, NodeTest.testRemovingLeaderTriggerTimeoutNow
 #[test]
 fn leader_that_removes_itself_transfers_leadership_immediately() {
     let mut group = Group::new(3);
@@ -126,6 +129,7 @@ fn removed_leader_sends_one_timeout_now() {
     assert_eq!(group.deliver_if(is_transfer), 0, "no second request must be sent");
 }
 
+// SOFAJRaft: NodeTest.testChangePeers
 #[test]
 fn voters_can_change_to_disjoint_set() {
     let mut group = Group::with_initial_members(5, &[0, 1, 2]);
@@ -157,6 +161,7 @@ fn joint_commit_needs_both_majorities() {
     assert_eq!((group.outcome(task), response.try_recv().is_ok()), ("committed", true));
 }
 
+// SOFAJRaft: NodeTest.testChangePeersStepsDownInJointConsensus
 #[test]
 fn next_leader_finishes_membership_change() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
@@ -269,6 +274,7 @@ fn change_requires_commit_in_current_term() {
     group.complete_change(0, &Change::remove_peers([peer(2)]));
 }
 
+// SOFAJRaft: NodeTest.testChangePeersAddMultiNodes
 #[test]
 fn unreachable_peer_is_not_added() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
@@ -327,6 +333,8 @@ fn change_is_rejected_if_new_quorum_is_unreachable_unless_forced() {
     assert_eq!(forced_change.try_recv().unwrap().unwrap(), conf(&[0, 2]));
 }
 
+// SOFAJRaft: NodeTest.testSingleNodeWithLearner, NodeTest.testResetLearners,
+// NodeTest.testTripleNodesWithLearners
 #[test]
 fn learner_can_be_added_and_promoted_but_is_not_in_quorum() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
@@ -370,6 +378,7 @@ fn truncated_configuration_is_reverted() {
     assert!(group.state(0).conf().is_stable());
 }
 
+// SOFAJRaft: NodeTest.testSetPeer1, NodeTest.testSetPeer2
 #[test]
 fn survivor_leads_after_forced_configuration() {
     let mut group = Group::new(3);

@@ -1,9 +1,9 @@
 //! Deterministic tests of the Raft state, without tasks or I/O.
 //!
 //! The `support` module runs a group of `NodeState`s with a network, disks and a clock that the
-//! test controls. After every step, the `invariants` module checks the safety invariants (I-1, I-2
-//! and so on in `tests/sim/INVARIANTS.md`). The `random` module runs random event schedules; set
-//! `JRAFT_RANDOM_SCHEDULES` to change how many.
+//! test controls. After every step, the `invariants` module checks the safety invariants
+//! (`election_safety`, `append_only` and so on). The `random` module runs random event schedules;
+//! set `JRAFT_RANDOM_SCHEDULES` to change how many.
 
 mod batches;
 mod cluster_version;

@@ -229,6 +229,7 @@ fn invariant_violation_responds_outside_lock() {
     assert!(vote.get().expect("the peer must get a response before its timeout").is_err());
 }
 
+// SOFAJRaft: LogManagerTest.testHasAvailableCapacityToAppendEntries
 #[test]
 fn tasks_are_rejected_while_log_memory_is_full() {
     let mut options = NodeOptions::default();

@@ -67,6 +67,9 @@ fn elected_leader(priorities: [i32; 3]) -> Option<usize> {
     group.leader()
 }
 
+// SOFAJRaft: NodeTest.testNodesWithPriorityElection, NodeTest.testNodesWithPartPriorityElection,
+// NodeTest.testNodesWithSpecialPriorityElection, NodeTest.testNodesWithZeroValPriorityElection,
+// NodeTest.testNoLeaderWithZeroValPriorityElection
 /// Unlike in SOFAJRaft, a group whose priorities are all zero elects a leader.
 #[test]
 fn election_respects_priorities() {
@@ -90,6 +93,7 @@ fn target_priority_equals_highest_priority_after_election() {
     }
 }
 
+// SOFAJRaft: NodeTest.testLeaderStopAndReElectWithPriority
 #[test]
 fn next_highest_priority_replaces_crashed_leader() {
     let mut group = with_priorities(&[100, 60, 10], NodeOptions::default());
@@ -187,6 +191,8 @@ fn removed_leader_transfers_to_zero_priority_as_last_resort() {
     assert_eq!(group.checker.stats.elections, 2, "the successor must remain the leader");
 }
 
+// SOFAJRaft: ReplicatorGroupTest.testFindTheNextCandidateWithPriority1,
+// ReplicatorGroupTest.testFindTheNextCandidateWithPriority2
 #[test]
 fn transfer_target_among_equal_logs_is_chosen_by_priority() {
     for (priorities, successor) in [([1, 80, 100], 2), ([1, 0, -1], 2), ([1, 100, 80], 1)] {

@@ -49,8 +49,8 @@ impl Group {
         result
     }
 
-    /// Completes reads, and checks linearizability (I-22 in `tests/sim/INVARIANTS.md`): the read
-    /// index covers everything that was committed before the read started.
+    /// Completes reads, and checks linearizability (`linearizability`): the read index covers
+    /// everything that was committed before the read started.
     pub(super) fn complete_reads(
         &mut self,
         i: usize,
@@ -77,7 +77,7 @@ impl Group {
                 let min_index = pending.min_index;
                 assert!(
                     index >= min_index,
-                    "I-22: a read sees {index}, but {min_index} was committed"
+                    "linearizability: a read sees {index}, but {min_index} was committed"
                 );
                 stats.read_indexes += 1;
             }
@@ -106,6 +106,7 @@ fn group_with_entries(entries: u64) -> Group {
     group
 }
 
+// SOFAJRaft: NodeTest.testReadIndex
 #[test]
 fn read_sees_committed_entries_on_every_member() {
     let mut group = group_with_entries(10);
@@ -251,6 +252,7 @@ fn read_survives_one_peer_failure() {
     assert_eq!(Group::read_result(&read), Some(Ok(2)));
 }
 
+// SOFAJRaft: ReadOnlyServiceTest.testAddRequest
 #[test]
 fn follower_batches_read_index_requests() {
     let mut group = group_with_entries(1);
@@ -327,6 +329,7 @@ fn failed_node_fails_its_reads() {
     }
 }
 
+// SOFAJRaft: ReadOnlyServiceTest.testOverMaxReadIndexLag
 #[test]
 fn read_lag_is_checked_against_maximum() {
     let exceeds_lag = |max_lag, index, applied| {

@@ -45,6 +45,7 @@ fn assert_changed(group: &mut Group, response: ResponseReceiver, voters: &[usize
     assert_eq!(wait_for_change(group, response).try_recv().unwrap().unwrap(), conf(voters));
 }
 
+// SOFAJRaft: NodeTest.testNoLeader
 #[test]
 fn membership_change_without_leader_fails_with_eperm() {
     // Only the first of the three members exists. It starts with an empty disk image.
@@ -189,6 +190,7 @@ fn every_catch_up_outcome_reaches_caller() {
     assert_eq!(error_code(response), RaftError::EPERM);
 }
 
+// SOFAJRaft: NodeTest.testReadIndexFromLearner
 #[test]
 fn new_learner_reads_at_index_of_its_addition() {
     let mut group = Group::with_initial_members(4, &[0, 1, 2]);
@@ -202,6 +204,8 @@ fn new_learner_reads_at_index_of_its_addition() {
     assert_eq!(Group::read_result(&read), Some(Ok(12)));
 }
 
+// SOFAJRaft:
+// NodeTest.testReadIndexHeartbeatResponseClosureFailsWhenFilteredRecipientsCannotReachQuorum
 #[test]
 fn read_fails_when_one_acknowledgement_short_of_quorum() {
     let mut group = Group::new(4);
@@ -218,6 +222,7 @@ fn read_fails_when_one_acknowledgement_short_of_quorum() {
     assert!(error.starts_with("read-index request timeout"), "{error}");
 }
 
+// SOFAJRaft: ReadOnlyServiceTest.testAddRequestOnResponseFailure
 #[test]
 fn follower_read_fails_with_leader_error() {
     let mut group = Group::new(3);

@@ -55,6 +55,8 @@ fn in_flight(group: &Group) -> Vec<(AppendKind, u64, usize)> {
     requests.map(|request| (request.kind, request.prev.index.0, request.entries.len())).collect()
 }
 
+// SOFAJRaft: ReplicatorTest.testStartDestroyJoin, ReplicatorTest.testStop,
+// ReplicatorTest.testSetErrorStop, ReplicatorGroupTest.testStopAllReplicator
 #[test]
 fn replication_starts_with_probe_and_stops_on_step_down() {
     let mut group = group_with_probes_in_flight(4);
@@ -69,6 +71,8 @@ fn replication_starts_with_probe_and_stops_on_step_down() {
     assert_eq!(group.state(1).last_log(), at(10, 1), "late responses must not start replication");
 }
 
+// SOFAJRaft: ReplicatorTest.testOnRpcReturnedRpcError,
+// ReplicatorTest.testOnRpcReturnedRpcContinuousError, ReplicatorTest.testContinueSendingTimeout
 #[test]
 fn failed_probe_is_retried_after_pause() {
     let mut group = group_with_probes_in_flight(2);
@@ -88,6 +92,8 @@ fn failed_probe_is_retried_after_pause() {
     }
 }
 
+// SOFAJRaft: ReplicatorTest.testOnRpcReturnedWaitMoreEntries,
+// ReplicatorTest.testContinueSendingEntries, ReplicatorTest.testGetNextSendIndex
 #[test]
 fn idle_replicator_sends_new_entries_in_one_request() {
     let mut group = group_with_probes_in_flight(2);
@@ -108,6 +114,7 @@ fn idle_replicator_sends_new_entries_in_one_request() {
     assert_eq!(progress(&group), (22, 23, 0));
 }
 
+// SOFAJRaft: ReplicatorTest.testOnHeartbeatReturnedOK, ReplicatorTest.testSendHeartbeat
 #[test]
 fn heartbeats_continue_after_any_response() {
     let mut group = group_with_probes_in_flight(2);
@@ -123,6 +130,9 @@ fn heartbeats_continue_after_any_response() {
     }
 }
 
+// SOFAJRaft: ReplicatorTest.testTransferLeadership, ReplicatorTest.testStopTransferLeadership,
+// ReplicatorTest.testTransferLeadershipSendTimeoutNow,
+// ReplicatorGroupTest.testTransferLeadershipToAndStop
 #[test]
 fn timeout_now_is_sent_once_target_catches_up_unless_transfer_expired() {
     for expires in [false, true] {
@@ -144,6 +154,8 @@ fn timeout_now_is_sent_once_target_catches_up_unless_transfer_expired() {
     }
 }
 
+// SOFAJRaft: ReplicatorTest.testSendTimeoutNowAndStop,
+// ReplicatorTest.testOnTimeoutNowReturnedRpcErrorAndStop
 #[test]
 fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     let mut group = group_with_probes_in_flight(2);
@@ -158,6 +170,9 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     assert_eq!(group.state(0).role(), Role::Shutting);
 }
 
+// SOFAJRaft: ReplicatorGroupTest.testAddReplicatorAndFailed,
+// ReplicatorGroupTest.testAddLearnerFailure, ReplicatorGroupTest.testAddLearnerSuccess,
+// ReplicatorGroupTest.testAddReplicatorSuccess, ReplicatorGroupTest.testStopReplicator
 #[test]
 fn every_member_has_replicator_even_if_unreachable() {
     let conf = "a:1,b:1,c:1,d:1/learner,e:1/learner";
@@ -179,6 +194,8 @@ fn every_member_has_replicator_even_if_unreachable() {
     assert!(group.state(0).replicators().all(|replicator| replicator.peer != peer(2)));
 }
 
+// SOFAJRaft: BallotBoxTest.testResetPendingIndex, BallotBoxTest.testAppendPendingTask,
+// BallotBoxTest.testClearPendingTasks, BallotBoxTest.testSetLastCommittedIndexHasPending
 #[test]
 fn deposed_leader_ignores_late_acknowledgements() {
     let mut group = Group::new(3);
@@ -282,11 +299,13 @@ fn install_response(term: u64, success: bool) -> Result<RaftResponse, RpcError> 
     Ok(RaftResponse::InstallSnapshot(InstallSnapshotResponse { term: Term(term), success }))
 }
 
+// SOFAJRaft: BallotBoxTest.initWithLastCommittedIndex
 #[test]
 fn commit_index_starts_at_snapshot() {
     assert_eq!(CompactedLeader::open().state.committed(), LogIndex(11));
 }
 
+// SOFAJRaft: ReplicatorTest.testInstallSnapshot, ReplicatorTest.testOnInstallSnapshotReturned
 #[test]
 fn replication_continues_after_installed_snapshot() {
     let (mut node, install) = CompactedLeader::with_install_in_flight();
@@ -295,6 +314,9 @@ fn replication_continues_after_installed_snapshot() {
     assert_eq!(node.state.replicator(&peer(1)).matched(), LogIndex(11));
 }
 
+// SOFAJRaft: ReplicatorTest.testInstallSnapshotNoReader,
+// ReplicatorTest.testOnInstallSnapshotReturnedRpcError,
+// ReplicatorTest.testOnInstallSnapshotReturnedFailure
 #[test]
 fn failed_install_is_retried_after_pause() {
     // The first error is the one that the leader generates locally if its snapshot is missing.

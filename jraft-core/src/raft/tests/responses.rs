@@ -189,6 +189,7 @@ fn outbox_timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
     group.members[0].outbox.iter().filter_map(timeout).collect()
 }
 
+// SOFAJRaft: ReplicatorTest.testSetErrorTimeout
 #[test]
 fn heartbeats_and_probes_have_own_timeouts() {
     let options = NodeOptions::default();

@@ -48,6 +48,7 @@ fn assert_role(group: &Group, i: usize, role: Role, term: u64) {
     assert_timers_match_roles(group);
 }
 
+// SOFAJRaft: NodeTest.testVoteTimedoutStepDown
 #[test]
 fn deposed_leader_is_not_reelected_while_its_followers_are_down() {
     let mut group = group_with_leader();
@@ -75,6 +76,7 @@ fn follow_counts(group: &Group, i: usize) -> (usize, usize) {
     (starts.count(), stops.count())
 }
 
+// SOFAJRaft: NodeTest.testFollowerStartStopFollowing
 #[test]
 fn followers_get_one_stop_and_one_start_notice_per_leader_change() {
     let mut group = Group::new(5);
@@ -221,6 +223,7 @@ fn node_steps_down_on_higher_term_in_vote_response() {
     }
 }
 
+// SOFAJRaft: ReplicatorTest.testOnTimeoutNowReturnedTermMismatch
 #[test]
 fn leader_steps_down_on_higher_term_in_timeout_now_response() {
     let mut group = group_with_leader();

@@ -180,6 +180,7 @@ fn job_id(effects: &[Effect]) -> JobId {
     job_id.expect("a snapshot job must have started")
 }
 
+// SOFAJRaft: SnapshotExecutorTest.testDoSnapshot
 #[test]
 fn publishing_snapshot_waits_for_durable_log() {
     let mut node = SingleNode::with_log(&[1, 3, 3]);
@@ -222,6 +223,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     );
 }
 
+// SOFAJRaft: LogManagerTest.testSetSnapshot
 #[test]
 fn log_is_compacted_only_up_to_snapshot() {
     let mut node = SingleNode::with_log(&[1, 3, 3]);
@@ -241,6 +243,7 @@ fn log_is_compacted_only_up_to_snapshot() {
     );
 }
 
+// SOFAJRaft: SnapshotExecutorTest.testInstallSnapshot
 #[test]
 fn install_replaces_shorter_log_and_responds_when_durable() {
     let mut node = SingleNode::with_log(&[1, 3]);
@@ -295,6 +298,7 @@ fn snapshot_conflicting_with_committed_entry_is_rejected() {
     assert_eq!(node.state.role(), Role::Error);
 }
 
+// SOFAJRaft: FSMCallerTest.testOnSnapshotLoadStale
 #[test]
 fn fetched_snapshot_is_discarded_if_already_committed() {
     let mut node = SingleNode::with_log(&[1, 3, 3, 3]);
@@ -400,6 +404,8 @@ fn secs_until_save(applied: u64, configure: impl FnOnce(&mut NodeOptions)) -> Op
     })
 }
 
+// SOFAJRaft: SnapshotExecutorTest.testNotDoSnapshotWithIntervalDist,
+// SnapshotExecutorTest.testDoSnapshotWithIntervalDist
 #[test]
 fn snapshot_is_saved_when_enough_entries_are_applied() {
     // The margin is the minimum number of entries that are applied between two snapshots.

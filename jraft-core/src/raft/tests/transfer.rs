@@ -64,6 +64,7 @@ fn group_with_leader() -> Group {
     group
 }
 
+// SOFAJRaft: NodeTest.testLeaderTransferWithReplicatorStateListener, NodeTest.testLeaderTransfer
 #[test]
 fn transfer_makes_target_leader() {
     let mut group = group_with_leader();
@@ -84,6 +85,7 @@ fn transfer_makes_target_leader() {
     assert_eq!(group.outcome(task), "committed");
 }
 
+// SOFAJRaft: NodeTest.testLeaderTransferBeforeLogIsCompleted
 /// SOFAJRaft differs: its leader rejects tasks until the target has caught up or the transfer
 /// fails.
 #[test]
@@ -126,6 +128,7 @@ fn transfer_to_dead_member_reports_connection_error() {
     );
 }
 
+// SOFAJRaft: NodeTest.testLeaderTransferResumeOnFailure
 #[test]
 fn leader_resumes_after_failed_transfer() {
     let mut group = group_with_leader();
@@ -254,6 +257,7 @@ fn invalid_transfer_is_rejected() {
     );
 }
 
+// SOFAJRaft: NodeTest.testShuttingDownLeaderTriggerTimeoutNow
 #[test]
 fn leader_shutdown_sends_timeout_now() {
     let mut group = group_with_leader();

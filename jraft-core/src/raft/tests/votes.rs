@@ -104,6 +104,7 @@ fn vote_request_of_same_term_causes_no_step_down() {
     assert_eq!(group.state(0).role(), Role::Leader);
 }
 
+// SOFAJRaft: VotePersistenceBugTest.testVoteNotGrantedWhenSetVotedForFails
 #[test]
 fn grants_no_vote_if_persisting_fails() {
     let mut group = voter(2, None, &[]);
@@ -120,6 +121,7 @@ fn grants_no_vote_if_persisting_fails() {
     }
 }
 
+// SOFAJRaft: VotePersistenceBugTest.testVoteRejectedAfterNormalRestart
 #[test]
 fn vote_survives_restart() {
     let mut group = voter(1, None, &[]);

@@ -65,6 +65,7 @@ impl Fixture {
     }
 }
 
+// SOFAJRaft: RepeatedTimerTest.testStartTrigger
 #[test]
 fn fires_periodically_once_started() {
     let fixture = Fixture::new();
@@ -74,6 +75,7 @@ fn fires_periodically_once_started() {
     assert_eq!(fixture.calls_in(951), 20);
 }
 
+// SOFAJRaft: RepeatedTimerTest.testStopStart
 #[test]
 fn resumes_after_stop_and_restart() {
     let fixture = Fixture::new();
@@ -97,6 +99,7 @@ fn restart_since_shortens_first_delay() {
     assert_eq!(fixture.calls_in(5), 1);
 }
 
+// SOFAJRaft: RepeatedTimerTest.testDestroy
 #[test]
 fn destroyed_timer_ignores_restart() {
     let fixture = Fixture::new();
@@ -116,6 +119,7 @@ fn destroy_in_callback_is_final() {
     assert_eq!(fixture.calls_in(1_000), 1);
 }
 
+// SOFAJRaft: RepeatedTimerTest.testAdjustTimeout
 #[test]
 fn adjust_callback_determines_each_delay() {
     let periods = Arc::new(Mutex::new(Vec::new()));
@@ -134,6 +138,7 @@ fn adjust_callback_determines_each_delay() {
     );
 }
 
+// SOFAJRaft: RepeatedTimerTest.testReset
 #[test]
 fn restart_resets_delay() {
     let fixture = Fixture::new();

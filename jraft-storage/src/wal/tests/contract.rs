@@ -69,6 +69,7 @@ fn run_contract(new_backend: &dyn Fn() -> Box<dyn Backend>) {
     }
 }
 
+// SOFAJRaft: BaseLogStorageTest.testEmptyState
 fn new_log_is_empty(backend: &mut dyn Backend) {
     let test_log = TestLog::open_on(backend);
     assert_eq!(test_log.index_range(), (1, 0));
@@ -76,6 +77,7 @@ fn new_log_is_empty(backend: &mut dyn Backend) {
     assert!(read(&*test_log.log.reader, 0, 1).is_empty());
 }
 
+// SOFAJRaft: BaseLogStorageTest.testLoadWithConfigManager
 fn recovers_configuration_entries(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     let written = [configuration(99, 1), configuration(100, 1), entry(101, 2)];
@@ -94,6 +96,7 @@ fn recovers_configuration_entries(backend: &mut dyn Backend) {
     assert_eq!(test_log.log.recovered.terms, [(99.into(), 1.into()), (101.into(), 2.into())]);
 }
 
+// SOFAJRaft: BaseLogStorageTest.testAddManyEntries
 fn recovers_many_entries(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     for chunk in entries(1..=1000, 1).chunks(10) {
@@ -107,6 +110,7 @@ fn recovers_many_entries(backend: &mut dyn Backend) {
     assert_eq!(read(&*test_log.log.reader, 1, 5000), entries(1..=1000, 1));
 }
 
+// SOFAJRaft: BaseLogStorageTest.testAppendManyLargeEntries
 fn recovers_many_large_entries(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     let written: Vec<_> = (1..=200).map(|index| sized_entry(index, 1, 16 << 10)).collect();
@@ -120,6 +124,7 @@ fn recovers_many_large_entries(backend: &mut dyn Backend) {
     assert!(read(&*TestLog::open_on(backend).log.reader, 1, 200) == written);
 }
 
+// SOFAJRaft: BaseLogStorageTest.testReset
 fn reset_discards_all_entries(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     test_log.log.storage.append(&entries(1..=9, 1)).unwrap();
@@ -169,6 +174,7 @@ fn reopens_group_on_same_engine(backend: &mut dyn Backend) {
     assert_eq!(test_log.log.recovered.terms, recovered.terms);
 }
 
+// SOFAJRaft: BaseLogStorageTest.testTruncatePrefix
 fn truncates_log_prefix(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     test_log.log.storage.append(&entries(1..=10, 1)).unwrap();
@@ -189,6 +195,7 @@ fn truncates_log_prefix(backend: &mut dyn Backend) {
     assert_eq!(read(&*test_log.log.reader, 20, 9), [entry(20, 4)]);
 }
 
+// SOFAJRaft: BaseLogStorageTest.testTruncateSuffix
 fn truncates_log_suffix(backend: &mut dyn Backend) {
     let mut test_log = TestLog::open_on(backend);
     test_log.log.storage.append(&entries(1..=10, 1)).unwrap();

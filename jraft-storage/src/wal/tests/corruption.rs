@@ -318,6 +318,7 @@ fn read_never_returns_corrupt_entry() {
     }
 }
 
+// SOFAJRaft: SegmentFileTest.testRecoverFromInvalidData
 #[test]
 fn appends_after_torn_batch() {
     let disk = new_disk();
@@ -344,6 +345,7 @@ fn appends_after_torn_batch() {
     assert_eq!((saw_torn, saw_intact), (true, true));
 }
 
+// SOFAJRaft: SegmentFileTest.testRecoverFromDirtyMagic
 #[test]
 fn bad_magic_drops_only_last_batch() {
     let (disk, written, _) = crashed_log();

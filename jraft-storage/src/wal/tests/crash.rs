@@ -221,6 +221,7 @@ fn crash() -> impl Strategy<Value = Crash> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: sample_size(400) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
+    // SOFAJRaft: RocksDBSegmentLogStorageTest.testTruncateChaos
     /// Simulates several process lifetimes, each of which ends in a crash at a random operation.
     #[test]
     fn survives_random_truncations_and_crashes(

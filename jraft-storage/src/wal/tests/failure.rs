@@ -100,6 +100,7 @@ fn segment_cleanup_failure_fails_only_later_calls() {
     assert_all_calls_fail(&mut log);
 }
 
+// SOFAJRaft: BaseLogStorageTest.testAddOneEntryState
 #[test]
 fn rejected_call_leaves_log_unchanged() {
     let disk = new_disk();

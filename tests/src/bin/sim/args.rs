@@ -26,8 +26,8 @@ seed. Plans can be edited, and removing a line leaves the rest of the run as sim
 `fault-ms 5000` sets the length of the fault phase, and `healthy-quorum` adds the phase in which
 only a quorum is healthy.
 
-A VIOLATION is a failed invariant check, reported with its number, such as `I-1`. It is always a
-bug, in the library or in the simulator. tests/sim/INVARIANTS.md lists the invariants.
+A VIOLATION is a failed invariant check, reported with its name, such as `election_safety`. It is
+always a bug, in the library or in the simulator. tests/sim/INVARIANTS.md lists them.
 
 A TRACE has one JSON line per event: state changes, messages, durable writes and applied entries. An
 external tool, such as a TLA+ model of Raft, can validate it. tests/sim/TRACE.md has the format.";
@@ -39,8 +39,8 @@ After a violation:
   2. Shrink the plan, since most of it is unrelated to the bug:
        sim shrink target/sim/seed-17.plan -o small.plan
   3. Fix the bug, and replay the plan again.
-  4. Move the plan to tests/sim/corpus/, where the tests replay it, and add a row to
-     tests/sim/TRACK-RECORD.md.
+  4. Move the plan to tests/sim/corpus/, where the tests replay it, and describe the bug in
+     its first lines.
 
 Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
   sim run                              seeds 1 to 100

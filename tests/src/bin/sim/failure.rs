@@ -1,6 +1,5 @@
 //! Reports an invariant violation: prints the last events of the run, and saves its plan (the seed,
-//! settings and scheduled faults) for replay. Labels such as I-34 refer to
-//! `tests/sim/INVARIANTS.md`.
+//! settings and scheduled faults) for replay.
 
 use std::fs;
 use std::io;
@@ -63,7 +62,7 @@ pub(crate) fn rerun_with_timeline(
             let timeline = report.timeline.show(lines);
             match first_report.filter(|first_report| first_report.digest != report.digest) {
                 None => timeline,
-                Some(_) => format!("I-34: the rerun of the same plan diverged\n{timeline}"),
+                Some(_) => format!("determinism: the rerun of the same plan diverged\n{timeline}"),
             }
         }
     }

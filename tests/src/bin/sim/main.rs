@@ -192,7 +192,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let expected = plan.expect.as_deref();
     match &report.violation {
         None => outln!("no violation"),
-        Some(violation) => outln!("{violation}"),
+        Some(violation) => outln!("violation: {violation}"),
     }
     let violation = report.violation.as_deref().map(invariant_name);
     if let Some(expected) = expected {

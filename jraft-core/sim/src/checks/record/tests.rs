@@ -1,6 +1,6 @@
 //! Tests of [`DurabilityTracker`], which tracks what a node wrote to its disk and which part is
-//! durable. It reports a violation of invariant I-15 if a node restarts in a state that no crash
-//! could produce.
+//! durable. It reports a violation of invariant `crash_recovery` if a node restarts in a state that
+//! no crash could produce.
 //!
 //! Disk operations are numbered. `on_log_flushed`, `on_log_synced`, `on_log_opened` and the
 //! corresponding snapshot and metadata methods take the number of the latest disk operation.
@@ -81,7 +81,7 @@ fn allows_torn_tail_but_not_lost_entries() {
     tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 2);
     assert!(tracker.lost_writes_on_restart() && tracker.take_violation().is_none());
     tracker.on_log_opened(&disk_log(&[]), 3);
-    assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
+    assert!(tracker.take_violation().unwrap().starts_with("crash_recovery: "));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn crash_may_undo_unsynced_compaction_or_reset() {
         change(&mut tracker, LogIndex(first));
         tracker.on_log_synced(4, &Ok(()));
         tracker.on_log_opened(&disk_log(&[fingerprint(1, 1, "x"), fingerprint(2, 1, "x")]), 5);
-        assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
+        assert!(tracker.take_violation().unwrap().starts_with("crash_recovery: "));
     }
 }
 
@@ -128,7 +128,7 @@ fn tracks_durable_snapshot() {
     );
     assert_eq!(tracker.durable_term_at(LogIndex(4)), Some(Term(1)));
     tracker.on_snapshot_opened(LogId::NONE, 5);
-    assert!(tracker.take_violation().unwrap().starts_with("I-15: "));
+    assert!(tracker.take_violation().unwrap().starts_with("crash_recovery: "));
 }
 
 #[test]

@@ -5,10 +5,9 @@
 //! the same replies and reach the same states.
 //!
 //! In a rolling upgrade, the reference instance runs the new version. Two conversions make an
-//! instance of the old version comparable with the reference instance (I-50): the new version loads
-//! the old instance's state, and the old version decodes the reference instance's reply.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+//! instance of the old version comparable with the reference instance (`rolling_upgrade`): the new
+//! version loads the old instance's state, and the old version decodes the reference instance's
+//! reply.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -335,7 +334,10 @@ impl AppChecker {
                 return Ok(expected.clone());
             }
             if reference.steps.last().is_some_and(|last| last.key() > step.key()) {
-                return Err("I-5: a state machine received an entry that others skipped".to_owned());
+                return Err(
+                    "state_machine_safety: a state machine received an entry that others skipped"
+                        .to_owned(),
+                );
             }
             reference.steps.push(step.clone());
             reference.app.take().ok_or("a state machine was called from within another")?

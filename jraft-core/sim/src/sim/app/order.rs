@@ -1,4 +1,4 @@
-//! Checks linearizability (invariant I-22) for the application under test.
+//! Checks linearizability (invariant `linearizability`) for the application under test.
 //!
 //! A general checker must search for a valid order of the operations. Here the log already gives
 //! that order, so it suffices to compare it with real time: if operation A completed before
@@ -40,7 +40,7 @@ pub(crate) fn check_order(mut ops: Vec<LoggedOperation>) -> Result<(), String> {
         if let Some(latest) = latest.filter(|latest| op.index < latest.index) {
             let verb = if op.is_read { "reads the state at" } else { "is applied at" };
             return Err(format!(
-                "I-22: operation {} {verb} entry {}, but began after operation {} had \
+                "linearizability: operation {} {verb} entry {}, but began after operation {} had \
                  completed at entry {}",
                 op.number, op.index, latest.number, latest.index
             ));

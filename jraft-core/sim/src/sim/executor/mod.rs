@@ -482,8 +482,8 @@ impl Executor {
         jraft_tripwire::arm(false);
         RUNNING.set(outer_pid);
         if let Some(call) = jraft_tripwire::take_nondeterministic_access() {
-            // Invariant I-34 in `tests/sim/INVARIANTS.md`: a seed always produces the same run.
-            self.fail(format!("I-34: task {name:?} of {pid:?} accessed {call}"));
+            // Invariant `determinism`: a seed always produces the same run.
+            self.fail(format!("determinism: task {name:?} of {pid:?} accessed {call}"));
         }
         let is_finished = result.unwrap_or_else(|_| {
             let message = panics::take().map(|message| format!(": {message}")).unwrap_or_default();

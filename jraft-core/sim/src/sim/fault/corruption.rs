@@ -1,7 +1,5 @@
 //! Corrupts the data directory of a stopped node. The node must then be repaired without an
 //! operator, or fail to start with an error that names the file and the remedy.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -133,7 +131,8 @@ impl World {
     pub(crate) fn on_corrupt_start_error(&self, node: usize, reason: &str) {
         if !(reason.contains(DATA_DIR) && reason.contains(DATA_LOSS_REMEDY)) {
             if !self.nodes[node].armed_faults.lock().may_fail_to_start() {
-                let message = format!("I-43: node {node} names no file and remedy: {reason}");
+                let message =
+                    format!("corruption_repair: node {node} names no file and remedy: {reason}");
                 self.executor.fail(message);
             }
             return;
@@ -170,7 +169,7 @@ impl World {
 }
 
 /// If a node was corrupted, ends all faults and waits until that node is repaired or has failed to
-/// start (I-43).
+/// start (`corruption_repair`).
 pub(crate) fn await_repair(world: &Arc<World>) {
     let Some(node) = *world.last_corrupted.lock() else { return };
     world.heal();
@@ -180,7 +179,7 @@ pub(crate) fn await_repair(world: &Arc<World>) {
     let is_done = |world: &World| {
         world.failed_to_start(node) || is_running_learner(world) || world.is_repaired(node)
     };
-    await_catch_up(world, is_done, &format!("I-43: node {node} was not repaired"));
+    await_catch_up(world, is_done, &format!("corruption_repair: node {node} was not repaired"));
 }
 
 /// Damages the file at `path`, and returns the position of the damage.

@@ -24,8 +24,8 @@ pub(crate) type ServerRef = Weak<dyn RaftServerService>;
 
 impl World {
     /// Sends a node every kind of request that a leader or candidate of the foreign group would
-    /// send. The node must reject them (I-38 in `tests/sim/INVARIANTS.md`). Nodes that run
-    /// SOFAJRaft, or that have not persisted a cluster ID yet, are skipped.
+    /// send. The node must reject them (`cluster_id`). Nodes that run SOFAJRaft, or that have not
+    /// persisted a cluster ID yet, are skipped.
     pub(crate) fn send_foreign_requests(self: &Arc<Self>, node: usize) {
         let server = self.nodes[node].server.lock().as_ref().and_then(Weak::upgrade);
         let Some((pid, server)) = self.executor.pid(node).zip(server) else { return };
@@ -47,7 +47,7 @@ async fn expect_rejection(
 ) {
     if let Ok(response) = response.await {
         world.executor.fail(format!(
-            "I-38: node {} accepted a request from a foreign group: {response:?}",
+            "cluster_id: node {} accepted a request from a foreign group: {response:?}",
             pid.node
         ));
     }

@@ -1,7 +1,5 @@
 //! Membership changes and data loss. After the fault phase all nodes are made members again, so
 //! that the later phases can check each of them.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -138,7 +136,7 @@ pub(crate) fn restore_membership(world: &Arc<World>) {
 
 /// Waits until a member that lost its data is readmitted.
 fn await_readmission(world: &Arc<World>) {
-    let violation = "I-27: a wiped member was not readmitted";
+    let violation = "progress: a wiped member was not readmitted";
     await_catch_up(world, World::is_wiped_member_readmitted, violation);
 }
 
@@ -187,6 +185,6 @@ fn add_all_members(world: &Arc<World>, conf: &Configuration) {
         restart_down_nodes(world);
         was_confirmed
     };
-    await_or_fail(world, timeout, is_done, || "I-27: not all nodes became members".to_owned());
+    await_or_fail(world, timeout, is_done, || "progress: not all nodes became members".to_owned());
     world.history.set_clients_paused(false);
 }

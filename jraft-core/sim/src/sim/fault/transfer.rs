@@ -32,7 +32,7 @@ impl World {
 }
 
 /// Checks that the leader of a converged group can transfer leadership to a random voter (part of
-/// invariant I-27 in `tests/sim/INVARIANTS.md`). Voters with priority 0 are not chosen.
+/// invariant `progress`). Voters with priority 0 are not chosen.
 pub(crate) fn check_transfer(world: &Arc<World>) {
     let is_leader =
         |node: &usize| world.observer.node(*node).is_some_and(|handle| handle.is_leader());
@@ -61,7 +61,7 @@ pub(crate) fn check_transfer(world: &Arc<World>) {
     let response = result.lock().take();
     if !matches!(&response, Some(Ok(_))) {
         world.executor.fail(format!(
-            "I-27: the transfer from leader {leader} to node {to} failed: {response:?}"
+            "progress: the transfer from leader {leader} to node {to} failed: {response:?}"
         ));
     }
     await_convergence(world, 2 * world.election_and_commit_limit_nanos());

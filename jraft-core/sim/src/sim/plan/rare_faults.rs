@@ -417,7 +417,8 @@ fn enable_id_abuse(plan: &mut Plan) {
 }
 
 /// Enables watches in half of the forwarding groups. If the load is light, the fault phase may end
-/// with a long outage of one member, during which the watches on that member must fail (I-53).
+/// with a long outage of one member, during which the watches on that member must fail
+/// (`bounded_watch`).
 fn enable_watchers(plan: &mut Plan) {
     const OUTAGE_MS: u64 = 40_000;
     let mut rng = SimRng::new(plan.seed, "watchers");

@@ -18,7 +18,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Returns the name of the invariant, such as `I-5`.
+    /// Returns the name of the invariant, such as `state_machine_safety`.
     pub fn invariant(&self) -> String {
         invariant_name(&self.text)
     }
@@ -325,7 +325,7 @@ mod tests {
             |predicate: fn(&Action) -> bool| plan.events.iter().find(|e| predicate(&e.action));
         let first = find(|action| matches!(action, Action::Crash(1, _)))?;
         let second = find(|action| matches!(action, Action::Crash(0, CrashMode::Power)))?;
-        let text = format!("I-12: broken after {} us", second.at);
+        let text = format!("durable_ack: broken after {} us", second.at);
         (first.at < second.at && plan.load.clients >= 2)
             .then(|| Violation { text, at: second.at * 1000 })
     }
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!((result.plan.nodes, result.plan.load.clients), (2, 2));
         assert_eq!((result.plan.net, result.plan.disk), (defaults.net, defaults.disk));
         assert!(result.plan.options.is_empty() && result.plan.seed == 77);
-        assert_eq!(result.plan.expect.as_deref(), Some("I-12"));
+        assert_eq!(result.plan.expect.as_deref(), Some("durable_ack"));
         assert!(reports > 5 && result.runs <= 500);
         let parsed: Plan = result.plan.to_string().parse().unwrap();
         assert_eq!(parsed, result.plan);
@@ -377,11 +377,12 @@ mod tests {
         let mut runs = 0;
         let mut counting_run = |plan: &Plan| {
             runs += 1;
-            fake_run(plan).or_else(|| Some(Violation { text: "I-3: other".to_owned(), at: 0 }))
+            fake_run(plan)
+                .or_else(|| Some(Violation { text: "log_matching: other".to_owned(), at: 0 }))
         };
         let result = shrink(&long_plan(), 9, &mut counting_run, &mut |_| {}).unwrap();
         assert_eq!((runs, result.runs), (9, 9));
-        assert_eq!(result.violation.invariant(), "I-12");
+        assert_eq!(result.violation.invariant(), "durable_ack");
     }
 
     #[test]
@@ -391,7 +392,8 @@ mod tests {
 
     #[test]
     fn extracts_invariant_name() {
-        let names = ["I-5: two: leaders", "a panic: x", "no colon here"].map(invariant_name);
-        assert_eq!(names, ["I-5", "a-panic", "no-colon-here"]);
+        let names = ["state_machine_safety: two: leaders", "a panic: x", "no colon here"]
+            .map(invariant_name);
+        assert_eq!(names, ["state_machine_safety", "a-panic", "no-colon-here"]);
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the two *health signals*: each node's readiness, and the group's failure tolerance. They
-//! must match the real state of the disks and links (I-55), and an operator must be able to rely on
-//! them during a rolling restart (I-56).
+//! must match the real state of the disks and links (`readiness`), and an operator must be able to
+//! rely on them during a rolling restart (`failure_tolerance`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -46,20 +46,20 @@ impl Signals {
             || self.ready_nodes().filter(|&other| other != node).count() >= self.quorum()
     }
 
-    /// Fails the run if an unusable voter is ready or counts toward the failure tolerance (I-55).
-    /// `defect` returns why a voter is unusable, or `None` if the voter is usable.
+    /// Fails the run if an unusable voter is ready or counts toward the failure tolerance
+    /// (`readiness`). `defect` returns why a voter is unusable, or `None` if the voter is usable.
     pub(super) fn check(&self, world: &World, defect: impl Fn(usize) -> Option<String>) {
         if let Some((node, defect)) =
             self.ready_nodes().find_map(|node| Some((node, defect(node)?)))
         {
-            return world.executor.fail(format!("I-55: node {node} is ready, but {defect}"));
+            return world.executor.fail(format!("readiness: node {node} is ready, but {defect}"));
         }
         let usable_count = (0..self.0.len()).filter(|&node| defect(node).is_none()).count();
         let tolerance = self.failure_tolerance();
         if tolerance > usable_count.saturating_sub(self.quorum()) {
             world.executor.fail(format!(
-                "I-55: the failure tolerance is {tolerance}, but only {usable_count} of {} voters \
-                 are usable",
+                "readiness: the failure tolerance is {tolerance}, but only {usable_count} of {} \
+                 voters are usable",
                 self.0.len()
             ));
         }
@@ -111,7 +111,8 @@ pub(super) fn await_permission(
     }) && world.executor.violation().is_none()
 }
 
-/// Checks that the signals of a converged group report all running voters as healthy (I-56).
+/// Checks that the signals of a converged group report all running voters as healthy
+/// (`failure_tolerance`).
 pub(super) fn check_all_healthy(world: &Arc<World>) {
     // A member whose data was corrupted may have to wait for its readmission.
     if world.plan().corrupts_disk() || world.executor.violation().is_some() {
@@ -130,6 +131,6 @@ pub(super) fn check_all_healthy(world: &Arc<World>) {
             && signals.failure_tolerance() == voters.saturating_sub(signals.quorum())
     };
     await_or_fail(world, world.election_and_commit_limit_nanos(), is_healthy, || {
-        "I-56: the group has converged, but is not reported as healthy".to_owned()
+        "failure_tolerance: the group has converged, but is not reported as healthy".to_owned()
     });
 }

@@ -1,6 +1,7 @@
 //! The second phase of a run, which follows the plan's faults. A quorum of the voters is healthy,
 //! and all other nodes, the *outsiders*, are down, are partitioned or have a stalled disk. The
-//! quorum must serve clients (invariant I-27) and elect a stable leader (I-28).
+//! quorum must serve clients (invariant `progress`) and elect a stable leader
+//! (`election_termination`).
 //!
 //! The seed selects the quorum and the outage of each outsider. In some runs the clients are paused
 //! before and during this phase, so the log of an isolated node stays up to date. These runs test
@@ -8,9 +9,9 @@
 //! stale.
 //!
 //! The health signals (readiness and the failure tolerance) must not count an outsider that is
-//! disconnected or lagging (I-55). In plans with a rolling restart, most outsiders are then healed,
-//! and one member of the quorum is killed as soon as the signals indicate that this is safe. The
-//! group must still commit (I-56).
+//! disconnected or lagging (`readiness`). In plans with a rolling restart, most outsiders are then
+//! healed, and one member of the quorum is killed as soon as the signals indicate that this is
+//! safe. The group must still commit (`failure_tolerance`).
 //!
 //! With `raft.step_down_when_vote_timedout` off, a candidate that receives no responses increases
 //! its term forever, and its requests would depose every leader. In such groups, the partitions
@@ -273,7 +274,7 @@ impl HealthyQuorum {
             self.members.iter().all(|&node| world.is_healthy(node))
         };
         await_or_fail(world, RESTART_TIMEOUT_NANOS, is_started, || {
-            "I-27: the healthy quorum did not start".to_owned()
+            "progress: the healthy quorum did not start".to_owned()
         })
     }
 
@@ -327,15 +328,16 @@ impl HealthyQuorum {
         await_or_fail(world, timeout, is_stable, || {
             let millis = timeout / 1_000_000;
             format!(
-                "I-28: the healthy quorum {:?} elected no stable leader within {millis} ms",
+                "election_termination: the healthy quorum {:?} elected no stable leader within \
+                 {millis} ms",
                 self.members
             )
         })
     }
 
     /// Lets the group run for `OBSERVED_TIMEOUTS` election timeouts, during which the progress
-    /// check (I-28) verifies that the leader does not change. Then checks that the leader serves
-    /// clients.
+    /// check (`election_termination`) verifies that the leader does not change. Then checks that
+    /// the leader serves clients.
     fn check_leader_serves(&self, world: &Arc<World>, load: Workload) -> bool {
         let may_transfer =
             Self::leader(world).is_none_or(|(leader, _)| world.might_transfer_for_priority(leader));
@@ -367,15 +369,15 @@ impl HealthyQuorum {
         }
         if world.history.counts().succeeded == replies_before {
             let (state, members) = (describe_world(world), &self.members);
-            world
-                .executor
-                .fail(format!("I-27: the healthy quorum {members:?} served no client: {state}"));
+            world.executor.fail(format!(
+                "progress: the healthy quorum {members:?} served no client: {state}"
+            ));
             return false;
         }
         true
     }
 
-    /// Runs for `nanos`, and then checks the health signals (I-55).
+    /// Runs for `nanos`, and then checks the health signals (`readiness`).
     fn observe_and_check_signals(&self, world: &Arc<World>, nanos: u64) {
         let (started_at, old_commit) = (world.executor.now(), last_commit(world));
         let leader = Self::leader(world);
@@ -400,8 +402,8 @@ impl HealthyQuorum {
     }
 
     /// Heals most outsiders at once, and kills a member of the quorum as soon as the health signals
-    /// permit it. The group must then commit an entry (I-56). `old_commit` was committed before the
-    /// observation of the stable leader began.
+    /// permit it. The group must then commit an entry (`failure_tolerance`). `old_commit` was
+    /// committed before the observation of the stable leader began.
     fn stop_member_when_permitted(&mut self, world: &Arc<World>, old_commit: LogId) {
         let mut rng = SimRng::new(world.executor.seed, "rolling restart victim");
         let victim = rng.choose(&self.members);
@@ -433,7 +435,8 @@ impl HealthyQuorum {
         let timeout = world.election_and_commit_limit_nanos() + rpc_timeout(world);
         await_or_fail(world, timeout, has_committed, || {
             format!(
-                "I-56: the signals permitted stopping node {victim}, but nothing commits without it"
+                "failure_tolerance: the signals permitted stopping node {victim}, but nothing \
+                 commits without it"
             )
         });
     }

@@ -2,8 +2,6 @@
 //! is optional, a quorum of the nodes is healthy while the others stay faulty. In the third, all
 //! faults end. Afterwards, all nodes must have the same log and state, and the client history must
 //! be linearizable. See `tests/sim/SIMULATOR.md`.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 mod groups;
 mod health;
@@ -270,7 +268,7 @@ fn recovery_phase(world: &Arc<World>) {
         let state = describe_world(world);
         return world
             .executor
-            .fail(format!("I-27: the nodes did not converge after all faults ended: {state}"));
+            .fail(format!("progress: the nodes did not converge after all faults ended: {state}"));
     }
     if world.plan().rolling_restart {
         health::check_all_healthy(world);
@@ -295,7 +293,9 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     for node in (0..world.nodes.len()).filter_map(|node| world.observer.node(node)) {
         let report = node.report();
         if let Some(divergence) = &report.state_divergence {
-            return world.executor.fail(format!("I-5: {} reports: {divergence}", report.status.id));
+            return world
+                .executor
+                .fail(format!("state_machine_safety: {} reports: {divergence}", report.status.id));
         }
         format!("{report:?}").bytes().for_each(|byte| world.executor.add_to_digest(byte.into()));
     }
@@ -303,9 +303,9 @@ pub(crate) fn run_final_checks(world: &Arc<World>) {
     // shutdown, which would run such a callback and hide the leak.
     let is_alive = |pid| world.executor.is_alive(pid);
     if let Some(operation) = world.history.first_with_pending_callback(is_alive) {
-        world
-            .executor
-            .fail(format!("I-29: the callback of operation {operation} is still pending"));
+        world.executor.fail(format!(
+            "task_completion: the callback of operation {operation} is still pending"
+        ));
     }
     // If the plan asks for it, kill a majority and test recovery with a forced configuration.
     quorum_loss::run(world);
@@ -445,7 +445,7 @@ pub(crate) fn describe_world(world: &World) -> String {
     text
 }
 
-/// Checks that all nodes have the same state and the same log on disk (I-27).
+/// Checks that all nodes have the same state and the same log on disk (`progress`).
 fn check_same_state(world: &World) -> Result<(), String> {
     let mut first = None;
     for node in nodes_with_intact_disks(world) {
@@ -463,12 +463,14 @@ fn check_same_state(world: &World) -> Result<(), String> {
             None => first = Some((node, machine_state, log)),
             Some((other, state, entries)) => {
                 if *state != machine_state {
-                    return Err(format!("I-27: nodes {other} and {node} have different states"));
+                    return Err(format!(
+                        "progress: nodes {other} and {node} have different states"
+                    ));
                 }
                 if let Some(index) = entries.as_slice().first_differing_index(log.as_slice()) {
                     let (a, b) = (entries.as_slice().get(index), log.as_slice().get(index));
                     return Err(format!(
-                        "I-27: the logs of {other} and {node} differ on disk: {a:?}, {b:?}"
+                        "progress: the logs of {other} and {node} differ on disk: {a:?}, {b:?}"
                     ));
                 }
             }
@@ -478,7 +480,7 @@ fn check_same_state(world: &World) -> Result<(), String> {
 }
 
 /// Shuts all nodes down, and checks that the completion callback of every accepted proposal has run
-/// (I-29).
+/// (`task_completion`).
 fn shut_down_all(world: &Arc<World>) {
     (0..world.nodes.len()).for_each(|node| world.stop(node));
     let deadline = world.executor.now() + Duration::from_secs(30).as_nanos() as u64;
@@ -492,6 +494,8 @@ fn shut_down_all(world: &Arc<World>) {
     if let Some(operation) =
         world.history.first_with_pending_callback(|pid| !crashed.contains(&pid))
     {
-        world.executor.fail(format!("I-29: the callback of operation {operation} never ran"));
+        world
+            .executor
+            .fail(format!("task_completion: the callback of operation {operation} never ran"));
     }
 }

@@ -5,8 +5,6 @@
 //! All logs are equal when the phase starts, so no data is lost. The members that restart are only
 //! a minority of the old configuration. If a majority restarted, it could elect its own leader and
 //! form a second group.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 
@@ -47,7 +45,7 @@ pub(crate) fn run(world: &Arc<World>) {
     survivors.iter().for_each(|&node| world.ensure_running(node));
     let has_leader = |world: &Arc<World>| converged_leader(world, survivors).is_some();
     if !await_or_fail(world, 2 * world.election_and_commit_limit_nanos(), has_leader, || {
-        "I-27: the survivors did not recover".to_owned()
+        "progress: the survivors did not recover".to_owned()
     }) {
         return;
     }
@@ -65,9 +63,9 @@ pub(crate) fn run(world: &Arc<World>) {
         && world.executor.violation().is_none()
     {
         let state = describe_world(world);
-        world
-            .executor
-            .fail(format!("I-28: a removed member deposed the leader of the survivors: {state}"));
+        world.executor.fail(format!(
+            "election_termination: a removed member deposed the leader of the survivors: {state}"
+        ));
     }
 }
 

@@ -38,9 +38,7 @@ pub fn run_script(text: &str) -> Result<(), String> {
     };
     let Err(first_error) = execute(WITHOUT_TIMELINE) else { return Ok(()) };
     execute(WITH_TIMELINE)?;
-    // The second run succeeded, so the simulation is not deterministic. This violates invariant
-    // I-34 in `tests/sim/INVARIANTS.md`.
-    Err(format!("I-34: the script fails only without a timeline: {first_error}"))
+    Err(format!("determinism: the script fails only without a timeline: {first_error}"))
 }
 
 /// Returns the script with the expected output replaced by the actual output.

@@ -1,6 +1,4 @@
 //! Script commands for proposals and client load, and the final checks.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use super::interpreter::{CommandResult, Scenario};
 use super::waits::DEFAULT_TIMEOUT;
@@ -107,7 +105,7 @@ impl Scenario {
             return Ok(());
         }
         Err(format!(
-            "I-27: the healed group did not converge: {}",
+            "progress: the healed group did not converge: {}",
             run::describe_world(&self.world)
         ))
     }

@@ -2,8 +2,6 @@
 //!
 //! A [`DurabilityTracker`] tracks what was written and what is durable. It determines durability
 //! from the simulated disk, so it also detects a log that reports an fsync too early.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -361,7 +359,7 @@ impl SimLog {
 
     fn check_not_failed(&self) {
         if self.has_failed.load(Ordering::Relaxed) {
-            self.context.executor.fail("I-14: the log was used after a failure");
+            self.context.executor.fail("fail_stop: the log was used after a failure");
         }
     }
 }

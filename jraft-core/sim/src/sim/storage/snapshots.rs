@@ -54,15 +54,16 @@ impl SimSnapshots {
         self.context.observer.observe(&Observation::HasSnapshot { node, last, is_checkpoint });
     }
 
-    /// Returns the state that a checkpoint refers to, which must be durable in the database (I-64).
+    /// Returns the state that a checkpoint refers to, which must be durable in the database
+    /// (`durable_checkpoint`).
     fn state_of_checkpoint(&self, files: &dyn SnapshotFiles) -> io::Result<MachineState> {
         let recorded = Position::from_bytes(&read_file(files, CHECKPOINT_FILE)?)
             .map_err(|error| io::Error::other(error.to_string()))?;
         let (node, Contents { position, state }) = (self.context.pid.node, self.database.durable());
         if position != recorded {
             self.context.executor.fail(format!(
-                "I-64: node {node} has a checkpoint of {recorded}, but its database has persisted \
-                 {position}"
+                "durable_checkpoint: node {node} has a checkpoint of {recorded}, but its database \
+                 has persisted {position}"
             ));
         }
         Ok(state)
@@ -92,8 +93,8 @@ impl SimSnapshots {
             // The snapshot may be intact: an injected disk fault can make the read itself fail.
             Err(_) if self.context.armed_faults.lock().has_disk_fault() => {}
             Err(error) => {
-                // I-21 is the number of the violated invariant in `tests/sim/INVARIANTS.md`.
-                let message = format!("I-21: node {node} has an unreadable snapshot: {error}");
+                let message =
+                    format!("snapshot_content: node {node} has an unreadable snapshot: {error}");
                 self.context.executor.fail(message);
             }
         }

@@ -1,7 +1,5 @@
 //! Simulated clients. Each sends one operation at a time to the presumed leader, and records the
 //! outcome in the [`History`].
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +106,7 @@ fn build_task(
             return;
         }
         if history.increment_callback_runs(number) > 1 {
-            executor.fail(format!("I-29: the callback of operation {number} ran twice"));
+            executor.fail(format!("task_completion: the callback of operation {number} ran twice"));
         }
         history.count_outcome(&outcome);
         match &outcome {
@@ -119,7 +117,7 @@ fn build_task(
                 if matches!(status.error(), RaftError::ESTATEMACHINE | RaftError::EIO) => {}
             Outcome::Unknown(status) => {
                 if let Some(error) = history.unknown_outcome_violation(number, pid, &observer) {
-                    executor.fail(format!("I-29: {error}: {status}"));
+                    executor.fail(format!("task_completion: {error}: {status}"));
                 }
             }
             Outcome::Committed(_) => {}
@@ -139,7 +137,8 @@ fn outcome_to_completion(observer: &Observer, number: u64, outcome: Outcome) -> 
             other => {
                 let reply_number = other.map(|(reply_number, _)| reply_number);
                 observer.executor.fail(format!(
-                    "I-24: operation {number} received the reply to operation {reply_number:?}"
+                    "at_most_once: operation {number} received the reply to operation \
+                     {reply_number:?}"
                 ));
                 Completion::Unknown
             }
@@ -180,8 +179,8 @@ impl Client {
             let call = self.generate_call();
             self.perform(key, call).await;
         }
-        // At the end, read every register and counter to expose lost writes (I-23). Adding 0 reads
-        // a counter.
+        // At the end, read every register and counter to expose lost writes (`durability`). Adding
+        // 0 reads a counter.
         if self.observer.app_checker.get().is_some() {
             self.retry_until_success(/* key */ 0, Call::AppRead).await;
         }
@@ -224,7 +223,7 @@ impl Client {
         (u64::from(self.client_id) + 1) << 32 | self.write_count
     }
 
-    /// Retries an operation until it succeeds. Reports a liveness violation (I-27) after 200
+    /// Retries an operation until it succeeds. Reports a liveness violation (`progress`) after 200
     /// attempts.
     async fn retry_until_success(&mut self, key: u64, call: Call) {
         for _ in 0..200 {
@@ -233,7 +232,9 @@ impl Client {
             }
             self.observer.executor.sleep(None, Duration::from_millis(50)).await;
         }
-        self.observer.executor.fail(format!("I-27: client {} received no reply", self.client_id));
+        self.observer
+            .executor
+            .fail(format!("progress: client {} received no reply", self.client_id));
     }
 
     /// Reads with ReadIndex, and returns whether the read succeeded. Half of the reads go to a

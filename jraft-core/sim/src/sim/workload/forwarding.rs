@@ -1,8 +1,6 @@
 //! Client behaviour in a group whose members forward proposals to the leader. A client sends its
 //! commands to any member. If a command has a request ID, a failed attempt is retried on another
 //! member, up to `MAX_ATTEMPTS` attempts in total.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -206,7 +204,7 @@ impl AttemptChecker {
                 other => {
                     let number = self.number;
                     (
-                        Err(format!("I-24: request {number} received the reply {other:?}")),
+                        Err(format!("at_most_once: request {number} received the reply {other:?}")),
                         AttemptOutcome::Unknown,
                     )
                 }
@@ -235,7 +233,7 @@ impl AttemptChecker {
                 (requests.check_missing_reply(self.number, at), AttemptOutcome::Unknown)
             }
             Err(other) => (
-                Err(format!("I-39: request {} has no reply: {other}", self.number)),
+                Err(format!("same_reply: request {} has no reply: {other}", self.number)),
                 AttemptOutcome::Unknown,
             ),
         };

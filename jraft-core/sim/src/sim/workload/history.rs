@@ -244,9 +244,9 @@ impl History {
         ))
     }
 
-    /// Checks that the history is linearizable (I-22). This also detects lost writes (I-23),
-    /// duplicated writes (I-24), and rejected writes that were applied (I-26). The labels refer to
-    /// `tests/sim/INVARIANTS.md`.
+    /// Checks that the history is linearizable (`linearizability`). This also detects lost writes
+    /// (`durability`), duplicated writes (`at_most_once`), and rejected writes that were applied
+    /// (`rejection`).
     ///
     /// `requests` gives the log index at which each request was applied. It is `Some` only if the
     /// members forward proposals to the leader.
@@ -286,7 +286,9 @@ impl History {
     fn verdict_to_result(verdict: Verdict) -> Result<(), String> {
         match verdict {
             Verdict::Linearizable => Ok(()),
-            Verdict::Violation { explanation } => Err(format!("I-22: {}", explanation.join("; "))),
+            Verdict::Violation { explanation } => {
+                Err(format!("linearizability: {}", explanation.join("; ")))
+            }
             Verdict::Inconclusive { steps } => {
                 Err(format!("inconclusive: no linearization found in {steps} steps"))
             }

@@ -1,11 +1,9 @@
 //! A client that misuses request IDs: it floods the group with IDs from a fast clock, and reuses
 //! IDs for other commands. The group must not evict an ID that is more than 5 s ahead of the group
-//! time, and must detect each reuse (I-54).
+//! time, and must detect each reuse (`request_id_abuse`).
 //!
 //! The client's commands only read, and are not part of the history. The request tracker still
-//! checks that none is applied twice (I-24).
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+//! checks that none is applied twice (`at_most_once`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,7 +110,9 @@ impl Abuser {
             }
             _ => return,
         };
-        self.observer.executor.fail(format!("I-54: request {id} {problem} (node {node})"));
+        self.observer
+            .executor
+            .fail(format!("request_id_abuse: request {id} {problem} (node {node})"));
     }
 }
 
@@ -124,7 +124,7 @@ fn request_id(time_ms: u64, number: u64) -> RequestId {
 
 /// Proposes the command `number` on `node`, and fails the run if `id` is reported as evicted
 /// although it is too far ahead of the group time. Returns `None` if the node is down, does not
-/// respond, or has not yet recorded protocol version 3, which I-54 requires.
+/// respond, or has not yet recorded protocol version 3, which `request_id_abuse` requires.
 async fn propose(
     observer: &Observer,
     node: usize,
@@ -149,7 +149,9 @@ async fn propose(
         && status.is(RaftError::ESTALE)
         && lead_ms > MAX_EVICTED_LEAD_MS
     {
-        executor.fail(format!("I-54: an ID that is {lead_ms} ms ahead was evicted: {status}"));
+        executor.fail(format!(
+            "request_id_abuse: an ID that is {lead_ms} ms ahead was evicted: {status}"
+        ));
     }
     Some(result.map(drop))
 }

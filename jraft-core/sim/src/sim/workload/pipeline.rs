@@ -1,10 +1,8 @@
 //! A client that proposes commands on one member without awaiting the earlier ones. The member then
 //! has several batches in flight when a failure occurs, and newer commands queued behind them. The
-//! request tracker checks that they are applied in the order of the calls (I-57).
+//! request tracker checks that they are applied in the order of the calls (`call_order`).
 //!
 //! The commands only read, and are not part of the history.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,11 @@
 //! Remote clients: the library's [`Client`] on the simulated network, against members that call
 //! `serve`. The client retries on other members by itself. Each command must still be applied at
-//! most once (I-24), never if it was rejected (I-26), and return its original reply (I-39).
-//! Commands and queries are part of the history, which must be linearizable (I-22).
+//! most once (`at_most_once`), never if it was rejected (`rejection`), and return its original
+//! reply (`same_reply`). Commands and queries are part of the history, which must be linearizable
+//! (`linearizability`).
 //!
 //! A client shares the network links of one node, but is not affected by the crashes of that node.
 //! Its clocks are wrong.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -119,7 +118,7 @@ struct RemoteClient {
 
 impl RemoteClient {
     /// Calls the group during the fault phase. Once all faults have ended, a command and a query
-    /// must succeed (I-27).
+    /// must succeed (`progress`).
     async fn run(self, flood_at: Option<Duration>) {
         let callers = (0..CALLERS).map(|caller| FIRST_CALLER + self.number * CALLERS + caller);
         let callers = join_all(callers.map(|caller| self.run_caller(caller as u32)));
@@ -134,7 +133,7 @@ impl RemoteClient {
             }
             self.sleep(Duration::from_millis(50)).await;
         }
-        self.fail(format!("I-27: remote client {} received no reply", self.number));
+        self.fail(format!("progress: remote client {} received no reply", self.number));
     }
 
     async fn run_caller(&self, caller: u32) {
@@ -211,9 +210,10 @@ impl RemoteClient {
             Err(ProposeError::ReplyEvicted { at }) => {
                 (requests.check_missing_reply(number, at), Completion::Unknown)
             }
-            other => {
-                (Err(format!("I-39: request {number} returned {other:?}")), Completion::Unknown)
-            }
+            other => (
+                Err(format!("same_reply: request {number} returned {other:?}")),
+                Completion::Unknown,
+            ),
         };
         if let Err(error) = verdict {
             self.fail(format!("{error} (remote client {})", self.number));
@@ -221,7 +221,8 @@ impl RemoteClient {
         completion
     }
 
-    /// Checks that the client has either retried until its timeout, or lost its session (I-58).
+    /// Checks that the client has either retried until its timeout, or lost its session
+    /// (`client_outcome`).
     fn check_unknown_outcome(&self, number: u64, status: &Status, at: u64) -> Result<(), String> {
         let elapsed = self.now() - at;
         let is_evicted = status.is(RaftError::ESTALE) && self.requests().record_eviction(number);
@@ -229,7 +230,9 @@ impl RemoteClient {
             return Ok(());
         }
         let millis = elapsed / 1_000_000;
-        Err(format!("I-58: request {number} is reported as unknown after {millis} ms: {status}"))
+        Err(format!(
+            "client_outcome: request {number} is reported as unknown after {millis} ms: {status}"
+        ))
     }
 
     fn requests(&self) -> &RequestTracker {

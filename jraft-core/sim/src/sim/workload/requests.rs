@@ -1,9 +1,8 @@
 //! Tracks the requests of a group whose members forward proposals. Each request must be applied at
-//! most once (I-24), must not be applied if it was rejected (I-26), and must return the same reply
-//! to every attempt (I-39). An unknown outcome must have a documented reason (I-40). The commands
-//! of one process must be applied in the order of the calls (I-57).
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+//! most once (`at_most_once`), must not be applied if it was rejected (`rejection`), and must
+//! return the same reply to every attempt (`same_reply`). An unknown outcome must have a documented
+//! reason (`definite_outcome`). The commands of one process must be applied in the order of the
+//! calls (`call_order`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -131,8 +130,9 @@ impl RequestTracker {
     /// Records that a state machine applied a request.
     ///
     /// # Errors
-    /// Returns a violation if the request was already applied at another entry (I-24), was rejected
-    /// (I-26), or is applied after a later call of the same process (I-57).
+    /// Returns a violation if the request was already applied at another entry
+    /// (`at_most_once`), was rejected (`rejection`), or is applied after a later call of the same
+    /// process (`call_order`).
     pub fn record_apply(&self, request: u64, at: LogId, output: Output, now: u64) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
@@ -140,7 +140,9 @@ impl RequestTracker {
         tracked.output.get_or_insert((output, now));
         let first = *tracked.applied_entry.get_or_insert(at);
         if first != at {
-            return Err(format!("I-24: request {request} is applied at {first} and at {at}"));
+            return Err(format!(
+                "at_most_once: request {request} is applied at {first} and at {at}"
+            ));
         }
         tracked.check_not_applied_if_rejected(request)?;
         match tracked.candidates[..] {
@@ -171,7 +173,8 @@ impl RequestTracker {
     /// Records a rejected attempt, and returns whether all attempts were rejected.
     ///
     /// # Errors
-    /// Returns a violation if all attempts were rejected, but the request was applied (I-26).
+    /// Returns a violation if all attempts were rejected, but the request was applied
+    /// (`rejection`).
     pub fn record_rejection(&self, attempt: Attempt) -> Result<bool, String> {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(attempt.request).or_default();
@@ -184,25 +187,27 @@ impl RequestTracker {
     /// Records the reply to an attempt.
     ///
     /// # Errors
-    /// Returns a violation if the reply differs from that of another attempt, or from the applied
-    /// result (I-39).
+    /// Returns a violation if the reply differs from that of another attempt, or from the
+    /// applied result (`same_reply`).
     pub fn record_reply(&self, attempt: Attempt, at: LogIndex, output: Output) -> CheckResult {
         let (request, state) = (attempt.request, &mut *self.0.lock());
         let tracked = state.by_number.entry(request).or_default();
         let first = *tracked.reply.get_or_insert((at, output));
         if first != (at, output) {
             let reply = (at, output);
-            return Err(format!("I-39: request {request} returned {first:?}, then {reply:?}"));
+            return Err(format!(
+                "same_reply: request {request} returned {first:?}, then {reply:?}"
+            ));
         }
         if let Some((actual, _)) = tracked.output.filter(|(actual, _)| *actual != output) {
             return Err(format!(
-                "I-39: request {request} returned {output:?}, but its applied output is \
+                "same_reply: request {request} returned {output:?}, but its applied output is \
                  {actual:?}"
             ));
         }
         match tracked.applied_entry.filter(|applied| applied.index != at) {
             Some(applied) => Err(format!(
-                "I-39: request {request} returned index {at}, but was applied at {applied}"
+                "same_reply: request {request} returned index {at}, but was applied at {applied}"
             )),
             None => Ok(()),
         }
@@ -216,21 +221,22 @@ impl RequestTracker {
     /// Checks the report that `request` was applied at index `at`, but that its reply is gone.
     ///
     /// # Errors
-    /// Returns a violation unless that is true, and a database lacked the reply (I-39).
+    /// Returns a violation unless that is true, and a database lacked the reply
+    /// (`same_reply`).
     pub fn check_missing_reply(&self, request: u64, at: LogIndex) -> CheckResult {
         let applied = self.applied_entry_id(request).map(|entry| entry.index);
         if applied == Some(at) && self.0.lock().missing_replies.contains(&at) {
             return Ok(());
         }
-        Err(format!("I-39: the reply to request {request} at index {at} was evicted"))
+        Err(format!("same_reply: the reply to request {request} at index {at} was evicted"))
     }
 
     /// Checks that a member had a valid reason to report the outcome of `attempt` as unknown.
     /// Before it gives up, the member must try to determine the outcome for `min_wait` nanoseconds.
     ///
     /// # Errors
-    /// Returns a violation if none of the reasons documented on `RawHandle::propose` applies
-    /// (I-40).
+    /// Returns a violation if none of the reasons documented on `RawHandle::propose`
+    /// applies (`definite_outcome`).
     pub fn check_unknown_outcome(
         &self,
         attempt: Attempt,
@@ -255,7 +261,8 @@ impl RequestTracker {
         let millis = (now - attempt.started_at) / 1_000_000;
         let node = attempt.pid.node;
         Err(format!(
-            "I-40: node {node} reported request {request} as unknown after {millis} ms: {status}"
+            "definite_outcome: node {node} reported request {request} as unknown after {millis} \
+             ms: {status}"
         ))
     }
 
@@ -281,7 +288,7 @@ impl RequestTracker {
     }
 
     /// Records that a leader without support for batches has received one. The sender falls back to
-    /// a protocol that does not preserve the order of calls, so I-57 is no longer checked.
+    /// a protocol that does not preserve the order of calls, so `call_order` is no longer checked.
     pub fn record_unsupported_batch(&self) {
         self.0.lock().coverage.unbatched_fallbacks += 1;
     }
@@ -314,14 +321,15 @@ impl RequestTracker {
     /// Records the reply that the client has returned.
     ///
     /// # Errors
-    /// Returns a violation unless the command was applied with this output (I-39).
+    /// Returns a violation unless the command was applied with this output (`same_reply`).
     pub fn record_remote_reply(&self, request: u64, output: Output) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
         let actual = tracked.output.map(|(actual, _)| actual);
         if actual != Some(output) {
             return Err(format!(
-                "I-39: request {request} returned {output:?}, but its applied output is {actual:?}"
+                "same_reply: request {request} returned {output:?}, but its applied output is \
+                 {actual:?}"
             ));
         }
         state.coverage.session_duplicates +=
@@ -332,7 +340,7 @@ impl RequestTracker {
     /// Records that the client has reported the command as rejected.
     ///
     /// # Errors
-    /// Returns a violation if the command was applied (I-26).
+    /// Returns a violation if the command was applied (`rejection`).
     pub fn record_remote_rejection(&self, request: u64) -> CheckResult {
         let state = &mut *self.0.lock();
         let tracked = state.by_number.entry(request).or_default();
@@ -367,7 +375,7 @@ impl TrackerState {
         self.id_count > DEDUP_CAPACITY || self.max_group_time - id.created_at() >= DEDUP_RETENTION
     }
 
-    /// Checks that no later call of the same process was applied before `call` (I-57).
+    /// Checks that no later call of the same process was applied before `call` (`call_order`).
     fn check_call_order(&mut self, call: AppliedCall) -> CheckResult {
         let AppliedCall { attempt, entry, .. } = call;
         let previous = self.last_applied.insert(attempt.pid, call);
@@ -376,8 +384,8 @@ impl TrackerState {
         };
         if previous.attempt.number > attempt.number {
             return Err(format!(
-                "I-57: node {} proposed request {} before {}, but they are applied at {entry} and \
-                 at {}",
+                "call_order: node {} proposed request {} before {}, but they are applied at \
+                 {entry} and at {}",
                 attempt.pid.node, attempt.request, previous.attempt.request, previous.entry
             ));
         }
@@ -392,7 +400,7 @@ impl Request {
     fn check_not_applied_if_rejected(&self, request: u64) -> CheckResult {
         match self.applied_entry {
             Some(at) if self.attempts > 0 && self.rejections == self.attempts => {
-                Err(format!("I-26: request {request} was rejected, but applied at {at}"))
+                Err(format!("rejection: request {request} was rejected, but applied at {at}"))
             }
             _ => Ok(()),
         }
@@ -426,12 +434,12 @@ mod tests {
         assert_eq!(requests.applied_output(7), Some((Output::Total(1), 9)));
         requests.record_reply(first, LogIndex(3), Output::Total(1)).unwrap();
         requests.record_reply(second, LogIndex(3), Output::Total(1)).unwrap();
-        assert_violates(requests.record_reply(second, LogIndex(3), Output::Total(2)), "I-39");
-        assert_violates(requests.record_reply(second, LogIndex(4), Output::Total(1)), "I-39");
-        assert_violates(requests.record_apply(7, log_id(4), Output::Written, 9), "I-24");
+        assert_violates(requests.record_reply(second, LogIndex(3), Output::Total(2)), "same_reply");
+        assert_violates(requests.record_reply(second, LogIndex(4), Output::Total(1)), "same_reply");
+        assert_violates(requests.record_apply(7, log_id(4), Output::Written, 9), "at_most_once");
         requests.record_apply(8, log_id(5), Output::Total(3), 9).unwrap();
         let other = requests.begin(8, None, PID, 0);
-        assert_violates(requests.record_reply(other, LogIndex(5), Output::Total(4)), "I-39");
+        assert_violates(requests.record_reply(other, LogIndex(5), Output::Total(4)), "same_reply");
     }
 
     #[test]
@@ -441,9 +449,9 @@ mod tests {
         let second = requests.begin(7, None, PID, 0);
         assert_eq!(requests.record_rejection(first), Ok(false));
         requests.record_apply(7, log_id(3), Output::Written, 9).unwrap();
-        assert_violates(requests.record_rejection(second).map(drop), "I-26");
+        assert_violates(requests.record_rejection(second).map(drop), "rejection");
         assert_eq!(requests.record_rejection(requests.begin(8, None, PID, 0)), Ok(true));
-        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
+        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "rejection");
     }
 
     #[test]
@@ -461,20 +469,20 @@ mod tests {
         apply(3, 2).expect("another member applies the same entry later");
         // A call counts even after its outcome was reported as unknown.
         requests.end_attempt(attempts[0]);
-        assert_violates(apply(1, 5), "I-57");
+        assert_violates(apply(1, 5), "call_order");
     }
 
     #[test]
     fn detects_wrong_results_of_remote_client() {
         let requests = RequestTracker::default();
         (7..=8).for_each(|request| requests.begin_remote(request, None, 0));
-        assert_violates(requests.record_remote_reply(7, Output::Total(1)), "I-39");
+        assert_violates(requests.record_remote_reply(7, Output::Total(1)), "same_reply");
         requests.record_apply(7, log_id(3), Output::Total(1), 9).unwrap();
         requests.record_remote_reply(7, Output::Total(1)).unwrap();
-        assert_violates(requests.record_remote_reply(7, Output::Total(2)), "I-39");
-        assert_violates(requests.record_remote_rejection(7), "I-26");
+        assert_violates(requests.record_remote_reply(7, Output::Total(2)), "same_reply");
+        assert_violates(requests.record_remote_rejection(7), "rejection");
         requests.record_remote_rejection(8).unwrap();
-        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "I-26");
+        assert_violates(requests.record_apply(8, log_id(4), Output::Written, 9), "rejection");
     }
 
     #[test]
@@ -483,7 +491,10 @@ mod tests {
         let status = Status::new(RaftError::ETIMEDOUT, "");
         let attempt = requests.begin(7, None, PID, /* now */ 10);
         // The last two arguments are `now` and `min_wait`: only 99 of 100 ns have elapsed.
-        assert_violates(requests.check_unknown_outcome(attempt, &status, 109, 100), "I-40");
+        assert_violates(
+            requests.check_unknown_outcome(attempt, &status, 109, 100),
+            "definite_outcome",
+        );
         requests.check_unknown_outcome(attempt, &status, 110, 100).unwrap();
         // A snapshot load during the attempt is a valid reason, even before `min_wait` has elapsed.
         requests.record_snapshot_load(0, 20);
@@ -492,7 +503,7 @@ mod tests {
         requests.mark_healthy(50);
         assert_violates(
             requests.check_unknown_outcome(requests.begin(8, None, PID, 50), &status, 200, 100),
-            "I-40",
+            "definite_outcome",
         );
     }
 

@@ -1,8 +1,6 @@
 //! A client in each process that runs watches on its member. A watch must see all entries that were
-//! committed before it started (I-52). It must end even if its member cannot keep up with the
-//! committed log, and must free its memory when it is dropped (I-53).
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
+//! committed before it started (`fresh_watch`). It must end even if its member cannot keep up with
+//! the committed log, and must free its memory when it is dropped (`bounded_watch`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -80,12 +78,12 @@ impl Watcher {
             return Ok(());
         }
         if Arc::strong_count(&oldest_seen) > 1 {
-            return Err("I-53: the closure of a dropped watch was not freed".to_owned());
+            return Err("bounded_watch: the closure of a dropped watch was not freed".to_owned());
         }
         let oldest_seen = oldest_seen.load(Ordering::Relaxed);
         if oldest_seen < committed_at_start && self.keeps_committed_entries() {
             return Err(format!(
-                "I-52: a watch saw the state at index {oldest_seen}, but index \
+                "fresh_watch: a watch saw the state at index {oldest_seen}, but index \
                  {committed_at_start} was committed before the watch started"
             ));
         }
@@ -111,7 +109,10 @@ impl Watcher {
                 waited_ms += TICK_MS;
             }
         }
-        format!("I-53: a watch is still waiting {waited_ms} ms after its index {target} committed")
+        format!(
+            "bounded_watch: a watch is still waiting {waited_ms} ms after its index {target} \
+             committed"
+        )
     }
 
     fn committed(&self) -> u64 {

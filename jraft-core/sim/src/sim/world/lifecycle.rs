@@ -150,7 +150,7 @@ impl World {
         match result {
             Ok(service) => {
                 // Any injected disk corruption was harmless, or the node has recorded its loss.
-                // Invariants I-15 and I-42 check this.
+                // Invariants `crash_recovery` and `detected_corruption` check this.
                 self.set_corrupt(pid.node, false);
                 *sim_node.start_error.lock() = None;
                 sim_node.database.on_started();
@@ -180,7 +180,7 @@ impl World {
             // state.
             sim_node.durability.lock().take_violation();
         } else if !sim_node.armed_faults.lock().may_fail_to_start() {
-            self.executor.fail(format!("I-15: node {} cannot start: {reason}", pid.node));
+            self.executor.fail(format!("crash_recovery: node {} cannot start: {reason}", pid.node));
         }
         self.crash(pid.node, CrashMode::Kill);
         if is_corrupt {

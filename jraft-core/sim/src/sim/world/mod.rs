@@ -1,7 +1,5 @@
 //! The simulated world: nodes with disks and clocks on a network. `lifecycle.rs` starts, stops and
 //! crashes the nodes.
-//!
-//! Labels such as `I-17` refer to the invariants in `tests/sim/INVARIANTS.md`.
 
 mod lifecycle;
 mod service;
@@ -356,7 +354,7 @@ impl World {
         if !has_fault && let Some(handle) = self.observer.node(node) {
             let reason = handle.status().error.map(|error| error.to_string()).unwrap_or_default();
             self.executor
-                .fail(format!("I-27: node {node} failed without an injected fault: {reason}"));
+                .fail(format!("progress: node {node} failed without an injected fault: {reason}"));
         }
     }
 
@@ -366,7 +364,8 @@ impl World {
             && !self.nodes[node].armed_faults.lock().may_have_halted_state_machine()
         {
             let reason = &halted.reason;
-            self.executor.fail(format!("I-27: the state machine of node {node} halted: {reason}"));
+            self.executor
+                .fail(format!("progress: the state machine of node {node} halted: {reason}"));
         }
     }
 
@@ -394,7 +393,7 @@ impl World {
     }
 
     /// Drops the tasks and services of dead processes. Their destructors must not write to disk
-    /// (I-17).
+    /// (`killed_process`).
     fn drop_dead_processes(&self) {
         let rejected_ops_after_crash =
             || self.nodes.iter().map(|node| node.disk.rejected_ops_after_crash()).sum::<u64>();
@@ -405,7 +404,7 @@ impl World {
         );
         drop((futures, dead_services));
         if rejected_ops_after_crash() != before {
-            self.executor.fail("I-17: a destructor of a dead process wrote to its disk");
+            self.executor.fail("killed_process: a destructor of a dead process wrote to its disk");
         }
     }
 

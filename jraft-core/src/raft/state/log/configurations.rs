@@ -99,6 +99,7 @@ mod tests {
         indices.map(|index| manager.get(LogIndex(index)).id.index.0)
     }
 
+    // SOFAJRaft: ConfigurationManagerTest.testGetStuff
     #[test]
     fn finds_latest_configuration_at_or_before_index() {
         let mut manager = manager_with(&[10, 20, 30]);
@@ -144,6 +145,7 @@ mod tests {
         );
     }
 
+    // SOFAJRaft: ConfigurationManagerTest.testTruncate
     #[test]
     fn truncates_configurations_at_both_ends() {
         let mut manager = manager_with(&[10, 20, 30, 40]);

@@ -96,6 +96,8 @@ fn in_memory(log: &Log) -> Vec<u64> {
     slices.iter().flat_map(EntrySlice::entries).map(|entry| entry.id.index.0).collect()
 }
 
+// SOFAJRaft: LogManagerTest.testEmptyState, LogManagerTest.testAppendOneEntry,
+// LogManagerTest.testAppendEntries
 #[test]
 fn appends_to_empty_log() {
     let mut log = Log::new(&Recovered::empty(), &ConfigurationEntry::default());
@@ -111,6 +113,7 @@ fn appends_to_empty_log() {
     assert_eq!(log.durable(), LogIndex(10));
 }
 
+// SOFAJRaft: LogManagerTest.testGetConfiguration, LogManagerTest.testCheckAndSetConfiguration
 #[test]
 fn finds_configuration_by_index() {
     let mut log = log();

@@ -140,6 +140,8 @@ impl Fixture {
     }
 }
 
+// SOFAJRaft: FSMCallerTest.testOnCommitted, IteratorImplTest.testPredicates,
+// IteratorImplTest.testNext
 #[test]
 fn batch_visits_each_entry_once_and_advances_index() {
     let mut fixture = Fixture::new(|entries, calls| {
@@ -162,6 +164,7 @@ fn batch_visits_each_entry_once_and_advances_index() {
     );
 }
 
+// SOFAJRaft: FSMCallerTest.testOnCommittedError
 #[test]
 fn missing_committed_entry_fails_node() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
@@ -177,6 +180,8 @@ fn missing_committed_entry_fails_node() {
     );
 }
 
+// SOFAJRaft: FSMCallerTest.testOnLeaderStartStop, FSMCallerTest.testOnStartStopFollowing,
+// FSMCallerTest.testOnError
 #[test]
 fn leadership_and_error_callbacks_receive_their_arguments() {
     let mut fixture = Fixture::new(|_, _| Ok(()));
@@ -203,6 +208,7 @@ fn leadership_and_error_callbacks_receive_their_arguments() {
     assert_eq!(fixture.calls.with_prefix("error "), [error.to_string()]);
 }
 
+// SOFAJRaft: FSMCallerTest.testShutdownJoin, OnApplyExceptionTest
 #[test]
 fn apply_panic_is_not_retried_and_allows_shutdown() {
     let mut fixture = Fixture::new(|entries, _| {
@@ -218,6 +224,8 @@ fn apply_panic_is_not_retried_and_allows_shutdown() {
     assert_eq!((receiver.try_recv(), fixture.calls.with_prefix("shutdown").len()), (Ok(()), 1));
 }
 
+// SOFAJRaft: IteratorImplTest.testSetErrorAndRollback,
+// IteratorImplTest.testRunTheRestClosureWithError
 #[test]
 fn rollback_fails_tasks_of_rolled_back_entries() {
     let mut fixture = Fixture::new(|entries, _| {
@@ -233,6 +241,7 @@ fn rollback_fails_tasks_of_rolled_back_entries() {
     assert_eq!(fixture.calls.with_prefix("error "), [error]);
 }
 
+// SOFAJRaft: IteratorTest.testCommit
 /// `Entries::commit` marks the entries visited so far as applied. It is unrelated to a Raft commit.
 #[test]
 fn rollback_stops_at_last_entry_marked_applied() {
@@ -247,6 +256,7 @@ fn rollback_stops_at_last_entry_marked_applied() {
     fixture.assert_halted_after(5);
 }
 
+// SOFAJRaft: IteratorTest.testAutoCommitPerLog
 #[test]
 fn rollback_has_no_effect_if_each_entry_is_marked_applied() {
     let mut fixture = Fixture::new(|entries, _| {

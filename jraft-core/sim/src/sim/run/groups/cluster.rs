@@ -358,7 +358,9 @@ impl Cluster {
                         && let Some(other) = leaders.insert((group, term), node)
                         && other != node
                     {
-                        return Err(format!("I-1: node {other} also leads term {term}"));
+                        return Err(format!(
+                            "election_safety: node {other} also leads term {term}"
+                        ));
                     }
                     let indexes = (view.last_log().index, view.committed().min(view.durable()));
                     record.inspect(view.incarnation(), indexes, *corrupt_node == Some(node))
@@ -378,7 +380,7 @@ impl Cluster {
         self.world.record_event(Some(node), LineKind::StartFailed, || format!("fails: {reason}"));
         let is_corrupt = self.state.lock().corrupt_node == Some(node);
         if !is_corrupt && !has_disk_fault {
-            let violation = format!("I-27: node {node} failed without a disk fault: {reason}");
+            let violation = format!("progress: node {node} failed without a disk fault: {reason}");
             return self.world.executor.fail(violation);
         }
         self.world.crash(node, CrashMode::Kill);

@@ -171,28 +171,34 @@ impl CommandOrder {
     /// Records that a member has applied a command of `group` as its `count`-th command.
     fn on_applied(&mut self, group: usize, count: usize, command: Applied) -> Result<(), String> {
         if group != self.group {
-            return Err(format!("I-59: applied a command of group {group}"));
+            return Err(format!("group_isolation: applied a command of group {group}"));
         }
         match (self.command_at(count), self.outcomes.get(command.id)) {
             (Some(first), _) if first == command => Ok(()),
-            (Some(first), _) => Err(format!("I-5: command {count} is {command:?}, not {first:?}")),
+            (Some(first), _) => {
+                Err(format!("state_machine_safety: command {count} is {command:?}, not {first:?}"))
+            }
             (None, Some(Outcome::Unknown)) => {
                 self.outcomes[command.id] = Outcome::Applied;
                 self.applied.push(command);
                 Ok(())
             }
-            (None, Some(Outcome::Rejected)) => Err(format!("I-26: applied rejected {command:?}")),
-            (None, _) => Err(format!("I-24: {command:?} was applied twice or never proposed")),
+            (None, Some(Outcome::Rejected)) => {
+                Err(format!("rejection: applied rejected {command:?}"))
+            }
+            (None, _) => {
+                Err(format!("at_most_once: {command:?} was applied twice or never proposed"))
+            }
         }
     }
 
     /// Checks a snapshot of `group` that contains `count` commands, ending with `last`.
     fn on_restored(&self, group: usize, count: usize, last: Applied) -> Result<(), String> {
         if group != self.group {
-            return Err(format!("I-59: loaded a snapshot of group {group}"));
+            return Err(format!("group_isolation: loaded a snapshot of group {group}"));
         }
         if count > 0 && self.command_at(count) != Some(last) {
-            return Err(format!("I-21: a snapshot has {last:?} as command {count}"));
+            return Err(format!("snapshot_content: a snapshot has {last:?} as command {count}"));
         }
         Ok(())
     }
@@ -200,7 +206,9 @@ impl CommandOrder {
     /// Records that command `id` was rejected.
     pub(super) fn on_rejected(&mut self, id: usize) -> Result<(), String> {
         match std::mem::replace(&mut self.outcomes[id], Outcome::Rejected) {
-            Outcome::Applied => Err(format!("I-26: applied command {id} was reported as rejected")),
+            Outcome::Applied => {
+                Err(format!("rejection: applied command {id} was reported as rejected"))
+            }
             _ => Ok(()),
         }
     }
@@ -214,7 +222,9 @@ impl CommandOrder {
         count: usize,
     ) -> Result<(), String> {
         if self.command_at(count).is_none_or(|command| command.id != id) {
-            return Err(format!("I-22: command {id} got the reply {count} of another command"));
+            return Err(format!(
+                "linearizability: command {id} got the reply {count} of another command"
+            ));
         }
         self.on_read(earlier + 1, count)
     }
@@ -223,7 +233,9 @@ impl CommandOrder {
     pub(super) fn on_read(&mut self, earlier: usize, count: usize) -> Result<(), String> {
         self.acknowledged = self.acknowledged.max(count);
         if count < earlier {
-            return Err(format!("I-22: an operation returned {count}, expected {earlier} or more"));
+            return Err(format!(
+                "linearizability: an operation returned {count}, expected {earlier} or more"
+            ));
         }
         Ok(())
     }
@@ -261,17 +273,17 @@ mod tests {
     #[test]
     fn detects_each_violation() {
         for (verdict, invariant) in [
-            (order().on_applied(1, 2, command(1)), "I-59:"),
-            (order().on_restored(1, 1, command(0)), "I-59:"),
-            (order().on_applied(0, 1, command(1)), "I-5:"),
-            (order().on_applied(0, 2, command(0)), "I-24:"),
-            (order().on_applied(0, 2, command(3)), "I-24:"),
-            (order().on_applied(0, 2, command(2)), "I-26:"),
-            (order().on_rejected(0), "I-26:"),
-            (order().on_restored(0, 1, command(1)), "I-21:"),
-            (order().on_written(/* id */ 1, /* earlier */ 0, /* count */ 1), "I-22:"),
-            (order().on_written(/* id */ 0, /* earlier */ 1, /* count */ 1), "I-22:"),
-            (order().on_read(/* earlier */ 1, /* count */ 0), "I-22:"),
+            (order().on_applied(1, 2, command(1)), "group_isolation:"),
+            (order().on_restored(1, 1, command(0)), "group_isolation:"),
+            (order().on_applied(0, 1, command(1)), "state_machine_safety:"),
+            (order().on_applied(0, 2, command(0)), "at_most_once:"),
+            (order().on_applied(0, 2, command(3)), "at_most_once:"),
+            (order().on_applied(0, 2, command(2)), "rejection:"),
+            (order().on_rejected(0), "rejection:"),
+            (order().on_restored(0, 1, command(1)), "snapshot_content:"),
+            (order().on_written(/* id */ 1, /* earlier */ 0, /* count */ 1), "linearizability:"),
+            (order().on_written(/* id */ 0, /* earlier */ 1, /* count */ 1), "linearizability:"),
+            (order().on_read(/* earlier */ 1, /* count */ 0), "linearizability:"),
         ] {
             let violation = verdict.unwrap_err();
             assert!(violation.starts_with(invariant), "expected {invariant}, got {violation}");

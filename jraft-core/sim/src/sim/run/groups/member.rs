@@ -22,8 +22,12 @@ impl MemberRecord {
     /// Checks whether the directory lists the group.
     pub(super) fn check_listing(&self, is_listed: bool) -> Result<(), String> {
         match self.is_stored {
-            Some(true) if !is_listed => Err("I-15: the data directory lost a group".to_owned()),
-            Some(false) if is_listed => Err("I-60: a removed group is stored again".to_owned()),
+            Some(true) if !is_listed => {
+                Err("crash_recovery: the data directory lost a group".to_owned())
+            }
+            Some(false) if is_listed => {
+                Err("destroyed_member: a removed group is stored again".to_owned())
+            }
             _ => Ok(()),
         }
     }
@@ -59,18 +63,22 @@ impl MemberRecord {
         is_corrupt: bool,
     ) -> Result<(), String> {
         if self.removed.contains(&incarnation) {
-            return Err("I-60: a member runs with the incarnation of removed data".to_owned());
+            return Err(
+                "destroyed_member: a member runs with the incarnation of removed data".to_owned()
+            );
         }
         self.is_stored = (!is_corrupt).then_some(true);
         match self.incarnation.replace(incarnation).filter(|_| !self.has_lost_database) {
             Some(previous) if previous == incarnation => {}
             Some(_) if !is_corrupt => {
-                return Err("I-42: no file is corrupt, but a member lost its data".to_owned());
+                return Err("detected_corruption: no file is corrupt, but a member lost its data"
+                    .to_owned());
             }
             _ => self.persisted = LogIndex::ZERO,
         }
         if last < self.persisted {
-            let (invariant, persisted) = (if is_corrupt { "I-42" } else { "I-15" }, self.persisted);
+            let (invariant, persisted) =
+                (if is_corrupt { "detected_corruption" } else { "crash_recovery" }, self.persisted);
             return Err(format!(
                 "{invariant}: the log ends at {last}, but {persisted} was durable"
             ));
@@ -110,12 +118,12 @@ mod tests {
     #[test]
     fn detects_each_violation() {
         for (verdict, invariant) in [
-            (record().check_listing(false), "I-15:"),
-            (record().inspect(1, EMPTY, false), "I-15:"),
-            (record().inspect(1, EMPTY, true), "I-42:"),
-            (record().inspect(2, EMPTY, false), "I-42:"),
-            (removed_record().check_listing(true), "I-60:"),
-            (removed_record().inspect(1, EMPTY, false), "I-60:"),
+            (record().check_listing(false), "crash_recovery:"),
+            (record().inspect(1, EMPTY, false), "crash_recovery:"),
+            (record().inspect(1, EMPTY, true), "detected_corruption:"),
+            (record().inspect(2, EMPTY, false), "detected_corruption:"),
+            (removed_record().check_listing(true), "destroyed_member:"),
+            (removed_record().inspect(1, EMPTY, false), "destroyed_member:"),
         ] {
             let violation = verdict.unwrap_err();
             assert!(violation.starts_with(invariant), "expected {invariant}, got {violation}");

@@ -3,8 +3,7 @@
 //!
 //! The checks of a single group observe every message and disk write, and assume one group per
 //! node. This run instead uses the library as an application does, and checks what the state
-//! machines, the clients and the members' states show. Labels of the form `I-n` refer to
-//! `tests/sim/INVARIANTS.md`.
+//! machines, the clients and the members' states show.
 
 mod cluster;
 mod ledger;
@@ -175,7 +174,8 @@ impl Operator {
         is_tolerated
     }
 
-    /// Ends all faults. Every member must then be readmitted and serve clients (I-27, I-43).
+    /// Ends all faults. Every member must then be readmitted and serve clients (`progress`,
+    /// `corruption_repair`).
     fn heal(&mut self) {
         if self.world.executor.violation().is_some() {
             return;
@@ -186,14 +186,14 @@ impl Operator {
         for (node, group) in self.members() {
             self.cluster.histories[group].set_stalled(node, false);
         }
-        self.await_progress("I-27: not all members serve clients", 2, |_, _| true);
-        self.wait_for("I-43: not all members were readmitted", |operator| {
+        self.await_progress("progress: not all members serve clients", 2, |_, _| true);
+        self.wait_for("corruption_repair: not all members were readmitted", |operator| {
             operator.groups().all(|group| operator.are_incarnations_recorded(group))
         });
     }
 
     /// Stalls the state machines of one group, or the disk of one node, or fills that disk. All
-    /// other members must keep serving clients (I-61).
+    /// other members must keep serving clients (`stall_isolation`).
     fn check_isolation(&mut self) {
         let mut rng = SimRng::new(self.world.executor.seed, "isolation");
         let (faulty_node, faulty_group) =
@@ -207,29 +207,30 @@ impl Operator {
                 for node in self.nodes() {
                     self.inject(&Action::StallMachine(node, faulty_group, micros));
                 }
-                let violation = "I-61: a stalled state machine blocks other groups";
+                let violation = "stall_isolation: a stalled state machine blocks other groups";
                 return self.await_progress(violation, 4, |_, group| group != faulty_group);
             }
         };
         self.inject(&fault);
-        let violation = format!("I-61: `{fault}` blocks other nodes");
+        let violation = format!("stall_isolation: `{fault}` blocks other nodes");
         self.await_progress(&violation, 4, |node, _| node != faulty_node);
     }
 
-    /// Checks that the quiet group does not keep segments in use (I-62).
+    /// Checks that the quiet group does not keep segments in use (`segment_recycling`).
     fn check_space_is_reclaimed(&mut self) {
         for node in self.nodes() {
-            let violation = format!("I-62: node {node} does not recycle its oldest segment");
+            let violation =
+                format!("segment_recycling: node {node} does not recycle its oldest segment");
             self.wait_for(&violation, |operator| {
                 operator.copy_counts[node] > 0 || operator.pinned_segments[node].is_none()
             });
         }
     }
 
-    /// Checks that all members converge and shut down (I-27).
+    /// Checks that all members converge and shut down (`progress`).
     fn shut_down(&mut self) {
         self.cluster.state.lock().are_clients_stopped = true;
-        self.wait_for("I-27: the members did not converge", |operator| {
+        self.wait_for("progress: the members did not converge", |operator| {
             operator.members().all(|(node, group)| {
                 let status = |node| Some(operator.cluster.node(node, group)?.status());
                 status(node).zip(status(0)).is_some_and(|(status, first)| {
@@ -243,7 +244,7 @@ impl Operator {
         self.nodes().for_each(|node| self.inject(&Action::Stop(node)));
         let are_down = |it: &Self| it.nodes().all(|node| it.world.executor.pid(node).is_none());
         if !self.run_until(self.deadline(), are_down) {
-            self.world.executor.fail("I-27: a node did not shut down");
+            self.world.executor.fail("progress: a node did not shut down");
         }
     }
 

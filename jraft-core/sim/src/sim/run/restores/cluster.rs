@@ -130,7 +130,10 @@ impl Cluster {
                     tokio::join!(biased; cluster.write(node, &handle), cluster.read(node, &handle));
                 }
                 Err(error) => {
-                    cluster.world.executor.fail(format!("I-15: node {node} cannot start: {error}"));
+                    cluster
+                        .world
+                        .executor
+                        .fail(format!("crash_recovery: node {node} cannot start: {error}"));
                 }
             }
         };
@@ -207,7 +210,7 @@ impl Cluster {
     }
 
     /// Reads on `node` until its process ends. Each read must reflect all commands that the last
-    /// read on the node's leader reflected (I-45).
+    /// read on the node's leader reflected (`single_history`).
     async fn read(&self, node: usize, handle: &AppHandle<Ledger>) {
         let leadership = || self.node(node).map(|node| node.status()).map(term_and_leader);
         loop {
@@ -221,7 +224,8 @@ impl Cluster {
                 self.with_process(node, |process| process.last_read = Some(version));
                 if !is_descendant && leadership() == leadership_before {
                     self.world.executor.fail(format!(
-                        "I-45: node {node} served {version:?}, but its leader served {earlier:?}"
+                        "single_history: node {node} served {version:?}, but its leader served \
+                         {earlier:?}"
                     ));
                 }
             }

@@ -1,4 +1,5 @@
-//! The application of the restore phase, and the check that histories do not mix (I-45).
+//! The application of the restore phase, and the check that histories do not mix
+//! (`single_history`).
 //!
 //! A *history* is a sequence of committed entries. A bootstrap, a restore or a forced configuration
 //! starts a new one.
@@ -78,6 +79,8 @@ impl Versions {
         if *self.hashes.entry((command, entry)).or_insert(hash) == hash {
             return Ok(());
         }
-        Err(format!("I-45: node {node} applied entry {entry} to the state of another history"))
+        Err(format!(
+            "single_history: node {node} applied entry {entry} to the state of another history"
+        ))
     }
 }

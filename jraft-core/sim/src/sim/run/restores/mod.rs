@@ -5,8 +5,7 @@
 //! runs after the plan's group has shut down, on new disks and with its own application and checks.
 //!
 //! Disks are moved but never copied, because the library guarantees nothing if a majority returns
-//! to older copies of their data directories. Labels of the form `I-n` refer to
-//! `tests/sim/INVARIANTS.md`.
+//! to older copies of their data directories.
 
 mod cluster;
 mod ledger;
@@ -144,12 +143,14 @@ impl Operator {
         self.wait(TIMEOUT_NANOS / 10);
         match cluster::back_up(&self.disks[node].disk) {
             Ok(backup) => self.backups.extend(backup),
-            Err(error) => self.world.executor.fail(format!("I-21: unreadable snapshot: {error}")),
+            Err(error) => {
+                self.world.executor.fail(format!("snapshot_content: unreadable snapshot: {error}"))
+            }
         }
     }
 
     /// Restores every member from the same backup. The group must start, with higher fencing tokens
-    /// than ever before (I-46).
+    /// than ever before (`restore`).
     fn restore_all(&mut self) {
         let Some(backup) = self.random_backup() else { return };
         self.nodes().for_each(|node| self.replace_disk(node, Some(&backup)));
@@ -159,7 +160,7 @@ impl Operator {
             cluster.first_token(0).is_some()
         });
         if let Some(token) = self.cluster.first_token(0).filter(|token| *token <= max_token) {
-            let violation = format!("I-46: fencing token {token} follows token {max_token}");
+            let violation = format!("restore: fencing token {token} follows token {max_token}");
             self.world.executor.fail(violation);
         }
     }
@@ -212,7 +213,7 @@ impl Operator {
 
     /// Ends all faults. A member whose data is incompatible with the leader's must then report a
     /// warning with the remedy, which is to replace its data directory. With an empty disk, the
-    /// member must join the group (I-46).
+    /// member must join the group (`restore`).
     fn apply_remedies(&mut self) {
         self.heal();
         self.wait(10 * TIMEOUT_NANOS);
@@ -250,7 +251,7 @@ impl Operator {
         if let Some(backup) = backup {
             self.record_action("restore", Some(node));
             if let Err(error) = self.cluster.restore(&disk.disk, backup) {
-                self.world.executor.fail(format!("I-46: cannot restore a backup: {error}"));
+                self.world.executor.fail(format!("restore: cannot restore a backup: {error}"));
             }
         }
         self.old_disks[node].push(std::mem::replace(&mut self.disks[node], disk));
@@ -309,7 +310,7 @@ impl Operator {
         {
             let warnings = |node| Some(self.cluster.node(node)?.report().warnings);
             let warnings: Vec<_> = self.nodes().map(warnings).collect();
-            executor.fail(format!("I-46: timed out waiting until {description}: {warnings:?}"));
+            executor.fail(format!("restore: timed out waiting until {description}: {warnings:?}"));
         }
     }
 }

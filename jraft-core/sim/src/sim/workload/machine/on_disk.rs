@@ -2,8 +2,6 @@
 //!
 //! An application under test has its own database. The simulated database then records one
 //! transaction for each of the application's, and follows the application's position after a crash.
-//!
-//! Labels of the form `I-n` refer to the invariants listed in `tests/sim/INVARIANTS.md`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -73,12 +71,15 @@ impl SimStateMachine {
         self.published_state.lock().clone_from(&self.machine_state);
     }
 
-    /// Checks that a transaction has stored the changes of the last `on_time` (I-67).
+    /// Checks that a transaction has stored the changes of the last `on_time` (`stored_time`).
     pub(super) fn check_time_is_stored(&self, method: &str) {
         if let Some(context) = &self.unstored_time
             && self.observer.executor.is_alive(self.pid)
         {
-            self.fail(&format!("I-67: `{method}` follows `on_time` at entry {}", context.id));
+            self.fail(&format!(
+                "stored_time: `{method}` follows `on_time` at entry {}",
+                context.id
+            ));
         }
     }
 

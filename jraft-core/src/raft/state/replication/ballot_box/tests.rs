@@ -31,6 +31,7 @@ fn acknowledge(ballots: &mut BallotBox, voter: &str, last: u64, committed: Optio
     assert_eq!(ballots.commit_at(LogIndex(last), &peer(voter)), committed.map(LogIndex));
 }
 
+// SOFAJRaft: BallotBoxTest.testCommitAt
 #[test]
 fn commits_with_majority() {
     let mut ballots = ballot_box("a:1,b:1,c:1", 1);

@@ -63,6 +63,7 @@ fn window_is_bounded_by_count_and_bytes() {
     );
 }
 
+// SOFAJRaft: ReplicatorTest.testOnRpcReturnedOutOfOrder
 #[test]
 fn handles_reordered_and_duplicate_responses() {
     let mut replicator = replicating(0);
@@ -73,6 +74,7 @@ fn handles_reordered_and_duplicate_responses() {
     assert_eq!(replicator.matched(), LogIndex(5));
 }
 
+// SOFAJRaft: ReplicatorTest.testOnRpcReturnedMoreLogs, ReplicatorTest.testOnRpcReturnedLessLogs
 #[test]
 fn mismatch_decreases_next_index_down_to_one() {
     let next_index_after_mismatch = |last, peer_last| {
