@@ -2,6 +2,7 @@
 //!
 //! Heartbeats here are the keepalive frames of the Bolt RPC protocol, not Raft heartbeats.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use crate::support::mock_server::*;
@@ -191,5 +192,19 @@ fn large_request_on_slow_link_keeps_connection() {
             assert_eq!(call.await, Ok(()));
             assert_eq!(fixture.connect_attempt_times_ms(), [0]);
         }
+    });
+}
+
+/// An exiting process resets the connections that it has accepted, which `connect` may report.
+#[test]
+fn port_probe_retries_until_connection_is_refused() {
+    run_paused(async {
+        let fixture = ClientFixture::new();
+        let probe = || fixture.client.probe_port_closed(&fixture.endpoint);
+        let errors = [ErrorKind::ConnectionReset, ErrorKind::NotConnected, ErrorKind::Other];
+        fixture.net.state.lock().connect_errors = errors.to_vec();
+        assert!(probe().await.is_some());
+        fixture.net.state.lock().connect_errors = errors.repeat(100);
+        assert_eq!(probe().await, None, "only a refusal shows that the process has exited");
     });
 }

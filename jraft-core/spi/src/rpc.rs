@@ -205,7 +205,7 @@ pub trait RaftClientService: Send + Sync + 'static {
     /// second.
     ///
     /// Returns the time of the attempt if the connection was *refused*, which shows that nothing
-    /// listens on the port. Returns `None` on success, a timeout or any other error. The default
+    /// listens on the port. Returns `None` if no attempt was refused in time. The default
     /// implementation always returns `None`.
     fn probe_port_closed(&self, _to: &Endpoint) -> BoxFuture<'static, Option<MonoTime>> {
         ready(None)

@@ -32,26 +32,26 @@ const RANK_DELAY: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: u32 = 7;
 
 /// The running probe tasks, by leader endpoint. All local nodes that follow the same leader share
-/// one task. The value is `true` if another connection has closed since the task last began to
-/// probe, so that the task must probe again.
+/// one task. The value holds the nodes that wait for the task's next probe.
 #[derive(Debug, Default)]
-pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, bool>>);
+pub(super) struct LeaderProbes(Mutex<BTreeMap<Endpoint, Vec<Node>>>);
 
 impl LeaderProbes {
     /// Probes `leader` after one of its connections closed, and notifies `followers` if the
     /// leader's process has exited.
     pub(super) fn start_probe(self: &Arc<Self>, leader: &Endpoint, followers: Vec<Node>) {
         let Some(first_follower) = followers.first().map(Node::inner) else { return };
-        // If a task for this leader is already running, setting its flag makes it probe again.
-        if self.0.lock().insert(leader.clone(), true).is_some() {
+        let env = first_follower.env.clone();
+        let client = Arc::clone(&first_follower.client);
+        // A task that is already running probes again, for the nodes that follow the leader now.
+        let previous = self.0.lock().insert(leader.clone(), followers);
+        if previous.is_some() {
             return;
         }
         let probes = Arc::clone(self);
         let leader = leader.clone();
-        let env = first_follower.env.clone();
-        let client = Arc::clone(&first_follower.client);
         env.spawn_on_loop("leader probe", async move {
-            while probes.take_probe_request(&leader) {
+            while let Some(followers) = probes.take_followers(&leader) {
                 if let Some(refused_at) = client.probe_port_closed(&leader).await {
                     for node in &followers {
                         node.inner().inbox.send(Event::LeaderExited(leader.clone(), refused_at));
@@ -61,14 +61,15 @@ impl LeaderProbes {
         });
     }
 
-    /// Returns whether another probe of `leader` is needed. If not, unregisters the probe task.
-    fn take_probe_request(&self, leader: &Endpoint) -> bool {
+    /// Returns the nodes that wait for a probe of `leader`. Unregisters the task if there are none.
+    fn take_followers(&self, leader: &Endpoint) -> Option<Vec<Node>> {
         let mut probes = self.0.lock();
-        let is_due = probes.get_mut(leader).is_some_and(mem::take);
-        if !is_due {
+        let followers = mem::take(probes.get_mut(leader)?);
+        if followers.is_empty() {
             probes.remove(leader);
+            return None;
         }
-        is_due
+        Some(followers)
     }
 }
 

@@ -11,15 +11,15 @@ use tokio::io::AsyncReadExt;
 use super::connection::Shared;
 
 /// Connects to `to` until an attempt is refused, and returns the time at which that attempt
-/// started. Returns `None` on any other connection error, or after [`PROBE_TIMEOUT`].
+/// started. Returns `None` after [`PROBE_TIMEOUT`].
 ///
 /// The probe opens its own connections, because the client's regular connection may be waiting to
 /// reconnect.
 ///
 /// An exiting process closes its connections before its listening socket. In between, the kernel
-/// still accepts new connections and then resets them. If the probe's connection is accepted and
-/// then closed, the result is therefore inconclusive, and the probe retries. If it stays open, the
-/// process is alive, and the probe times out.
+/// still accepts new connections and then resets them. Any result other than a refusal is therefore
+/// inconclusive, and the probe retries. If a connection stays open, the process is alive, and the
+/// probe times out.
 pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let probe = async {
@@ -29,9 +29,8 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
             match shared.net.connect(&to).await {
                 // If the connection is accepted, the read waits until the peer closes it.
                 Ok(mut stream) => drop(stream.read(&mut [0]).await),
-                Err(error) => {
-                    return (error.kind() == ErrorKind::ConnectionRefused).then_some(attempted_at);
-                }
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => return attempted_at,
+                Err(_) => {}
             }
             shared.env.sleep(delay).await;
             delay = (delay * 2).min(MAX_RETRY_DELAY);
@@ -39,7 +38,7 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
     };
     tokio::select! {
         biased;
-        refused_at = probe => refused_at,
+        refused_at = probe => Some(refused_at),
         () = timeout => None,
     }
 }

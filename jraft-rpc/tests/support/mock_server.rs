@@ -34,6 +34,8 @@ pub struct NetState {
     /// Whether connection attempts never complete.
     pub should_connect_hang: bool,
     pub is_connect_slow: bool,
+    /// The errors with which the next connection attempts fail, last first.
+    pub connect_errors: Vec<io::ErrorKind>,
     /// The size of a simulated socket send buffer in bytes. 0 disables it.
     pub send_buffer_bytes: usize,
 }
@@ -44,6 +46,9 @@ impl Net for UnreliableNet {
         let mut state = self.state.lock();
         let first_attempt_at = *state.first_attempt_at.get_or_insert_with(Instant::now);
         state.attempts.push(first_attempt_at.elapsed());
+        if let Some(kind) = state.connect_errors.pop() {
+            return Box::pin(std::future::ready(Err(kind.into())));
+        }
         if state.should_connect_hang {
             return Box::pin(std::future::pending());
         }

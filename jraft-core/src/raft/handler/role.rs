@@ -90,7 +90,7 @@ impl NodeState {
             // up, without waiting for an election timeout. If the group already has a leader, the
             // other members reject the pre-vote. If the members have different election priorities,
             // the node waits for the timeout instead, because the preferred member may start last.
-            // `rank: 0` selects the shortest delay before the campaign.
+            self.election.early_campaign_term = self.term;
             step.push(Effect::CampaignEarly { rank: 0 });
         }
     }

@@ -190,3 +190,28 @@ fn campaigns_at_start_only_in_new_group_without_priorities() {
         "with priorities configured, no member may campaign at startup"
     );
 }
+
+/// The pre-vote grants expire during the fsyncs, so they no longer stop the voters' campaigns.
+#[test]
+fn slow_fsyncs_do_not_restart_election() {
+    let cases: [(usize, &[usize]); 4] = [(3, &[1]), (3, &[2]), (5, &[1]), (5, &[2, 3, 4])];
+    for (size, slow_nodes) in cases {
+        let mut group = group_with_leader(size, NodeOptions::default());
+        let term = group.state(0).term();
+        group.crash(0);
+        assert!((1..size).all(|i| group.detect_leader_exit(i)));
+        slow_nodes.iter().for_each(|&i| group.pause_disk(i));
+        for _ in 0..4 {
+            for i in 1..size {
+                group.campaign_early(i);
+                group.settle();
+            }
+            group.advance_ms(150);
+        }
+        slow_nodes.iter().for_each(|&i| group.resume_disk(i));
+        group.settle();
+        let leader = (1..size).find(|&i| group.state(i).role() == Role::Leader);
+        let leader_term = leader.map(|i| group.state(i).term());
+        assert_eq!(leader_term, Some(term.next()), "{size} nodes, slow disks on {slow_nodes:?}");
+    }
+}

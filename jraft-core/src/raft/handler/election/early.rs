@@ -37,6 +37,7 @@ impl NodeState {
         self.forget_leader(&Reason::LeaderExited(leader), step);
         // Forget the last pre-vote that this node granted, so that it does not delay a campaign.
         self.election.pre_vote_grant.withdraw();
+        self.election.early_campaign_term = self.term;
         Some(self.election.priority.campaign_rank())
     }
 
@@ -46,6 +47,11 @@ impl NodeState {
     /// Called repeatedly until a leader is known. The first call comes a few milliseconds after
     /// [`Self::on_leader_exited`], or after the node starts with an empty log.
     pub(in crate::raft) fn on_early_campaign(&mut self, since: MonoTime, step: &mut Step) {
+        // A higher term means that an election has begun. It can take as long as the fsyncs of the
+        // votes, so only the election timeout shows that it has failed.
+        if self.term != self.election.early_campaign_term {
+            return;
+        }
         // A rival is another member to which this node recently granted a pre-vote.
         let has_no_rival = self
             .election

@@ -8,7 +8,7 @@ pub(in crate::raft) mod priority;
 pub(in crate::raft) mod priority_transfer;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Ballot, ConfigurationEntry};
+use jraft_spi::{Ballot, ConfigurationEntry, Term};
 
 use super::ids::WriteId;
 use super::membership::incarnations::Incarnations;
@@ -27,6 +27,9 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) last_leader_contact: MonoTime,
     /// When the last request from the leader arrived, as opposed to when it was processed.
     pub(in crate::raft) last_leader_request_arrival: MonoTime,
+    /// The term in which this node may campaign early: the one in which it started, or in which
+    /// its leader exited.
+    pub(in crate::raft) early_campaign_term: Term,
     pub(in crate::raft) pre_vote: Option<PreVoteRound>,
     /// The number of the latest pre-vote round.
     pub(in crate::raft) pre_vote_round: u64,
@@ -49,6 +52,7 @@ impl ElectionState {
         Self {
             last_leader_contact: now,
             last_leader_request_arrival: now,
+            early_campaign_term: Term::default(),
             pre_vote: None,
             pre_vote_round: 0,
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
