@@ -54,13 +54,10 @@ pub struct GroupSummary {
     /// The members that do not respond, lag or are not ready. Set only on the leader.
     pub unhealthy_peers: Vec<PeerId>,
     /// The problems that the leader observes in other members. Set only on the leader.
-    #[serde(default)]
     pub peer_problems: BTreeMap<PeerId, String>,
     /// See [`NodeReport::lost_data`].
-    #[serde(default)]
     pub lost_data: bool,
     /// The first of the [`NodeReport::warnings`], such as why there is no leader.
-    #[serde(default)]
     pub warning: Option<String>,
 }
 

@@ -41,7 +41,6 @@ pub struct NodeReport {
     pub wall_ms: u64,
     /// The node's estimate of the [group time](crate::GroupTime) at the moment of `wall_ms`. `None`
     /// if the node has not received it yet, or if the group has no group time.
-    #[serde(default)]
     pub group_time_ms: Option<u64>,
     /// Time since the node started.
     pub uptime_ms: u64,
@@ -60,7 +59,6 @@ pub struct NodeReport {
     /// state differ. Set only on the leader, which compares the hashes.
     pub state_divergence: Option<String>,
     /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
-    #[serde(default)]
     pub lost_data: bool,
     /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,

@@ -287,7 +287,7 @@ fn stopped_upgraded_member_blocks_version_increase() {
 }
 
 #[test]
-fn rejects_commands_until_learner_reports_version() {
+fn new_group_does_not_wait_for_learner() {
     in_virtual_time(async {
         let host = TestHost::new();
         let start = async |i| {
@@ -297,10 +297,6 @@ fn rejects_commands_until_learner_reports_version() {
             builder.runtime(&blocking_runtime()).start_forwarding(TimeEcho { gate }).await.unwrap()
         };
         let voter = start(0).await;
-        let error = voter.handle().propose("").await.unwrap_err();
-        assert!(error.to_string().contains("b:1 has not reported its version"), "{error}");
-
-        let _learner = start(1).await;
         assert_ne!(
             voter.handle().propose("").await.unwrap()[..],
             [0; 8],
@@ -326,26 +322,6 @@ fn recorded_version_persists_while_member_is_down() {
         b.shutdown().await;
         let [a, _b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 8);
-    });
-}
-
-/// Request IDs need version 2 of the library's protocol, which is independent of the application
-/// version. The group must write the protocol version to its log even while it is idle. Otherwise,
-/// it could not use request IDs after the restart below, where one member stays down and cannot
-/// report its version.
-#[test]
-fn idle_group_keeps_protocol_version_after_partial_restart() {
-    in_virtual_time(async {
-        let host = TestHost::new();
-        let start = async |i| host.builder(i).start_app(OldApp::default()).await.unwrap();
-        let members = [start(0).await, start(1).await, start(2).await];
-        sleep_ms(5000).await;
-        for member in members {
-            member.shutdown().await;
-        }
-        let [a, _b] = [start(0).await, start(1).await];
-        let id = a.handle().new_request_id();
-        assert_eq!(a.handle().propose_once(id, OldCommand::Add(1)).await.unwrap(), 1);
     });
 }
 

@@ -1,5 +1,4 @@
-//! The extension fields of heartbeats and their responses. SOFAJRaft and older jraft versions
-//! ignore these fields.
+//! The extension fields of heartbeats and their responses. SOFAJRaft ignores these fields.
 
 use crate::support::{append, decode};
 use jraft_rpc::bolt::{Accepts, Class, Frame};
@@ -92,7 +91,7 @@ fn heartbeats_carry_supported_versions() {
     let (content, decoded) = round_trip_request(0, REPORT.versions);
     assert_eq!((decoded_default, decoded), (SupportedVersions::MIN, REPORT.versions));
     // The versions are encoded as protobuf fields 103 (value 2) and 104 (value 300), after the
-    // fields that SOFAJRaft and older jraft versions read.
+    // fields that SOFAJRaft reads.
     assert_eq!(content, [&default_content[..], &[0xb8, 6, 2, 0xc0, 6, 0xac, 2]].concat());
 }
 
@@ -178,7 +177,7 @@ fn clamps_out_of_range_values() {
         is_unready: false,
     };
     let (_, decoded) = round_trip_response(extreme_report);
-    assert_eq!(decoded.versions, SupportedVersions { protocol_version: 1, app_version: u32::MAX });
+    assert_eq!(decoded.versions, SupportedVersions { protocol_version: 0, app_version: u32::MAX });
     assert_eq!((decoded.wall_ms, decoded.halted_at), (u64::MAX, Some(LogIndex(i64::MAX as u64))));
     assert_eq!(round_trip_request(0, extreme_report.versions).1, decoded.versions);
 }

@@ -39,21 +39,7 @@ impl FileMetaStorage {
             return Ok(None);
         }
         let bytes = read_small_file(&*self.disk, &self.path, MAX_BYTES)?;
-        let result = decode(&bytes);
-        // An earlier version of this library could skip a log entry on request, and stored the
-        // index of the skipped entry in this file.
-        if let Err(DecodeMetaError::SkippedEntry(index)) = result {
-            return Err(StorageError::Other(format!(
-                "{} lists entry {index} for `jraft-admin skip`, which this version does not \
-                 support: applying the entry would make this member diverge. Start the previous \
-                 version, finish the `skip` if it was interrupted, run `jraft-admin snapshot` for \
-                 this member (`max_snapshots` times, with a write in between), and upgrade \
-                 again. Or, if the leader has already skipped the entry, start this member with \
-                 an empty data directory",
-                self.path.display()
-            )));
-        }
-        let meta = result.map_err(|error| self.corruption_error(error.to_string()))?;
+        let meta = decode(&bytes).map_err(|error| self.corruption_error(error.to_string()))?;
         // Rewrite the file before using it. A killed process may have left a vote that is readable
         // but not durable, and a power loss would then undo the vote. An fsync alone is not enough:
         // if an earlier fsync failed, the kernel has marked the pages clean and would not write

@@ -118,8 +118,7 @@ fn client_certificate_cannot_forward_commands() {
         let (node, _) = world.start_member(0, 1).await;
         assert_eq!(node.handle().propose(5).await.unwrap(), 5);
         // The forwarded command: encoding version 1, no flags, and 100 in MessagePack.
-        let add_100 =
-            || forward_request(0, node.node().status().term.0, /* epoch */ 0, &[1, 0, 100]);
+        let add_100 = || forward_request(node.node(), node.node().status().term.0, &[1, 0, 100]);
         let client = world.transport(world.certificate(&["client.corp.test"])).client();
         let response = client.invoke(&endpoint(0), add_100(), TIMEOUT).await;
         assert_eq!(node.handle().read(|counter| counter.0).await.unwrap(), 5);
@@ -171,19 +170,13 @@ fn access_check_of_serve_sees_client_certificate() {
 }
 
 #[test]
-fn fence_with_future_term_does_not_block_forwarding() {
+fn batch_with_future_term_does_not_block_forwarding() {
     run(|world| async move {
         let nodes = world.start_three().await;
         let member = world.transport(world.certificate(&[NAMES[1]])).client();
-        // A fence is a message that makes the leader reject the commands that a member forwarded
-        // earlier. This one consists of encoding version 1, the fence flag, and 16 arbitrary bytes
-        // for the sender's ID and epoch. It is sent with the highest possible term.
-        let fence = [&[1, 0x40][..], &[7; 16]].concat();
-        for index in 0..3 {
-            member
-                .invoke(&endpoint(index), forward_request(index, u64::MAX, 1, &fence), TIMEOUT)
-                .await
-                .unwrap();
+        for node in &nodes {
+            let request = forward_request(node.node(), u64::MAX, &[1, 0, 100]);
+            member.invoke(node.node().id().endpoint(), request, TIMEOUT).await.unwrap();
         }
         // `start_three` has already added 1, so the first expected total is 2.
         for (node, expected) in nodes.iter().zip(2..) {
@@ -230,11 +223,14 @@ fn app_group_rejects_raw_proposals() {
     });
 }
 
-/// Encodes the request with which a follower forwards `envelope`, an encoded command or fence, to
-/// member `index`. `epoch` is the number of fences that the follower has sent.
-fn forward_request(index: usize, term: u64, epoch: u64, envelope: &[u8]) -> UserMessage {
-    let body = [&term.to_be_bytes()[..], &epoch.to_be_bytes(), envelope].concat();
-    UserMessage::new(format!("jraft.Call/g/{}", endpoint(index)), body)
+/// Encodes a batch that `node` sends to itself, with the encoded command `envelope`.
+fn forward_request(node: &jraft_core::Node, term: u64, envelope: &[u8]) -> UserMessage {
+    let string = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes()[..], bytes].concat();
+    // After the term: the cluster ID, the origin, the epoch and the sequence number.
+    let header = [term, 0, 2, 1, 0].map(u64::to_be_bytes).concat();
+    let (sender, number) = (string(node.id().to_string().as_bytes()), 1_u64.to_be_bytes());
+    let body = [&[1][..], &header, &sender, &number, &string(envelope)].concat();
+    UserMessage::new(format!("jraft.Batch/g/{}", node.id()), body)
 }
 
 fn endpoint(index: usize) -> Endpoint {

@@ -1,12 +1,11 @@
 //! Tests that log entry encodings and checksums match SOFAJRaft's, and that the decoder never
-//! panics. SOFAJRaft has two entry formats, v1 and v2.
+//! panics.
 //!
 //! `rows` reads a table of test vectors from `tests/vectors`, and `hex` decodes a hexadecimal
 //! string.
 
 use crate::vectors::{Row, hex, rows};
 use bytes::Bytes;
-use jraft_spi::entity::DecodeEntryError;
 use jraft_spi::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -72,10 +71,6 @@ fn entry_encodings_match_sofajraft() {
             assert_eq!(buf[1..], bytes);
             check_decoded(&bytes, entry);
         }
-        // The cell starts with "refused" if SOFAJRaft cannot encode the entry in the v1 format.
-        if !row["v1_hex"].starts_with("refused") {
-            check_decoded(&hex(&row["v1_hex"]), &plain_entry);
-        }
     }
 }
 
@@ -83,13 +78,9 @@ fn entry_encodings_match_sofajraft() {
 #[test]
 fn decode_bytes_does_not_copy_payload() {
     let entry = LogEntry::data(LogId::NONE, Bytes::from_static(b"hello"));
-    // The v1 format: the magic byte, the entry type (2 is data), 24 zero bytes for the index, term
-    // and peer counts, and the payload.
-    let v1 = [&[0xB8, 0, 0, 0, 2][..], &[0; 24], b"hello"].concat();
-    for encoded in [entry.encode(), Bytes::from(v1)] {
-        let data = LogEntry::decode_bytes(&encoded).unwrap().data;
-        assert!(encoded.as_ptr_range().contains(&data.as_ptr()));
-    }
+    let encoded = entry.encode();
+    let data = LogEntry::decode_bytes(&encoded).unwrap().data;
+    assert!(encoded.as_ptr_range().contains(&data.as_ptr()));
 }
 
 #[test]
@@ -109,16 +100,6 @@ fn decode_errors_state_their_cause() {
         (
             "bbd201000000080210011 8ffffffffffffffffff013200",
             "log entry: index must not be negative, got -1",
-        ),
-        ("b8", "log entry: truncated at 1 bytes"),
-        ("b800000002000000000000000100000000000000017fffffff", "log entry: truncated at 25 bytes"),
-        (
-            "b80000000200000000000000010000000000000001ffffffff00000000",
-            "log entry: peer count must not be negative, got -1",
-        ),
-        (
-            "b8000000020000000000000001000000000000000100000001ffff",
-            "log entry: peer length must not be negative, got -1",
         ),
     ] {
         let error = error(&hex_input.replace(' ', ""));
@@ -141,25 +122,14 @@ fn truncation_never_changes_payload() {
                 }
             }
         }
-        if !row["v1_hex"].starts_with("refused") {
-            let bytes = hex(&row["v1_hex"]);
-            for len in 0..bytes.len() - data(&row).len() {
-                let result = LogEntry::decode(&bytes[..len]);
-                assert_eq!(result, Err(DecodeEntryError::TooShort(len)), "{row:?}");
-            }
-        }
     }
 }
 
 #[test]
 fn decoder_survives_random_input() {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(1);
-    let valid_encodings: Vec<Vec<u8>> = rows("entries.tsv")
-        .iter()
-        .flat_map(|row| ["v2_with_checksum_hex", "v1_hex"].map(|column| row[column].clone()))
-        .filter(|hex_input| !hex_input.starts_with("refused"))
-        .map(|hex_input| hex(&hex_input))
-        .collect();
+    let valid_encodings: Vec<Vec<u8>> =
+        rows("entries.tsv").iter().map(|row| hex(&row["v2_with_checksum_hex"])).collect();
     let mut random_below = |end: usize| usize::try_from(random.next_u64() % end as u64).unwrap();
     for _ in 0..100_000 {
         let mut bytes = valid_encodings[random_below(valid_encodings.len())].clone();
@@ -174,8 +144,8 @@ fn decoder_survives_random_input() {
         }
         let noise: Vec<u8> =
             (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
-        // Try the noise alone, after a v2 header, and after the v1 magic byte.
-        for head in [&[][..], &[0xBB, 0xD2, 1, 0, 0, 0], &[0xB8]] {
+        // Try the noise alone, and after a header.
+        for head in [&[][..], &[0xBB, 0xD2, 1, 0, 0, 0]] {
             let _ = LogEntry::decode(&[head, &noise].concat());
         }
     }

@@ -139,7 +139,7 @@ impl CliService {
         let index = loop {
             let leader = self.get_leader(group, conf).await?;
             match checker.call(&leader, &HashCheckRequest::Start).await {
-                // A new leader returns `EBUSY` until it knows the protocol version of every member.
+                // A new leader returns `EBUSY` until it knows the group time.
                 Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
                     self.env.sleep(POLL_INTERVAL).await;
                 }

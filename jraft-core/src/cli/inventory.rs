@@ -254,9 +254,7 @@ fn listing_error(endpoint: &Endpoint, error: Status) -> Status {
     if !error.is(RaftError::ENOENT) {
         return error;
     }
-    let message = format!(
-        "{endpoint} cannot list its groups: it runs SOFAJRaft or an older version of jraft; \
-         name each group instead"
-    );
+    let message =
+        format!("{endpoint} cannot list its groups: it runs SOFAJRaft; name each group instead");
     Status::new(RaftError::ENOENT, message)
 }

@@ -18,8 +18,6 @@ use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
 use super::wire::{MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 
-/// The protocol version that introduced batches.
-pub(super) const BATCHES_VERSION: u32 = 4;
 /// The maximum number of commands in a batch.
 pub(super) const MAX_COMMANDS: usize = 1024;
 /// The bytes that a request adds to each command.

@@ -40,8 +40,6 @@ pub(super) struct LeaderClock {
     alarm_moved: Notify,
     /// Whether a task is waiting for the alarm.
     has_alarm_task: AtomicBool,
-    /// Whether the applied log contains an entry that requires [`envelope::PROTOCOL_VERSION`].
-    is_protocol_version_recorded: AtomicBool,
     /// Whether the warning about a stuck alarm has been logged.
     has_warned_of_stuck_alarm: AtomicBool,
 }
@@ -53,34 +51,8 @@ impl LeaderClock {
             id_expiry: AtomicU64::new(NO_ALARM),
             alarm_moved: Notify::new(),
             has_alarm_task: AtomicBool::new(false),
-            is_protocol_version_recorded: AtomicBool::new(false),
             has_warned_of_stuck_alarm: AtomicBool::new(false),
         }
-    }
-
-    /// Records that the log contains an entry that requires [`envelope::PROTOCOL_VERSION`]. Such an
-    /// entry is appended only once all members support that version, so their versions need not be
-    /// checked again.
-    pub(super) fn mark_protocol_version_recorded(&self) {
-        self.is_protocol_version_recorded.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether this node has applied an entry that requires [`envelope::PROTOCOL_VERSION`].
-    pub(super) fn is_protocol_version_recorded(&self) -> bool {
-        self.is_protocol_version_recorded.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether all members support [`envelope::PROTOCOL_VERSION`], and therefore all
-    /// metadata that a command can carry, including timestamps.
-    pub(super) fn all_members_support_current_protocol(&self, node: &Node) -> bool {
-        self.is_protocol_version_recorded()
-            || node.inner().cluster_protocol_version() >= envelope::PROTOCOL_VERSION
-    }
-
-    /// Returns the timestamp for a new entry. Returns `None` if this node does not know the group
-    /// time, or if some member does not support timestamps.
-    pub(super) fn group_time(&self, node: &Node) -> Option<GroupTime> {
-        node.inner().group_time().filter(|_| self.all_members_support_current_protocol(node))
     }
 
     /// Sets or clears the alarm and the next expiry of a request ID. Returns `true` if the caller
@@ -135,7 +107,7 @@ impl LeaderClock {
     /// Wrong clocks can leave the group time far ahead for months. Evicting by the group time alone
     /// would then reject every ID that a client derives from a correct clock.
     async fn evict_expired_ids(&self, node: &Node) {
-        let Some(now) = self.group_time(node) else { return };
+        let Some(now) = node.inner().group_time() else { return };
         let expired_by = now.min(GroupTime(node.inner().env.wall_ms()));
         if self.id_expiry.load(Ordering::Acquire) <= expired_by.0 {
             // If the entry is rejected or lost, the next call retries.
@@ -158,7 +130,7 @@ impl LeaderClock {
     /// expires.
     async fn wait_or_tick(&self, node: &Node) {
         let env = &node.inner().env;
-        let Some(now) = self.group_time(node) else { return env.sleep(TICK_INTERVAL).await };
+        let Some(now) = node.inner().group_time() else { return env.sleep(TICK_INTERVAL).await };
         let alarm = self.alarm.load(Ordering::Acquire);
         let remaining = GroupTime(alarm) - now;
         if !remaining.is_zero() {

@@ -1,11 +1,11 @@
-//! The result of a command, and its encoding in the response to a forwarded request.
+//! The result of a command, and its encoding in the response to a remote client.
 
 use bytes::Bytes;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::envelope::{ENCODING_VERSION, EnvelopeError};
 use super::wire::truncated_message;
-use crate::closure::{Outcome, Reply};
+use crate::closure::Reply;
 use crate::fsm::Slot;
 use crate::node::ProposeError;
 
@@ -36,28 +36,6 @@ pub(crate) enum CommandResult {
 }
 
 impl CommandResult {
-    pub(super) fn from_outcome(outcome: Outcome) -> Self {
-        match outcome {
-            // If the forwarding layer has already replaced the reply with a `CommandResult`, use
-            // that. Otherwise the reply is the state machine's own.
-            Outcome::Committed(mut committed) => match committed.reply.take::<Self>() {
-                Some(result) => result,
-                None => match reply_bytes(committed.reply) {
-                    Ok(reply) => Self::Committed(committed.id.index, reply),
-                    Err(_) => Self::InvalidReply(committed.id.index),
-                },
-            },
-            Outcome::Rejected(error) => Self::Rejected(error.into()),
-            Outcome::Unknown(status) => Self::Unknown(status),
-        }
-    }
-
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.encode_into(&mut bytes);
-        bytes
-    }
-
     pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>) {
         let mut put = |kind: u8, number: &[u8], rest: &[u8]| {
             for part in [&[ENCODING_VERSION, kind], number, rest] {
@@ -165,7 +143,9 @@ mod tests {
             CommandResult::Unknown(status),
         ];
         for result in results {
-            assert_eq!(CommandResult::decode(&result.encode().into()), Ok(result));
+            let mut bytes = Vec::new();
+            result.encode_into(&mut bytes);
+            assert_eq!(CommandResult::decode(&bytes.into()), Ok(result));
         }
         // Empty, no kind, unknown version, unknown kind, truncated index, and missing index.
         for bytes in [&[][..], &[1], &[9, 0, 1], &[1, 7, 0, 0, 0, 0], &[1, 0, 3], &[1, 3]] {

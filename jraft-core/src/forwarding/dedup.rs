@@ -5,9 +5,7 @@
 //! is the *horizon*. A request whose ID is at or below the horizon is never applied, because it may
 //! have been applied before.
 //!
-//! The table evicts an ID when it is full. Two *time limits* take effect at the log entry that
-//! records protocol version [`TIME_LIMITS_VERSION`]. Older binaries do not enforce these limits, so
-//! the limits must not apply to earlier entries, even during a replay.
+//! The table evicts an ID when it is full. It also has two time limits:
 //!
 //! - The leader appends an entry that evicts an ID once it is [`RETENTION`] older than both the
 //!   group time and the leader's wall clock.
@@ -15,10 +13,9 @@
 //!   a quarter of the table. The smallest ID of a full table is therefore not a future ID, and the
 //!   horizon cannot move far enough ahead to reject other clients' requests for long.
 //!
-//! Fingerprints and replies determine only the response to a duplicate, which is never applied.
-//! They may therefore differ between members.
+//! Replies determine only the response to a duplicate, which is never applied. They may therefore
+//! differ between members.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,8 +27,6 @@ use super::request_id::RequestId;
 use super::sorted_deque::SortedDeque;
 use crate::fsm::GroupTime;
 
-/// The protocol version that introduced the time limits, and fingerprints in snapshots.
-pub(super) const TIME_LIMITS_VERSION: u32 = 3;
 /// How far the horizon may be ahead of the group time.
 const MAX_HORIZON_LEAD: Duration = Duration::from_secs(5);
 /// The minimum age of an ID that is evicted from a table that is not full.
@@ -81,7 +76,6 @@ pub(super) struct DedupTable {
     last_evicted_reply: Option<RequestId>,
     /// The group time at the last applied entry.
     time: GroupTime,
-    has_time_limits: bool,
     /// The number of future IDs.
     future_ids: usize,
     /// The total size of the stored replies of future IDs.
@@ -91,8 +85,7 @@ pub(super) struct DedupTable {
 #[derive(Clone, Debug, PartialEq)]
 struct DedupEntry {
     index: LogIndex,
-    /// `None` if the entry was loaded from a snapshot that stores no fingerprints.
-    fingerprint: Option<Fingerprint>,
+    fingerprint: Fingerprint,
     reply: Option<StoredReply>,
 }
 
@@ -106,12 +99,11 @@ impl DedupEntry {
 }
 
 /// A hash of an encoded command. Snapshots store it, so the function must not change.
-pub(super) type Fingerprint = NonZeroU64;
+pub(super) type Fingerprint = u64;
 
 pub(super) fn fingerprint(command: &[u8]) -> Fingerprint {
     // This CRC ignores leading zero bytes, so add the length.
-    let hash = LogEntry::data_checksum(command).wrapping_add(command.len() as u64);
-    NonZeroU64::new(hash).unwrap_or(NonZeroU64::MAX)
+    LogEntry::data_checksum(command).wrapping_add(command.len() as u64)
 }
 
 /// Returns the group time at which `id` expires.
@@ -129,7 +121,7 @@ impl DedupTable {
         fingerprint: Fingerprint,
     ) -> Result<(), CommandResult> {
         self.lookup(id, fingerprint).map_or(Ok(()), Err)?;
-        self.insert(id, index, Some(fingerprint));
+        self.insert(id, index, fingerprint);
         Ok(())
     }
 
@@ -139,11 +131,10 @@ impl DedupTable {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
         let Some(entry) = self.requests.get(id) else {
-            let has_no_room =
-                self.has_time_limits && self.future_ids >= max_requests() / 4 && self.is_future(id);
+            let has_no_room = self.future_ids >= max_requests() / 4 && self.is_future(id);
             return has_no_room.then(|| CommandResult::Rejected(self.future_id_error(id)));
         };
-        if entry.fingerprint.is_some_and(|stored| stored != fingerprint) {
+        if entry.fingerprint != fingerprint {
             return Some(CommandResult::IdReused(entry.index));
         }
         Some(match &entry.reply {
@@ -154,7 +145,7 @@ impl DedupTable {
 
     /// Records that a new request is applied at `index`, and evicts the oldest request if the table
     /// is full.
-    fn insert(&mut self, id: RequestId, index: LogIndex, fingerprint: Option<Fingerprint>) {
+    fn insert(&mut self, id: RequestId, index: LogIndex, fingerprint: Fingerprint) {
         self.requests.insert(id, DedupEntry { index, fingerprint, reply: None });
         self.future_ids += usize::from(self.is_future(id));
         if self.requests.len() > max_requests() {
@@ -170,11 +161,6 @@ impl DedupTable {
             self.future_reply_bytes -= entry.reply_len();
         }
         self.horizon = Some(oldest);
-    }
-
-    /// Enables the time limits for all later entries.
-    pub(super) const fn enable_time_limits(&mut self) {
-        self.has_time_limits = true;
     }
 
     /// Advances the group time.
@@ -200,7 +186,7 @@ impl DedupTable {
 
     /// Returns the time at which the oldest ID expires.
     pub(super) fn next_expiry(&self) -> Option<GroupTime> {
-        self.requests.first_key().filter(|_| self.has_time_limits).map(expiry)
+        self.requests.first_key().map(expiry)
     }
 
     fn first_future_id(&self) -> RequestId {
@@ -251,12 +237,10 @@ impl DedupTable {
     }
 
     /// Appends the encoding: the horizon (16 bytes, zero if none), then
-    /// `id, index u64, [fingerprint u64], length u32, reply` for each request. A fingerprint of 0
-    /// is unknown, and a length of `u32::MAX` marks a reply that is not stored. Fingerprints are
-    /// present only if the time limits are enabled.
+    /// `id, index u64, fingerprint u64, length u32, reply` for each request. A length of `u32::MAX`
+    /// marks a reply that is not stored.
     ///
-    /// `with_replies` is `false` when the table is hashed to compare the members' states. Replies
-    /// and fingerprints are then omitted, because only the rest is identical on all members.
+    /// `with_replies` is `false` when the table is hashed to compare the members' states.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const MAX_ENTRY_HEADER_LEN: usize = 16 + 8 + 8 + 4;
         bytes.reserve(16 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
@@ -264,9 +248,7 @@ impl DedupTable {
         for (id, DedupEntry { index, fingerprint, reply }) in self.requests.iter() {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&index.0.to_be_bytes());
-            if with_replies && self.has_time_limits {
-                bytes.extend_from_slice(&fingerprint.map_or(0, NonZeroU64::get).to_be_bytes());
-            }
+            bytes.extend_from_slice(&fingerprint.to_be_bytes());
             let reply = reply.as_ref().filter(|_| with_replies);
             let len = reply.map_or(u32::MAX, |reply| reply.len() as u32);
             bytes.extend_from_slice(&len.to_be_bytes());
@@ -276,7 +258,7 @@ impl DedupTable {
 
     /// Decodes a table that was encoded with replies at group time `time`. Returns `None` if
     /// `bytes` is truncated or its IDs are not in ascending order.
-    pub(super) fn decode(mut bytes: &[u8], time: GroupTime, has_time_limits: bool) -> Option<Self> {
+    pub(super) fn decode(mut bytes: &[u8], time: GroupTime) -> Option<Self> {
         fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
             let (first, rest) = bytes.split_first_chunk()?;
             *bytes = rest;
@@ -284,16 +266,16 @@ impl DedupTable {
         }
         let horizon = take(&mut bytes)?;
         let horizon = (horizon != [0; 16]).then(|| RequestId::from_bytes(horizon));
-        let mut dedup = Self { horizon, time, has_time_limits, ..Self::default() };
+        let mut dedup = Self { horizon, time, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
             if dedup.requests.last_key() >= Some(id) {
                 return None;
             }
             let index = LogIndex(u64::from_be_bytes(take(&mut bytes)?));
-            let fingerprint = if has_time_limits { take(&mut bytes)? } else { [0; 8] };
+            let fingerprint = u64::from_be_bytes(take(&mut bytes)?);
             let len = u32::from_be_bytes(take(&mut bytes)?);
-            dedup.insert(id, index, NonZeroU64::new(u64::from_be_bytes(fingerprint)));
+            dedup.insert(id, index, fingerprint);
             if len != u32::MAX {
                 let (reply, rest) = bytes.split_at_checked(usize::try_from(len).ok()?)?;
                 dedup.store_reply(id, reply);
@@ -327,7 +309,7 @@ impl DedupTable {
 mod tests {
     use super::*;
 
-    const HASH: Fingerprint = NonZeroU64::MIN;
+    const HASH: Fingerprint = 1;
 
     fn id(number: u64) -> RequestId {
         RequestId::new(GroupTime(number), /* origin */ 1, /* counter */ 0)
@@ -338,7 +320,7 @@ mod tests {
     fn table_with(ids: impl Iterator<Item = u64>, reply: &[u8]) -> DedupTable {
         let mut dedup = DedupTable::default();
         for number in ids {
-            dedup.insert(id(number), LogIndex(number), Some(HASH));
+            dedup.insert(id(number), LogIndex(number), HASH);
             dedup.store_reply(id(number), reply);
         }
         dedup
@@ -357,14 +339,14 @@ mod tests {
             None,
             "an old ID must be accepted until the first eviction"
         );
-        dedup.insert(id(max + 1), LogIndex(1), Some(HASH));
+        dedup.insert(id(max + 1), LogIndex(1), HASH);
         assert!(is_evicted(&dedup, 1) && is_evicted(&dedup, 0));
         let second = CommandResult::Committed(LogIndex(2), Bytes::new());
         assert_eq!(dedup.lookup(id(2), HASH), Some(second));
         // The horizon survives a snapshot.
         let mut bytes = Vec::new();
         dedup.encode(&mut bytes, /* with_replies */ true);
-        assert!(is_evicted(&DedupTable::decode(&bytes, GroupTime(0), false).unwrap(), 1));
+        assert!(is_evicted(&DedupTable::decode(&bytes, GroupTime(0)).unwrap(), 1));
     }
 
     #[test]
@@ -381,53 +363,27 @@ mod tests {
         let fourth = CommandResult::Committed(LogIndex(4), reply.clone().into());
         assert_eq!(dedup.lookup(id(4), HASH), Some(fourth));
         assert!(dedup.reply_bytes <= max_reply_bytes());
-        dedup.insert(id(1000), LogIndex(1000), Some(HASH));
+        dedup.insert(id(1000), LogIndex(1000), HASH);
         dedup.store_reply(id(1000), &[reply, vec![7]].concat());
         assert_eq!(dedup.lookup(id(1000), HASH), Some(CommandResult::ReplyEvicted(LogIndex(1000))));
     }
 
     #[test]
     fn dedup_table_round_trips() {
-        for has_time_limits in [false, true] {
-            let mut dedup = table_with([5, 3, 9, 9_000].into_iter(), b"reply");
-            dedup.insert(id(10), LogIndex(10), None);
-            dedup.advance_time(GroupTime(7));
-            (dedup.horizon, dedup.has_time_limits) = (Some(id(2)), has_time_limits);
-            if !has_time_limits {
-                dedup.requests.iter_mut_from(id(0)).for_each(|(_, entry)| entry.fingerprint = None);
-            }
-            let mut bytes = Vec::new();
-            dedup.encode(&mut bytes, /* with_replies */ true);
-            let decode = |bytes| DedupTable::decode(bytes, GroupTime(7), has_time_limits);
-            assert_eq!(decode(&bytes), Some(dedup));
-            assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
-        }
-    }
-
-    /// Members compare this encoding during a rolling upgrade, and load it from old snapshots.
-    #[test]
-    fn encoding_of_protocol_version_2_is_stable() {
-        let mut dedup = table_with([5].into_iter(), b"ok");
-        let header = [&[0; 16][..], &id(5).to_bytes(), &5_u64.to_be_bytes()].concat();
-        let encode = |dedup: &DedupTable, with_replies| {
-            let mut bytes = Vec::new();
-            dedup.encode(&mut bytes, with_replies);
-            bytes
-        };
-        assert_eq!(encode(&dedup, true), [&header[..], b"\0\0\0\x02ok"].concat());
-        let loaded = DedupTable::decode(&encode(&dedup, true), GroupTime(5), false).unwrap();
-        let reply = CommandResult::Committed(LogIndex(5), "ok".into());
-        assert_eq!(loaded.lookup(id(5), fingerprint(b"any command")), Some(reply));
-        for _ in 0..2 {
-            assert_eq!(encode(&dedup, false), [&header[..], &[0xff; 4]].concat());
-            dedup.enable_time_limits();
-        }
+        let mut dedup = table_with([5, 3, 9, 9_000].into_iter(), b"reply");
+        dedup.insert(id(10), LogIndex(10), HASH);
+        dedup.advance_time(GroupTime(7));
+        dedup.horizon = Some(id(2));
+        let mut bytes = Vec::new();
+        dedup.encode(&mut bytes, /* with_replies */ true);
+        assert_eq!(DedupTable::decode(&bytes, GroupTime(7)), Some(dedup));
+        assert_eq!(DedupTable::decode(&bytes[..bytes.len() - 1], GroupTime(7)), None);
     }
 
     #[test]
     fn fingerprint_is_stable_and_depends_on_order_and_length() {
         // The check value of CRC-64/ECMA-182, plus the length.
-        assert_eq!(fingerprint(b"123456789").get(), 0x6c40_df5f_0b49_7347 + 9);
+        assert_eq!(fingerprint(b"123456789"), 0x6c40_df5f_0b49_7347 + 9);
         assert_ne!(fingerprint(b"seat12"), fingerprint(b"seat21"));
         assert_ne!(fingerprint(&[0, 1]), fingerprint(&[1]));
     }
@@ -436,7 +392,6 @@ mod tests {
     fn future_ids_free_their_room_as_time_advances() {
         let quarter = max_requests() as u64 / 4;
         let mut dedup = table_with(5_001..=5_000 + quarter, b"reply");
-        dedup.enable_time_limits();
         assert_eq!(dedup.lookup(id(5_000), HASH), None);
         assert!(matches!(dedup.lookup(id(9_000), HASH), Some(CommandResult::Rejected(_))));
         assert!(matches!(dedup.lookup(id(5_001), HASH), Some(CommandResult::Committed(..))));

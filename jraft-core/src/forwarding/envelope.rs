@@ -15,7 +15,7 @@
 //! flags: 0x01 forwarded: origin and number are present
 //!        0x02 a request ID is present
 //!        0x04 the group time is present
-//!        0x08 a session call is present; excludes 0x02 (since protocol version 4)
+//!        0x08 a session call is present; excludes 0x02
 //!        0x40 fence: only origin and number follow
 //!        0x80 control entry: the first byte of the body is its kind
 //!
@@ -30,10 +30,6 @@ use crate::fsm::GroupTime;
 
 /// The encoding version. It is the first byte of every envelope and every encoded command result.
 pub(super) const ENCODING_VERSION: u8 = 1;
-/// The lowest version of the protocol between members that supports timestamps. Members
-/// with an older version can decode only fences, and commands that have neither a request ID nor a
-/// time.
-pub(super) const PROTOCOL_VERSION: u32 = 2;
 const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
@@ -42,13 +38,11 @@ const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
 /// The kind byte of a control entry that only carries the group time.
 const TICK: u8 = 0;
-const HASH_CHECK: u8 = 3;
-/// Followed by the application version. Implies [`PROTOCOL_VERSION`].
-const RAISE_VERSION: u8 = 4;
-/// Followed by the application version and the protocol version. Since protocol version 3.
-const RAISE_VERSIONS: u8 = 5;
-/// Followed by a time. Since protocol version 3.
-const EVICT_IDS: u8 = 6;
+const HASH_CHECK: u8 = 1;
+/// Followed by the application version and the protocol version.
+const RAISE_VERSIONS: u8 = 2;
+/// Followed by a time.
+const EVICT_IDS: u8 = 3;
 
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -142,11 +136,6 @@ impl Envelope {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
             [HASH_CHECK] => Content::HashCheck,
-            [RAISE_VERSION, a, b, c, d] => {
-                let app_version = u32::from_be_bytes([*a, *b, *c, *d]);
-                let protocol_version = PROTOCOL_VERSION;
-                Content::RaiseVersion(SupportedVersions { protocol_version, app_version })
-            }
             [RAISE_VERSIONS, a, b, c, d, e, f, g, h] => Content::RaiseVersion(SupportedVersions {
                 app_version: u32::from_be_bytes([*a, *b, *c, *d]),
                 protocol_version: u32::from_be_bytes([*e, *f, *g, *h]),
@@ -228,78 +217,55 @@ pub(super) fn is_idempotent(envelope: &[u8]) -> bool {
     envelope[1] & (REQUEST_ID | SESSION) != 0
 }
 
-/// Returns the number of bytes that [`put_with_leader_fields`] adds to a command.
-pub(super) const fn leader_fields_len(time: Option<GroupTime>) -> usize {
-    if time.is_some() { 24 } else { 16 }
-}
+/// The number of bytes that [`put_with_leader_fields`] adds to a command.
+pub(super) const LEADER_FIELDS_LEN: usize = 24;
 
 /// Appends `envelope` to `bytes`, with a timestamp and a forward ID added.
 pub(super) fn put_with_leader_fields(
     bytes: &mut Vec<u8>,
     envelope: &[u8],
-    time: Option<GroupTime>,
+    time: GroupTime,
     forward_id: ForwardId,
 ) {
-    let flags = envelope[1] | FORWARDED | time.map_or(0, |_| TIME);
-    bytes.extend_from_slice(&[ENCODING_VERSION, flags]);
-    if let Some(time) = time {
-        bytes.extend_from_slice(&time.0.to_be_bytes());
-    }
+    bytes.extend_from_slice(&[ENCODING_VERSION, envelope[1] | FORWARDED | TIME]);
+    bytes.extend_from_slice(&time.0.to_be_bytes());
     bytes.extend_from_slice(&forward_id_bytes(forward_id));
     bytes.extend_from_slice(&envelope[2..]);
 }
 
 /// Returns a control entry that only carries the time.
 pub(super) fn tick(time: GroupTime) -> Vec<u8> {
-    with_time(&[ENCODING_VERSION, CONTROL, TICK], time)
+    control_entry(TICK, &[], time)
 }
 
 /// Returns a control entry that records that all members run `versions`.
 pub(super) fn raise_version(versions: SupportedVersions, time: GroupTime) -> Vec<u8> {
-    let [a, b, c, d] = versions.app_version.to_be_bytes();
-    if versions.protocol_version <= PROTOCOL_VERSION {
-        return with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSION, a, b, c, d], time);
-    }
-    let [e, f, g, h] = versions.protocol_version.to_be_bytes();
-    with_time(&[ENCODING_VERSION, CONTROL, RAISE_VERSIONS, a, b, c, d, e, f, g, h], time)
+    let numbers = [versions.app_version, versions.protocol_version].map(u32::to_be_bytes);
+    control_entry(RAISE_VERSIONS, numbers.as_flattened(), time)
 }
 
 /// Returns a control entry that starts a state hash check. The entry carries `time`, so that a
 /// member that replays it much later can skip the check.
 pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
-    with_time(&[ENCODING_VERSION, CONTROL, HASH_CHECK], time)
+    control_entry(HASH_CHECK, &[], time)
 }
 
 /// Returns a control entry that evicts the request IDs that have expired by `expired_by`.
 pub(super) fn evict_ids(expired_by: GroupTime, time: GroupTime) -> Vec<u8> {
-    let entry = [&[ENCODING_VERSION, CONTROL, EVICT_IDS][..], &expired_by.0.to_be_bytes()].concat();
-    with_time(&entry, time)
+    control_entry(EVICT_IDS, &expired_by.0.to_be_bytes(), time)
+}
+
+fn control_entry(kind: u8, fields: &[u8], time: GroupTime) -> Vec<u8> {
+    [&[ENCODING_VERSION, CONTROL | TIME][..], &time.0.to_be_bytes(), &[kind], fields].concat()
 }
 
 /// Returns a fence entry.
 pub(super) fn fence(fence: ForwardId) -> Vec<u8> {
-    insert_field(&[ENCODING_VERSION, 0], FENCE, &forward_id_bytes(fence))
-}
-
-/// Adds a forward ID to a command that is sent to the leader.
-pub(super) fn with_forward_id(command: &[u8], forward_id: ForwardId) -> Vec<u8> {
-    insert_field(command, FORWARDED, &forward_id_bytes(forward_id))
-}
-
-/// Adds a timestamp. Call this after adding the other fields: each field is inserted in front of
-/// the existing ones, and the format requires the timestamp to be the first.
-pub(super) fn with_time(command: &[u8], time: GroupTime) -> Vec<u8> {
-    insert_field(command, TIME, &time.0.to_be_bytes())
+    [&[ENCODING_VERSION, FENCE][..], &forward_id_bytes(fence)].concat()
 }
 
 fn forward_id_bytes(forward_id: ForwardId) -> [u8; 16] {
     (u128::from(forward_id.origin) << 64 | u128::from(forward_id.number)).to_be_bytes()
-}
-
-/// Sets `flag` and inserts its field directly after the flags byte.
-fn insert_field(command: &[u8], flag: u8, bytes: &[u8]) -> Vec<u8> {
-    let (prefix, rest) = command.split_at(2);
-    [&[prefix[0], prefix[1] | flag][..], bytes, rest].concat()
 }
 
 #[cfg(test)]
@@ -312,13 +278,20 @@ mod tests {
         RequestId::new(GroupTime(1_700_000_000_000), 42, 3)
     }
 
+    /// Returns the entry that a leader appends for `command` at group time 9.
+    fn entry(command: &[u8]) -> Vec<u8> {
+        let mut entry = Vec::new();
+        put_with_leader_fields(&mut entry, command, GroupTime(9), FORWARD_ID);
+        entry
+    }
+
     #[test]
     fn envelope_encoding_is_stable() {
         let command = [header(None), b"body".to_vec()].concat();
         assert_eq!(command, b"\x01\x00body");
         assert_eq!(Envelope::decode(&command), Ok(Envelope::without_fields(Content::Command(2))));
-        let forwarded = with_forward_id(&command, FORWARD_ID);
-        assert_eq!(forwarded, b"\x01\x01\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07body");
+        let fields = b"\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07";
+        assert_eq!(entry(&command), [&b"\x01\x05"[..], fields, b"body"].concat());
         let fence = fence(FORWARD_ID);
         assert_eq!(fence, b"\x01\x40\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x07");
         assert_eq!(
@@ -330,7 +303,7 @@ mod tests {
     #[test]
     fn all_envelope_fields_round_trip() {
         let command = [header(Some(RequestKey::Id(request_id()))), b"body".to_vec()].concat();
-        let encoded = with_time(&with_forward_id(&command, FORWARD_ID), GroupTime(9));
+        let encoded = entry(&command);
         let envelope = Envelope::decode(&encoded).unwrap();
         let Content::Command(start) = envelope.content else { panic!() };
         assert_eq!(&encoded[start..], b"body");
@@ -351,15 +324,9 @@ mod tests {
         let command = [header(Some(RequestKey::Call(call))), b"body".to_vec()].concat();
         let numbers = [5_u64, 4].map(u64::to_be_bytes).concat();
         assert_eq!(command, [&[1, 8][..], &request_id().to_bytes(), &numbers, b"body"].concat());
-        let forwarded = with_forward_id(&command, FORWARD_ID);
-        let time = GroupTime(9);
-        for (time, expected) in [(Some(time), with_time(&forwarded, time)), (None, forwarded)] {
-            let mut entry = Vec::new();
-            put_with_leader_fields(&mut entry, &command, time, FORWARD_ID);
-            assert_eq!(entry, expected);
-            assert_eq!(entry.len(), command.len() + leader_fields_len(time));
-            assert_eq!(Envelope::decode(&entry).unwrap().key, Some(RequestKey::Call(call)));
-        }
+        let entry = entry(&command);
+        assert_eq!(entry.len(), command.len() + LEADER_FIELDS_LEN);
+        assert_eq!(Envelope::decode(&entry).unwrap().key, Some(RequestKey::Call(call)));
     }
 
     #[test]
@@ -367,10 +334,7 @@ mod tests {
         let extract = |payload: Vec<u8>| extract_command(payload.into());
         let command = [header(Some(RequestKey::Id(request_id()))), b"body".to_vec()].concat();
         let time = GroupTime(9);
-        assert_eq!(
-            extract(with_time(&with_forward_id(&command, FORWARD_ID), time)),
-            Ok(Some("body".into()))
-        );
+        assert_eq!(extract(entry(&command)), Ok(Some("body".into())));
         let raise = raise_version(SupportedVersions::from_numbers(2, 2), time);
         for payload in
             [fence(FORWARD_ID), tick(time), hash_check(time), raise, evict_ids(time, time)]
@@ -381,14 +345,11 @@ mod tests {
     }
 
     #[test]
-    fn version_entry_uses_oldest_encoding_that_can_express_it() {
-        let bodies = [(2, &b"\x04\0\0\0\x07"[..]), (3, b"\x05\0\0\0\x07\0\0\0\x03")];
-        for (protocol_version, body) in bodies {
-            let versions = SupportedVersions { protocol_version, app_version: 7 };
-            let entry = raise_version(versions, GroupTime(9));
-            assert_eq!(entry, [&b"\x01\x84\0\0\0\0\0\0\0\x09"[..], body].concat());
-            assert_eq!(Envelope::decode(&entry).unwrap().content, Content::RaiseVersion(versions));
-        }
+    fn version_entry_encoding_is_stable() {
+        let versions = SupportedVersions { protocol_version: 1, app_version: 7 };
+        let entry = raise_version(versions, GroupTime(9));
+        assert_eq!(entry, b"\x01\x84\0\0\0\0\0\0\0\x09\x02\0\0\0\x07\0\0\0\x01");
+        assert_eq!(Envelope::decode(&entry).unwrap().content, Content::RaiseVersion(versions));
     }
 
     #[test]

@@ -1,12 +1,9 @@
 //! The checks of the `envelope` fuzz target in `tests/fuzz`. They are in this crate because they
 //! use its private types.
 
-use bytes::Bytes;
-
 use super::batch;
 use super::dedup::DedupTable;
 use super::envelope::{self, Content, Envelope};
-use super::leader::unbatched::ForwardRequest;
 use super::sessions::SessionTable;
 
 /// Decodes `input` as an envelope (the header in front of a command in a log entry), as each
@@ -18,19 +15,12 @@ use super::sessions::SessionTable;
 pub fn fuzz_forwarding(input: &[u8]) {
     if let Ok(decoded) = Envelope::decode(input)
         && let Content::Command(command_offset) = decoded.content
+        && let (Some(time), Some(forward_id)) = (decoded.time, decoded.forward_id)
     {
-        let mut encoded = envelope::header(decoded.key);
-        encoded.extend_from_slice(&input[command_offset..]);
-        if let Some(forward_id) = decoded.forward_id {
-            encoded = envelope::with_forward_id(&encoded, forward_id);
-        }
-        if let Some(time) = decoded.time {
-            encoded = envelope::with_time(&encoded, time);
-        }
+        let command = [&envelope::header(decoded.key)[..], &input[command_offset..]].concat();
+        let mut encoded = Vec::new();
+        envelope::put_with_leader_fields(&mut encoded, &command, time, forward_id);
         assert_eq!(encoded, input);
-    }
-    if let Ok(request) = ForwardRequest::decode(Bytes::copy_from_slice(input)) {
-        assert_eq!(request.encode(), input);
     }
     if let Ok((header, commands)) = batch::decode_request(input) {
         let encoded = batch::encode_request(&header, &commands);
@@ -47,9 +37,8 @@ pub fn fuzz_forwarding(input: &[u8]) {
         sessions.encode(&mut encoded, /* with_replies */ true);
         assert_eq!(SessionTable::decode(&mut &*encoded), Some(sessions));
     }
-    for has_time_limits in [false, true] {
-        let decode = |bytes: &[u8]| DedupTable::decode(bytes, Default::default(), has_time_limits);
-        let Some(table) = decode(input) else { continue };
+    let decode = |bytes: &[u8]| DedupTable::decode(bytes, Default::default());
+    if let Some(table) = decode(input) {
         let encode = |table: &DedupTable| {
             let mut encoded = Vec::new();
             table.encode(&mut encoded, /* with_replies */ true);

@@ -176,16 +176,6 @@ impl RawHandle {
     }
 }
 
-#[cfg(any(test, feature = "sim"))]
-impl RawHandle {
-    /// Lets this member fall back to unbatched requests, whichever version the log records.
-    #[doc(hidden)]
-    pub fn emulate_old_leaders(&self) {
-        let flag = &self.member.forwarding.emulates_old_leaders;
-        flag.store(true, crate::sync::atomic::Ordering::Relaxed);
-    }
-}
-
 /// Hooks for the simulator.
 #[cfg(feature = "sim")]
 impl RawHandle {
@@ -211,11 +201,6 @@ impl RawHandle {
         version: u32,
     ) -> RawProposal {
         self.send(id, command, version)
-    }
-
-    /// Returns the protocol version that all members run, according to the applied log.
-    pub fn recorded_protocol_version(&self) -> u32 {
-        self.member.forwarding.recorded_versions().protocol_version
     }
 
     /// Reports the start of a read to the interceptor. Returns a callback to run when the read

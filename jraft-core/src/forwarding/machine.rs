@@ -15,7 +15,7 @@ use jraft_spi::message::SupportedVersions;
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{CommandResult, take_reply};
-use super::dedup::{DedupTable, TIME_LIMITS_VERSION, fingerprint};
+use super::dedup::{DedupTable, fingerprint};
 use super::envelope::{Content, Envelope, RequestKey};
 use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
@@ -112,9 +112,7 @@ impl EnvelopeMachine {
         let mut metadata = self.time.0.to_be_bytes().to_vec();
         let with_replies = false; // Members may store different replies.
         self.dedup.encode(&mut metadata, with_replies);
-        if self.sessions != SessionTable::default() {
-            self.sessions.encode(&mut metadata, with_replies);
-        }
+        self.sessions.encode(&mut metadata, with_replies);
         self.forwarding.spawn_hashing(index, save, metadata);
     }
 
@@ -165,7 +163,7 @@ impl EnvelopeMachine {
         }
         if matches!(envelope.content, Content::Command(_)) {
             match self.gather_batch(remaining) {
-                Some(result) => self.deliver_result(&envelope, &mut entries.slots()[0], result),
+                Some(result) => self.deliver_result(&envelope, result),
                 None if self.is_replaying => return self.replay_batch(remaining, entries),
                 None => return self.apply_batch(remaining, entries),
             }
@@ -226,10 +224,7 @@ impl EnvelopeMachine {
     fn complete_commands(&mut self, applied: &[LogEntry], slots: &mut [Slot]) {
         let envelopes = std::mem::take(&mut self.envelopes);
         for ((entry, slot), envelope) in applied.iter().zip(slots).zip(&envelopes) {
-            if envelope.key.is_none()
-                && slot.task.is_none()
-                && self.local_number(envelope).is_none()
-            {
+            if envelope.key.is_none() && self.local_number(envelope).is_none() {
                 continue;
             }
             let result = match take_reply(slot) {
@@ -241,18 +236,15 @@ impl EnvelopeMachine {
                 }
                 Err(_) => CommandResult::InvalidReply(entry.id.index),
             };
-            self.deliver_result(envelope, slot, result);
+            self.deliver_result(envelope, result);
         }
         self.envelopes = envelopes;
     }
 
-    /// Passes `result` to its receiver on this member, if any: a local caller, or the task of an
-    /// [unbatched](super::leader::unbatched) request.
-    fn deliver_result(&mut self, envelope: &Envelope, slot: &mut Slot, result: CommandResult) {
+    /// Collects `result` for the caller, if the command was proposed on this member.
+    fn deliver_result(&mut self, envelope: &Envelope, result: CommandResult) {
         if let Some(number) = self.local_number(envelope) {
             self.applied.results.push((number, result));
-        } else if slot.task.is_some() {
-            slot.reply = Some(Box::new(result));
         }
     }
 
@@ -277,10 +269,6 @@ impl EnvelopeMachine {
 
     /// Advances the group time. It never moves backwards.
     fn advance_time(&mut self, time: GroupTime, id: LogId) {
-        // The leader adds timestamps to entries only once all members support the protocol version
-        // that introduced timestamps. This entry has a timestamp, so all members support that
-        // version.
-        self.forwarding.clock.mark_protocol_version_recorded();
         if time > self.time {
             self.time = time;
             self.dedup.advance_time(time);
@@ -314,9 +302,6 @@ impl EnvelopeMachine {
         self.version = self.version.max(version);
         self.forwarding.set_recorded_app_version(self.version);
         self.forwarding.raise_recorded_protocol_version(protocol_version);
-        if protocol_version >= TIME_LIMITS_VERSION {
-            self.dedup.enable_time_limits();
-        }
         Ok(())
     }
 
@@ -331,9 +316,6 @@ impl EnvelopeMachine {
         self.raise_version(versions)?;
         load_application(&mut *self.inner)?;
         (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
-        if time != GroupTime(0) {
-            self.forwarding.clock.mark_protocol_version_recorded();
-        }
         self.forwarding.tracker.on_snapshot_loaded();
         self.charge_replies();
         self.set_alarm();
@@ -405,7 +387,6 @@ impl StateMachine for EnvelopeMachine {
     }
 
     fn on_leader_start(&mut self, term: Term) {
-        self.forwarding.mark_startup_replay_ended();
         self.charge_replies();
         self.inner.on_leader_start(term);
         self.set_alarm();
@@ -456,7 +437,6 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_error(&mut self, reason: &Status) {
         self.forwarding.tracker.on_error(reason);
-        self.forwarding.mark_startup_replay_ended();
         self.inner.on_error(reason);
     }
 

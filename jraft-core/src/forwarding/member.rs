@@ -13,7 +13,6 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::{MonoTime, SpawnTarget};
 use jraft_spi::message::SupportedVersions;
 
-use super::batch::BATCHES_VERSION;
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
 use super::pending::queue::CommandQueue;
@@ -23,7 +22,7 @@ use crate::cli::StateHash;
 use crate::fsm::{GroupTime, SaveSnapshot};
 use crate::node::Node;
 use crate::sync::Mutex;
-use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 /// Returns the application version that an encoded command requires, or an error if the command
 /// cannot be decoded.
@@ -49,14 +48,8 @@ pub(crate) struct ForwardingState {
     pub(super) app_info: AppInfo,
     /// The application version that all members run, according to the applied log.
     recorded_app_version: AtomicU32,
-    /// The highest protocol version that a version entry in the applied log records.
+    /// The highest protocol version that a version entry in the applied log records, or 0.
     recorded_protocol_version: AtomicU32,
-    /// Whether startup replay has ended: this member has either applied the log that it had at
-    /// startup, or stopped with an error.
-    has_startup_replay_ended: AtomicBool,
-    /// Set by tests that emulate a leader without batches.
-    #[cfg(any(test, feature = "sim"))]
-    pub(super) emulates_old_leaders: AtomicBool,
     pub(super) hashes: Arc<LocalHashes>,
     /// The local node. Set just before the listener opens.
     node: Mutex<Option<Node>>,
@@ -75,10 +68,7 @@ impl ForwardingState {
             clock: Arc::new(LeaderClock::new()),
             app_info,
             recorded_app_version: AtomicU32::new(1),
-            recorded_protocol_version: AtomicU32::new(1),
-            has_startup_replay_ended: AtomicBool::new(false),
-            #[cfg(any(test, feature = "sim"))]
-            emulates_old_leaders: AtomicBool::new(false),
+            recorded_protocol_version: AtomicU32::new(0),
             hashes: Arc::default(),
             node: Mutex::new(None),
             request_counter: AtomicU64::new(0),
@@ -110,25 +100,8 @@ impl ForwardingState {
         SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
     }
 
-    /// Returns whether the leader may run a version without batches.
-    pub(super) fn may_have_old_leader(&self) -> bool {
-        #[cfg(any(test, feature = "sim"))]
-        if self.emulates_old_leaders.load(Ordering::Relaxed) {
-            return true;
-        }
-        self.recorded_versions().protocol_version < BATCHES_VERSION
-    }
-
     pub(super) fn raise_recorded_protocol_version(&self, version: u32) {
         self.recorded_protocol_version.fetch_max(version, Ordering::Relaxed);
-    }
-
-    pub(super) fn has_startup_replay_ended(&self) -> bool {
-        self.has_startup_replay_ended.load(Ordering::Acquire)
-    }
-
-    pub(super) fn mark_startup_replay_ended(&self) {
-        self.has_startup_replay_ended.store(true, Ordering::Release);
     }
 
     pub(super) fn snapshot_encoding_time(&self) -> Duration {

@@ -23,9 +23,6 @@ use super::request_id::RequestId;
 use super::wire::{get_bytes, put_bytes};
 use crate::fsm::GroupTime;
 
-/// The protocol version that introduced sessions.
-pub(super) const SESSIONS_VERSION: u32 = 4;
-
 /// The sessions of remote clients. Holds at most [`max_requests`] results, and at least one per
 /// session.
 #[derive(Debug, Default, PartialEq)]

@@ -6,7 +6,6 @@ use super::envelope::extract_command;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
 use super::leader::processor::BatchProcessor;
-use super::leader::unbatched::UnbatchedProcessor;
 use super::machine::EnvelopeMachine;
 use super::member::{AppInfo, ForwardingState, Member};
 use super::sender::task::spawn_sender;
@@ -61,10 +60,6 @@ impl RaftGroupBuilder {
                 state_for_forwarding.attach(node);
                 BatchProcessor::new(member(node, state_for_forwarding))
             });
-        let state_for_old_members = Arc::clone(&forwarding);
-        let builder = builder.user_processor(move |node| {
-            UnbatchedProcessor::new(member(node, state_for_old_members))
-        });
         let state_for_hash_check = Arc::clone(&forwarding);
         let builder = builder.user_processor(move |node| {
             HashCheckProcessor::new(member(node, state_for_hash_check))

@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use jraft_spi::message::SupportedVersions;
-use jraft_spi::{PeerId, RaftError, Status, Term};
+use jraft_spi::{RaftError, Status, Term};
 
-use super::envelope::{self, Envelope, RequestKey};
+use super::envelope::{self, RequestKey};
 use super::member::Member;
-use super::sessions::SESSIONS_VERSION;
 use crate::fsm::GroupTime;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
@@ -25,31 +24,6 @@ const MAX_ID_CLOCK_SKEW: Duration = Duration::from_secs(600);
 /// IDs, so the limit need not allow for wrong wall clocks.
 const MAX_SESSION_CLOCK_SKEW: Duration = Duration::from_secs(5);
 
-/// What a member must support to apply a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Requirements {
-    versions: SupportedVersions,
-    key: Option<RequestKey>,
-}
-
-impl Requirements {
-    pub(super) const fn for_command(envelope: &Envelope, app_version: u32) -> Self {
-        let protocol_version = match envelope.key {
-            None => 1,
-            Some(RequestKey::Id(_)) => envelope::PROTOCOL_VERSION,
-            Some(RequestKey::Call(_)) => SESSIONS_VERSION,
-        };
-        Self { versions: SupportedVersions { protocol_version, app_version }, key: envelope.key }
-    }
-
-    /// Returns the requirements of a control entry: one that the library itself proposes, such as a
-    /// state hash check.
-    pub(super) const fn for_control_entry() -> Self {
-        let protocol_version = envelope::PROTOCOL_VERSION;
-        Self { versions: SupportedVersions { protocol_version, app_version: 1 }, key: None }
-    }
-}
-
 /// Why the leader does not append a command.
 pub(super) enum Refusal {
     /// The leader will probably accept the command soon, so the commands behind it should wait.
@@ -58,126 +32,69 @@ pub(super) enum Refusal {
     Final(Status),
 }
 
-impl From<Refusal> for Status {
-    fn from((Refusal::Temporary(status) | Refusal::Final(status)): Refusal) -> Self {
-        status
-    }
+/// Returns the timestamp for the leader's next entries.
+///
+/// # Errors
+/// Returns `EBUSY` if the leader does not know the group time yet. A command would be applied with
+/// a stale time, so an application-level lease that it grants would expire early.
+pub(super) fn timestamp(leader: &Member) -> Result<GroupTime, Status> {
+    let message = "the leader does not know the group time yet";
+    leader.node.inner().group_time().ok_or_else(|| Status::new(RaftError::EBUSY, message))
 }
 
-/// Checks on the leader that the commands of one batch may be appended.
-pub(super) struct Admission<'a> {
-    pub(super) leader: &'a Member,
-    /// The timestamp of the batch, if it can have one.
-    pub(super) time: Option<GroupTime>,
-    /// The versions that the last admitted command required.
-    admitted: Option<SupportedVersions>,
+/// Checks that the ID in `key` is not too far ahead of the group time `now`.
+///
+/// # Errors
+/// Returns `EINVAL` for a request ID, and `ESTALE` for a session ID, as after a restore.
+pub(super) fn check_key(key: RequestKey, now: GroupTime) -> Result<(), Status> {
+    let (id, max_skew, error) = match key {
+        RequestKey::Id(id) => (id, MAX_ID_CLOCK_SKEW, RaftError::EINVAL),
+        RequestKey::Call(call) => (call.session, MAX_SESSION_CLOCK_SKEW, RaftError::ESTALE),
+    };
+    if id.created_at() - now > max_skew {
+        return Err(Status::new(error, id.describe_lead(now)));
+    }
+    Ok(())
 }
 
-impl<'a> Admission<'a> {
-    pub(super) fn new(leader: &'a Member) -> Self {
-        Self { leader, time: leader.forwarding.clock.group_time(&leader.node), admitted: None }
+/// Checks that the log records the application version that a command requires.
+///
+/// # Errors
+/// - `EINVAL`: a member runs a lower version. The message names that member.
+/// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
+pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Refusal> {
+    if required <= leader.forwarding.recorded_app_version() {
+        return Ok(());
     }
-
-    /// Checks one command.
-    ///
-    /// # Errors
-    /// - `EINVAL`: a member runs too old a version for the command (the message names that member),
-    ///   or the request ID's timestamp is too far in the future.
-    /// - `ESTALE`: the session ID is too far ahead of the group time, for example after a restore.
-    /// - `EBUSY`: a member's version has not been reported, or is not yet recorded in the log.
-    /// - `EBUSY`: the leader does not know the group time yet. The command would be applied with a
-    ///   stale time, so an application-level lease that it grants would expire early.
-    pub(super) fn check(&mut self, requirements: Requirements) -> Result<(), Refusal> {
-        let Requirements { versions, key } = requirements;
-        if let (Some(key), Some(now)) = (key, self.time) {
-            let (id, max_skew, error) = match key {
-                RequestKey::Id(id) => (id, MAX_ID_CLOCK_SKEW, RaftError::EINVAL),
-                RequestKey::Call(call) => (call.session, MAX_SESSION_CLOCK_SKEW, RaftError::ESTALE),
-            };
-            if id.created_at() - now > max_skew {
-                return Err(Refusal::Final(Status::new(error, id.describe_lead(now))));
-            }
-        }
-        if self.admitted != Some(versions) {
-            self.check_versions(versions)?;
-            self.admitted = Some(versions);
-        }
-        Ok(())
-    }
-
-    fn check_versions(&self, required: SupportedVersions) -> Result<(), Refusal> {
-        let Member { node, forwarding } = self.leader;
-        let has_timestamps = forwarding.clock.all_members_support_current_protocol(node);
-        if !has_timestamps {
-            check_protocol_is_known(self.leader).map_err(Refusal::Temporary)?;
-        }
-        let mut usable = forwarding.recorded_versions();
-        if has_timestamps {
-            usable.protocol_version = usable.protocol_version.max(envelope::PROTOCOL_VERSION);
-        }
-        if required.min(usable) != required {
-            return Err(version_refusal(self.leader, required));
-        }
-        if has_timestamps && self.time.is_none() {
-            let message = "the leader does not know the group time yet";
-            return Err(Refusal::Temporary(Status::new(RaftError::EBUSY, message)));
-        }
-        Ok(())
-    }
-}
-
-/// Explains why the log does not record the `required` versions.
-fn version_refusal(leader: &Member, required: SupportedVersions) -> Refusal {
     // The cluster version is the lowest version that any member runs, and `limiting_member` is the
     // member that runs it.
     let cluster_version = leader.node.inner().cluster_version();
-    let status = if required.min(cluster_version.versions()) == required {
+    let running = cluster_version.app_version;
+    let status = if required <= running {
         let message = "all members run the version that the command needs, but that version \
                        cannot be recorded in the log until every member responds";
         Status::new(RaftError::EBUSY, message)
     } else if let Some(peer) = cluster_version.limiting_member {
-        let (version, running_version) = (required.app_version, cluster_version.app_version);
-        let need = if version > running_version {
-            format!("version {version}; {peer} runs version {running_version}")
-        } else {
-            format!("a newer version of jraft than {peer} runs")
-        };
-        let message = format!("the command needs {need}: upgrade {peer} first, or remove it");
-        return Refusal::Final(Status::new(RaftError::EINVAL, message));
+        let message = format!(
+            "the command needs version {required}; {peer} runs version {running}: upgrade {peer} \
+             first, or remove it"
+        );
+        return Err(Refusal::Final(Status::new(RaftError::EINVAL, message)));
+    } else if let Some(peer) = cluster_version.unreported_member {
+        let message = format!("{peer} has not reported its version: start it, or remove it");
+        Status::new(RaftError::EBUSY, message)
     } else {
-        let message = "not all members have reported their versions yet";
-        let not_all_reported = || Status::new(RaftError::EBUSY, message);
-        cluster_version.unreported_member.as_ref().map_or_else(not_all_reported, not_reported_error)
+        Status::new(RaftError::EBUSY, "not all members have reported their versions yet")
     };
-    if all_members_respond(leader) { Refusal::Temporary(status) } else { Refusal::Final(status) }
+    if all_members_respond(leader) {
+        return Err(Refusal::Temporary(status));
+    }
+    Err(Refusal::Final(status))
 }
 
 fn all_members_respond(leader: &Member) -> bool {
     let timeout_ms = leader.node.options().election_timeout_ms;
     leader.node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms)
-}
-
-/// Rejects commands while the leader cannot determine the group's protocol version.
-///
-/// In protocol versions older than [`envelope::PROTOCOL_VERSION`], commands carry no timestamp, so
-/// the group time does not advance. If the leader assumed an old version and later found that the
-/// group supports timestamps, the time would jump forward. Every lease that the application had
-/// granted in between would expire at once.
-fn check_protocol_is_known(leader: &Member) -> Result<(), Status> {
-    if !leader.forwarding.has_startup_replay_ended() {
-        return Err(Status::new(RaftError::EBUSY, "the leader is still replaying its log"));
-    }
-    leader
-        .node
-        .inner()
-        .cluster_version()
-        .unreported_member
-        .map_or(Ok(()), |peer| Err(not_reported_error(&peer)))
-}
-
-fn not_reported_error(peer: &PeerId) -> Status {
-    let message = format!("{peer} has not reported its version: start it, or remove it");
-    Status::new(RaftError::EBUSY, message)
 }
 
 /// Returns the versions to record in the log now. They exceed the versions already recorded only if
@@ -215,8 +132,8 @@ pub(super) fn spawn_version_recorder(leader: Member, term: Term) {
             }
             let recorded = forwarding.recorded_versions();
             let versions = versions_to_record(&leader, recorded);
-            if let Some(time) = forwarding.clock.group_time(&leader.node)
-                && (versions != recorded || !forwarding.clock.is_protocol_version_recorded())
+            if let Some(time) = leader.node.inner().group_time()
+                && versions != recorded
             {
                 // If the entry is rejected or lost, the next iteration retries.
                 drop(leader.node.submit(envelope::raise_version(versions, time).into()).await);

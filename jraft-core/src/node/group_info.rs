@@ -78,10 +78,10 @@ mod tests {
                 services.push(builder.start(NoopMachine).await.unwrap());
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();
-            // All members support protocol version 4, and the lowest application version is 3.
+            // All members support protocol version 1, and the lowest application version is 3.
             for node in &nodes {
                 wait_until(|| {
-                    (node.cluster_protocol_version(), node.cluster_app_version()) == (4, 3)
+                    (node.cluster_protocol_version(), node.cluster_app_version()) == (1, 3)
                 })
                 .await;
             }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status, Term};
+use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
 
 use crate::closure::Rejection;
 use crate::node_status::{NodeStatus, Role};
@@ -227,10 +227,6 @@ impl ViewCell {
 
     pub(crate) fn role(&self) -> Role {
         self.data.lock().status.role
-    }
-
-    pub(crate) fn term(&self) -> Term {
-        self.data.lock().status.term
     }
 
     /// Returns why the state machine halted, if it did.

@@ -146,16 +146,16 @@ fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
     }
 }
 
-/// Appends the version fields, omitting those with the default value 1.
+/// Appends the version fields, omitting those that have their lowest value.
 fn put_supported_versions(
     out: &mut Vec<u8>,
     SupportedVersions { protocol_version, app_version }: SupportedVersions,
 ) {
-    for (key, number) in [(PROTOCOL_VERSION_KEY, protocol_version), (APP_VERSION_KEY, app_version)]
-    {
-        if number > 1 {
-            put_extension(out, key, number.into());
-        }
+    if protocol_version > 0 {
+        put_extension(out, PROTOCOL_VERSION_KEY, protocol_version.into());
+    }
+    if app_version > 1 {
+        put_extension(out, APP_VERSION_KEY, app_version.into());
     }
 }
 

@@ -348,8 +348,7 @@ impl ReportFields {
         MemberReport { versions, wall_ms, halted_at, group_time, .. }: MemberReport,
     ) -> Self {
         Self {
-            protocol_version: Some(versions.protocol_version)
-                .filter(|protocol_version| *protocol_version > 1),
+            protocol_version: Some(versions.protocol_version).filter(|version| *version > 0),
             app_version: Some(versions.app_version).filter(|version| *version > 1),
             wall_ms: Some(wall_ms).filter(|ms| *ms != 0),
             halted_at: halted_at.map(|index| index.0),

@@ -313,39 +313,3 @@ fn save_replaces_corrupt_file() {
     save(&mut storage, &meta(2, "")).unwrap();
     assert_eq!(storage.load().unwrap(), Some(meta(2, "")));
 }
-
-/// Earlier versions had the command `jraft-admin skip`, and listed the log entries to skip in this
-/// file. This version must refuse to load such a file.
-#[test]
-fn rejects_list_of_skipped_entries_and_explains_remedy() {
-    // `skipped` and `skip_pending` are flat lists of the form `[index, term, index, term, ..]`.
-    for (skipped, skip_pending) in [(vec![12, 3, 15, 3], vec![]), (vec![], vec![12, 3])] {
-        let votedfor = Some("a:1".to_owned());
-        let old_message = pb::StablePbMeta {
-            term: Some(3),
-            votedfor,
-            skipped,
-            skip_pending,
-            ..Default::default()
-        };
-        let mut message = old_message.encode_to_vec();
-        let checksum = Some(crc32fast::hash(&message));
-        message.extend(pb::StablePbMeta { checksum, ..Default::default() }.encode_to_vec());
-        let bytes = proto_file::encode(MESSAGE_NAME, &message);
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("raft_meta");
-        std::fs::write(&path, &bytes).unwrap();
-
-        let mut storage = FileMetaStorage::new(Arc::new(crate::RealDisk::new()), dir.path());
-        let error = storage.load().unwrap_err().to_string();
-        for expected in ["lists entry 12 ", "Start the previous version", "an empty data directory"]
-        {
-            assert!(error.contains(expected), "{error}");
-        }
-        assert_eq!(
-            std::fs::read(&path).unwrap(),
-            bytes,
-            "the file must be unchanged, so that the previous version can start"
-        );
-    }
-}

@@ -126,8 +126,6 @@ counters! {
     unknown,
     /// Consecutive calls on one member that were pending together and committed in different terms.
     calls_pipelined_across_terms,
-    /// Batches that a leader did not support, so that the sender fell back to single commands.
-    unbatched_fallbacks,
     /// Commands that a remote client retried at another member.
     remote_retries_at_other_member,
     /// Commands that a remote client reported as rejected.

@@ -16,7 +16,6 @@ pub struct ClusterId {
     pub parent: u64,
     /// The last entry that this history inherited from `parent`, or [`LogId::NONE`] if there was no
     /// recovery.
-    #[serde(default)]
     pub fork: LogId,
 }
 

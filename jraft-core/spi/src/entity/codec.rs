@@ -1,13 +1,44 @@
 //! SOFAJRaft's V2 log entry format: a six-byte header followed by a `PBLogEntry` message.
-//!
-//! Decoding also accepts the V1 format.
+
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::codec_common::{DecodeEntryError, entry_conf, validate_type_and_id};
-use super::{EntryPeers, LogEntry, PeerId, codec_v1};
+use super::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, ParseError, PeerId, Term};
 use crate::pb;
+
+/// The error for bytes that are not a valid log entry.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DecodeEntryError {
+    /// The input is truncated. Holds its length in bytes.
+    #[error("log entry: truncated at {0} bytes")]
+    TooShort(usize),
+    /// The input does not start with the magic bytes of the V2 format.
+    #[error("log entry: unknown magic bytes {0:02x?}")]
+    BadMagic([u8; 2]),
+    /// The header has the V2 magic bytes but an unknown version.
+    #[error("log entry: unknown version {0}")]
+    UnknownVersion(u8),
+    /// The protobuf message is malformed.
+    #[error("log entry: {0}")]
+    BadMessage(String),
+    /// The message lacks a required field.
+    #[error("log entry: missing required field {0}")]
+    MissingField(&'static str),
+    /// The entry type or a peer ID is invalid.
+    #[error("log entry: {0}")]
+    BadValue(#[from] ParseError),
+    /// An index or a term is negative.
+    #[error("log entry: {field} must not be negative, got {value}")]
+    Negative {
+        /// The name of the field.
+        field: &'static str,
+        /// The decoded value.
+        value: i64,
+    },
+}
 
 impl LogEntry {
     /// Encodes the entry in SOFAJRaft's V2 format.
@@ -38,30 +69,24 @@ impl LogEntry {
         len
     }
 
-    /// Decodes an entry in the V2 or V1 format, copying its payload.
+    /// Decodes an entry in the V2 format, copying its payload.
     ///
     /// # Errors
     ///
     /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
     /// invalid field. The checksum is not verified; see [`verify_checksum`](Self::verify_checksum).
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeEntryError> {
-        match bytes {
-            [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, Bytes::copy_from_slice),
-            _ => from_pb(parse(strip_header(bytes)?)?),
-        }
+        from_pb(parse(strip_header(bytes)?)?)
     }
 
-    /// Decodes an entry in the V2 or V1 format without copying: the payload is a slice of `bytes`.
+    /// Decodes an entry in the V2 format without copying: the payload is a slice of `bytes`.
     ///
     /// # Errors
     ///
     /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
     /// invalid field.
     pub fn decode_bytes(bytes: &Bytes) -> Result<Self, DecodeEntryError> {
-        match bytes[..] {
-            [codec_v1::MAGIC, ..] => codec_v1::decode(bytes, |data| bytes.slice_ref(data)),
-            _ => from_pb(parse(bytes.slice_ref(strip_header(bytes)?))?),
-        }
+        from_pb(parse(bytes.slice_ref(strip_header(bytes)?))?)
     }
 
     fn to_pb(&self) -> pb::PbLogEntry {
@@ -124,13 +149,19 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
     let missing = DecodeEntryError::MissingField;
     let kind = message.r#type.ok_or_else(|| missing("type"))?;
     let index = message.index.ok_or_else(|| missing("index"))?;
-    let (kind, id) =
-        validate_type_and_id(kind, index, message.term.ok_or_else(|| missing("term"))?)?;
+    let term = message.term.ok_or_else(|| missing("term"))?;
+    let id = LogId::new(LogIndex(non_negative("index", index)?), Term(non_negative("term", term)?));
+    let kind = EntryType::try_from(kind)?;
+    let has_conf = kind == EntryType::Configuration || peers.iter().next().is_some();
     Ok(LogEntry {
         id,
         kind,
-        conf: entry_conf(kind, peers),
+        conf: has_conf.then(|| Arc::new(peers)),
         data: message.data.ok_or_else(|| missing("data"))?,
         checksum: message.checksum.map(i64::cast_unsigned),
     })
+}
+
+fn non_negative(field: &'static str, value: i64) -> Result<u64, DecodeEntryError> {
+    u64::try_from(value).map_err(|_| DecodeEntryError::Negative { field, value })
 }

@@ -6,8 +6,6 @@ mod address_hints;
 mod ballot;
 mod checksum;
 mod codec;
-mod codec_common;
-mod codec_v1;
 mod crc64;
 mod endpoint;
 mod entry;
@@ -18,7 +16,7 @@ mod peer_id;
 
 pub use ballot::Ballot;
 pub use checksum::ChecksumMismatch;
-pub use codec_common::DecodeEntryError;
+pub use codec::DecodeEntryError;
 pub use crc64::crc64;
 pub use endpoint::Endpoint;
 pub use entry::{EntryPeers, EntryType, LogEntry};

@@ -3,7 +3,7 @@
 use crate::entity::{LogIndex, Term};
 
 /// The highest protocol and application versions that a member supports. A member that does not
-/// report them, such as a SOFAJRaft node, is assumed to support version 1 of both.
+/// report them, such as a SOFAJRaft node, has the versions [`MIN`](Self::MIN).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedVersions {
     /// The version of this library's entry and snapshot formats.
@@ -14,11 +14,11 @@ pub struct SupportedVersions {
 
 impl SupportedVersions {
     /// The lowest versions, assumed for a member that reports none.
-    pub const MIN: Self = Self { protocol_version: 1, app_version: 1 };
+    pub const MIN: Self = Self { protocol_version: 0, app_version: 1 };
 
-    /// Creates the versions from wire values. A value of 0 means absent, and is read as version 1.
+    /// Creates the versions from wire values, in which 0 means absent.
     pub fn from_numbers(protocol_version: u32, app_version: u32) -> Self {
-        Self { protocol_version: protocol_version.max(1), app_version: app_version.max(1) }
+        Self { protocol_version, app_version: app_version.max(1) }
     }
 
     /// Returns the versions that both sides support: the minimum of each field.

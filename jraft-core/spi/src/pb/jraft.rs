@@ -178,24 +178,8 @@ pub struct StablePbMeta {
     pub incarnation: ::core::option::Option<u64>,
     #[prost(fixed32, optional, tag = "108")]
     pub checksum: ::core::option::Option<u32>,
-    #[prost(uint64, repeated, packed = "false", tag = "109")]
-    pub skipped: ::prost::alloc::vec::Vec<u64>,
-    #[prost(uint64, repeated, packed = "false", tag = "110")]
-    pub skip_pending: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, optional, tag = "111")]
     pub lost_data: ::core::option::Option<bool>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfigurationPbMeta {
-    #[prost(string, repeated, tag = "1")]
-    pub peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, repeated, tag = "2")]
-    pub old_peers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct LogPbMeta {
-    #[prost(int64, optional, tag = "1")]
-    pub first_log_index: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalFileMeta {

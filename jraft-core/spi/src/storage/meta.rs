@@ -83,12 +83,6 @@ pub enum DecodeMetaError {
     /// The term exceeds [`Term::MAX`], so peers would reject this node's requests.
     #[error("term {0} exceeds the maximum term {max}", max = Term::MAX)]
     TermTooLarge(Term),
-    /// The entry at this index is marked as skipped, or as about to be skipped. The mark was
-    /// written by `jraft-admin skip`, a command that only earlier versions of this library had. The
-    /// current version would apply the entry, and would then diverge from the members that skipped
-    /// it.
-    #[error("entry {0} is marked as skipped, which this version does not support")]
-    SkippedEntry(LogIndex),
 }
 
 impl RaftMeta {
@@ -117,7 +111,7 @@ impl RaftMeta {
                 .as_ref()
                 .map(|divergence| divergence.leader.to_string()),
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
-            ..Default::default()
+            checksum: None,
         };
         let mut bytes = message.encode_to_vec();
         bytes.extend(checksum_field(crc32(&bytes)));
@@ -129,8 +123,7 @@ impl RaftMeta {
     /// # Errors
     ///
     /// Returns [`DecodeMetaError::Malformed`], [`DecodeMetaError::ChecksumMismatch`] or
-    /// [`DecodeMetaError::TermTooLarge`] for corrupt input, and [`DecodeMetaError::SkippedEntry`]
-    /// for metadata that uses a removed feature.
+    /// [`DecodeMetaError::TermTooLarge`] for corrupt input.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeMetaError> {
         use DecodeMetaError::Malformed;
         let message =
@@ -161,10 +154,7 @@ impl RaftMeta {
         if meta.term > Term::MAX {
             return Err(DecodeMetaError::TermTooLarge(meta.term));
         }
-        match message.skipped.first().or_else(|| message.skip_pending.first()) {
-            Some(index) => Err(DecodeMetaError::SkippedEntry(LogIndex(*index))),
-            None => Ok(meta),
-        }
+        Ok(meta)
     }
 }
 
@@ -229,9 +219,6 @@ mod tests {
         let term = Term::MAX.next();
         let bytes = RaftMeta::new(term, None).encode();
         assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::TermTooLarge(term)));
-        // The last three bytes mark entry 12 as skipped.
-        let skipped = RaftMeta::decode(b"\x08\x03\x12\x03a:1\xe8\x06\x0c");
-        assert_eq!(skipped, Err(DecodeMetaError::SkippedEntry(LogIndex(12))));
         assert!(matches!(RaftMeta::decode(b"\x08\x03"), Err(DecodeMetaError::Malformed(_))));
     }
 }

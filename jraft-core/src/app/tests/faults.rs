@@ -1,5 +1,4 @@
-//! An in-memory network on which a test can isolate members, make them lag, or make them report an
-//! old protocol version.
+//! An in-memory network on which a test can isolate members, or make them lag.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +24,6 @@ pub(crate) enum Fault {
     Isolated,
     /// The member receives heartbeats, but no entries and no snapshots.
     Lagging,
-    /// The member reports this protocol version.
-    ProtocolVersion(u32),
 }
 
 /// A [`TestHost`] whose members can have faults.
@@ -130,19 +127,7 @@ impl RaftClientService for Transport {
         if self.is_cut_off(to) || has_data && fault == Some(Fault::Lagging) {
             return not_connected(to);
         }
-        let response = self.inner.client().call(to, request, timeout);
-        let Some(Fault::ProtocolVersion(version)) = fault else { return response };
-        Box::pin(async move {
-            let mut response = response.await?;
-            match &mut response {
-                RaftResponse::AppendEntries(append) => {
-                    append.report.versions.protocol_version = version;
-                }
-                RaftResponse::RequestVote(vote) => vote.report.versions.protocol_version = version,
-                _ => {}
-            }
-            Ok(response)
-        })
+        self.inner.client().call(to, request, timeout)
     }
 
     fn invoke(

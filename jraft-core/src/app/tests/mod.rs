@@ -8,7 +8,6 @@ mod waiters;
 use std::future::{Future, poll_fn};
 use std::task::Poll;
 
-use bytes::Bytes;
 use jraft_spi::{PeerId, RaftError, Status};
 use parking_lot::Mutex;
 use serde::ser::Error as _;
@@ -62,7 +61,7 @@ impl TestHost {
         &self,
         service: &RaftGroupService<AppHandle<A>>,
         payload: Vec<u8>,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<(), Status> {
         let client = self.network.factory(&self.runtime.env()).client();
         send_forward_request(service.node(), &*client, payload).await
     }
@@ -124,7 +123,7 @@ fn rejects_undecodable_forwarded_command() {
         }
         // A valid payload, with the command 5.
         let body = vec![1, 0, 5];
-        assert_eq!(host.forward_payload(&service, body).await.unwrap(), [5][..]);
+        host.forward_payload(&service, body).await.unwrap();
         assert_eq!(service.handle().propose(2).await.unwrap(), 7);
         service.shutdown().await;
     });

@@ -12,7 +12,7 @@ use crate::cli::{HashCheckRequest, HashChecker, HashProgress, hash_check_rpc_nam
 use crate::closure::Outcome;
 use crate::forwarding::envelope;
 use crate::forwarding::member::Member;
-use crate::forwarding::versions::{Admission, Requirements};
+use crate::forwarding::versions::timestamp;
 use crate::service::admin::codec::{decode, encode};
 
 /// No command is applied while a check serializes the state to hash it. The periodic check is
@@ -42,12 +42,8 @@ impl HashCheckProcessor {
 /// Proposes a hash check entry, and returns its index once it is committed. Each member hashes its
 /// state when it applies that entry.
 fn start_check(leader: &Member) -> impl Future<Output = Result<LogIndex, Status>> + Send + use<> {
-    // The hash check entry is a *control entry*: the library proposes it, not the application.
-    // `check` fails unless every member runs a version that supports control entries.
-    let submission = Admission::new(leader).check(Requirements::for_control_entry()).map(|()| {
-        let group_time = leader.forwarding.clock.group_time(&leader.node).unwrap_or_default();
-        leader.node.submit(envelope::hash_check(group_time).into())
-    });
+    let submission =
+        timestamp(leader).map(|time| leader.node.submit(envelope::hash_check(time).into()));
     async move {
         match submission?.await {
             Outcome::Committed(committed) => Ok(committed.id.index),

@@ -11,7 +11,7 @@ use jraft_spi::{LogEntry, RaftError, Status};
 use crate::forwarding::batch::{self, BatchCommand, BatchResponse};
 use crate::forwarding::envelope::{self, Content, Envelope, ForwardId};
 use crate::forwarding::member::Member;
-use crate::forwarding::versions::{Admission, Refusal, Requirements};
+use crate::forwarding::versions::{self, Refusal};
 use crate::fsm::GroupTime;
 use crate::raft::state::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
 
@@ -76,9 +76,9 @@ pub(in crate::forwarding) fn prepare_payloads(
     let payloads = if commands.is_empty() {
         vec![envelope::fence(ForwardId { origin: header.origin, number: header.epoch }).into()]
     } else {
-        let mut admission = Admission::new(leader);
-        validate_all(&mut admission, commands)?;
-        to_payloads(commands, header.origin, admission.time)
+        let time = versions::timestamp(leader).map_err(BatchResponse::rejected)?;
+        validate_all(leader, commands, time)?;
+        to_payloads(commands, header.origin, time)
     };
     let has_checksums = leader.node.options().raft.enable_log_entry_checksum;
     let with_checksum = |payload: Bytes| {
@@ -91,15 +91,15 @@ pub(in crate::forwarding) fn prepare_payloads(
 /// Rejects the whole batch if any command cannot be appended. The log therefore always holds a
 /// prefix of what a member has sent, which is what allows that member to resend the rest in order.
 fn validate_all(
-    admission: &mut Admission<'_>,
+    leader: &Member,
     commands: &[BatchCommand<'_>],
+    time: GroupTime,
 ) -> Result<(), BatchResponse> {
-    let max_frame_bytes = admission.leader.node.options().rpc.max_frame_bytes as usize;
+    let max_frame_bytes = leader.node.options().rpc.max_frame_bytes as usize;
     let mut invalid = Vec::new();
     for command in commands {
-        match validate(admission, command) {
-            Ok(envelope) if envelope.forward_id.is_none() => {}
-            Ok(_) => invalid.push((command.number, decode_error(admission, &RESERVED_FIELDS))),
+        match validate(leader, command, time) {
+            Ok(()) => {}
             Err(Refusal::Final(status)) => invalid.push((command.number, status)),
             Err(Refusal::Temporary(status)) => return Err(BatchResponse::rejected(status)),
         }
@@ -108,16 +108,17 @@ fn validate_all(
     if invalid.is_empty() { Ok(()) } else { Err(BatchResponse::Invalid(invalid)) }
 }
 
-/// Checks that every member can apply a command, and returns its envelope.
-pub(super) fn validate(
-    admission: &mut Admission<'_>,
-    command: &BatchCommand<'_>,
-) -> Result<Envelope, Refusal> {
-    let Member { node, forwarding } = admission.leader;
-    let invalid = |error: &dyn std::fmt::Display| Refusal::Final(decode_error(admission, error));
+/// Checks that every member can apply a command.
+fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Result<(), Refusal> {
+    let Member { node, forwarding } = leader;
+    let invalid = |error: &dyn std::fmt::Display| {
+        let message = format!("{} cannot decode the command: {error}", node.id());
+        Refusal::Final(Status::new(RaftError::EINVAL, message))
+    };
     let envelope = Envelope::decode(command.envelope).map_err(|error| invalid(&error))?;
-    let (Content::Command(start), None) = (envelope.content, envelope.time) else {
-        return Err(invalid(&RESERVED_FIELDS));
+    let Envelope { content: Content::Command(start), time: None, forward_id: None, key } = envelope
+    else {
+        return Err(invalid(&"only the leader may write timestamps and control entries"));
     };
     let app_version = match command.app_version {
         Some(version) => version,
@@ -131,21 +132,16 @@ pub(super) fn validate(
         }
     };
     node.inner().check_size(command.envelope).map_err(|error| Refusal::Final(error.into()))?;
-    admission.check(Requirements::for_command(&envelope, app_version))?;
-    Ok(envelope)
-}
-
-const RESERVED_FIELDS: &str = "only the leader may write timestamps and control entries";
-
-pub(super) fn decode_error(admission: &Admission<'_>, error: &dyn std::fmt::Display) -> Status {
-    let message = format!("{} cannot decode the command: {error}", admission.leader.node.id());
-    Status::new(RaftError::EINVAL, message)
+    if let Some(key) = key {
+        versions::check_key(key, time).map_err(Refusal::Final)?;
+    }
+    versions::check_app_version(leader, app_version)
 }
 
 /// Adds the timestamp and the forward ID to each command. The payloads share one allocation.
-fn to_payloads(commands: &[BatchCommand<'_>], origin: u64, time: Option<GroupTime>) -> Vec<Bytes> {
-    let added_len = envelope::leader_fields_len(time);
-    let payload_len = |command: &BatchCommand<'_>| command.envelope.len() + added_len;
+fn to_payloads(commands: &[BatchCommand<'_>], origin: u64, time: GroupTime) -> Vec<Bytes> {
+    let payload_len =
+        |command: &BatchCommand<'_>| command.envelope.len() + envelope::LEADER_FIELDS_LEN;
     let mut buffer = Vec::with_capacity(commands.iter().map(payload_len).sum());
     for command in commands {
         let forward_id = ForwardId { origin, number: command.number };

@@ -67,8 +67,7 @@ impl Stream {
     pub(super) fn can_send(&self) -> bool {
         let window = match self.route {
             Route::Local => usize::MAX,
-            Route::Batched => MAX_BATCHES_IN_FLIGHT,
-            Route::Unbatched => MAX_COMMANDS,
+            Route::Remote => MAX_BATCHES_IN_FLIGHT,
         };
         self.is_open && self.responses.len() < window
     }
@@ -122,12 +121,11 @@ impl Stream {
     fn batch_len(&self, member: &Member, unsent: &VecDeque<Command>) -> usize {
         let options = member.node.options();
         let max_bytes = options.raft.max_body_size.min(options.rpc.max_frame_bytes / 2) as usize;
-        let max_len = if self.route == Route::Unbatched { 1 } else { MAX_COMMANDS };
         let (was_sent, mut bytes) = (unsent[0].was_sent, 0);
         let fits = |command: &&Command| {
             bytes += COMMAND_OVERHEAD + command.envelope.len();
             bytes <= max_bytes && command.was_sent == was_sent
         };
-        unsent.iter().take(max_len).take_while(fits).count().max(1)
+        unsent.iter().take(MAX_COMMANDS).take_while(fits).count().max(1)
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use jraft_spi::env::MonoTime;
-use jraft_spi::{RaftError, Status, Term};
+use jraft_spi::{RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::request::{REQUEST_TIMEOUT, Route};
@@ -51,8 +51,6 @@ struct Sender {
     stream: Option<Stream>,
     /// The highest epoch that a stream or a fence has used.
     last_epoch: u64,
-    /// The term whose leader does not seem to support batches.
-    unbatched_term: Option<Term>,
     backoff: Backoff,
     /// No stream is opened and no fence is sent before this time.
     retry_at: MonoTime,
@@ -78,7 +76,6 @@ impl Sender {
             has_concurrent_callers: false,
             stream: None,
             last_epoch: 0,
-            unbatched_term: None,
             backoff: Backoff::default(),
             retry_at: MonoTime::ZERO,
             last_error: None,
@@ -154,12 +151,6 @@ impl Sender {
             self.on_progress(progress);
         }
         let now = self.now();
-        // Once the log records version 4, every leader supports batches. An `ENOENT` then comes
-        // from another process, such as one behind a stale DNS record.
-        if self.unbatched_term.take_if(|_| !self.member.forwarding.may_have_old_leader()).is_some()
-        {
-            self.close_stream();
-        }
         if !self.is_stream_open() {
             self.status = self.member.node.status();
             self.fail_if_unavailable();
@@ -203,8 +194,6 @@ impl Sender {
         let (status, is_rejected) = match (response, &sent) {
             (BatchResponse::Outcome(BatchOutcome::Committed(last)), _) => {
                 match sent {
-                    // Without batches, a command can commit although an earlier one is lost.
-                    Sent::Batch(_) if stream.route == Route::Unbatched => {}
                     Sent::Batch(numbers) => {
                         stream.confirmed = stream.confirmed.max((*numbers.end(), last.index));
                     }
@@ -226,10 +215,6 @@ impl Sender {
             (BatchResponse::Outcome(BatchOutcome::Unknown(status)), _) => (status, false),
         };
         stream.needs_fence |= !is_rejected;
-        // This stream keeps its route, because a fence invalidates only requests of its own kind.
-        if status.is(RaftError::ENOENT) && stream.route == Route::Batched {
-            self.unbatched_term = Some(stream.term());
-        }
         // The batches behind a failed one fail only because of it.
         if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
             (self.retry_at, self.last_error) = (now + self.backoff.next_delay(), Some(status));
@@ -352,11 +337,7 @@ impl Sender {
             }
         } else if !self.unsent.is_empty() {
             let sender = self.member.node.id().clone();
-            let route = match () {
-                () if *leader == sender => Route::Local,
-                () if self.unbatched_term == Some(term) => Route::Unbatched,
-                () => Route::Batched,
-            };
+            let route = if *leader == sender { Route::Local } else { Route::Remote };
             self.last_epoch += 1;
             let (cluster_id, origin, epoch) =
                 (self.status.cluster_id, tracker.origin(), self.last_epoch);

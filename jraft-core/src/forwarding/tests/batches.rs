@@ -85,6 +85,19 @@ fn batch_rejected_by_busy_server_is_resent_in_order_without_fence() {
     });
 }
 
+/// Another process can briefly receive the requests for the leader, for example through a stale DNS
+/// record.
+#[test]
+fn batch_that_reaches_another_process_is_resent_in_order() {
+    in_virtual_time(async {
+        let group = Group::start(|_| {}).await;
+        let mut faults = [Fault::NoProcessor, Fault::NotSent].into_iter();
+        group.inject(move |_| faults.next().unwrap_or(Fault::None));
+        let results = join_all((0..4).map(|number| group.follower().propose(number))).await;
+        assert!(results.into_iter().map(Result::unwrap).eq(1..=4));
+    });
+}
+
 /// Further fences would compete with the entries that the follower is waiting for.
 #[test]
 fn one_fence_covers_all_earlier_commands() {

@@ -5,7 +5,6 @@ mod batches;
 mod faults;
 mod raw_handle;
 mod request_ids;
-mod unbatched;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,8 +15,7 @@ use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_spi::{LogIndex, Status};
 use parking_lot::Mutex;
 
-use super::command_result::CommandResult;
-use super::leader::unbatched::{ForwardRequest, request_name};
+use super::batch::{self, BatchCommand, BatchResponse};
 use super::{RawHandle, RequestId};
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::cli::CliService;
@@ -26,25 +24,26 @@ use crate::fsm::{
 };
 use crate::node::{Node, ProposeError};
 use crate::node_status::Role;
+use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
 
-/// Sends a payload as a forwarded request. Returns the reply or the rejection.
+/// Sends an envelope to a leader, in a batch of its own. Fails if the command is invalid.
 pub(crate) async fn send_forward_request(
     node: &Node,
     client: &dyn RaftClientService,
-    payload: Vec<u8>,
-) -> Result<Bytes, Status> {
-    let term = node.status().term;
-    // A fence is a log entry that resolves the outcome of earlier forwarded requests. `epoch`
-    // counts the fences that the sender has issued, and this sender issues none.
-    let body = ForwardRequest { term, epoch: 0, payload: payload.into() }.encode();
-    let name = request_name(node.group(), node.id());
-    let timeout = Duration::from_secs(30);
-    let response = client.invoke(node.id().endpoint(), UserMessage::new(name, body), timeout);
-    match CommandResult::decode(&response.await.unwrap().body).unwrap() {
-        CommandResult::Committed(_, reply) => Ok(reply),
-        CommandResult::Rejected(error) => Err(error),
-        other => panic!("{other:?}"),
+    envelope: Vec<u8>,
+) -> Result<(), Status> {
+    let (term, cluster_id) = (node.status().term, node.status().cluster_id);
+    let sender = node.id().clone();
+    let header = BatchHeader { term, cluster_id, sender, origin: 2, epoch: 1, sequence: 0 };
+    let command = BatchCommand { number: 1, envelope: &envelope, app_version: None };
+    let name = batch::request_name(node.group(), node.id());
+    let request = UserMessage::new(name, batch::encode_request(&header, &[command]));
+    let response = client.invoke(node.id().endpoint(), request, Duration::from_secs(30));
+    match BatchResponse::decode(&response.await.unwrap().body).unwrap() {
+        BatchResponse::Outcome(BatchOutcome::Committed(_)) => Ok(()),
+        BatchResponse::Invalid(mut invalid) => Err(invalid.remove(0).1),
+        BatchResponse::Outcome(other) => panic!("{other:?}"),
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use jraft_spi::RaftError;
 
 use super::Journal;
-use crate::app::tests::faults::{Fault, FaultyHost};
+use crate::app::tests::faults::FaultyHost;
 use crate::app::tests::in_virtual_time;
 use crate::forwarding::{RawHandle, RequestId};
 use crate::fsm::GroupTime;
@@ -17,7 +17,6 @@ use crate::service::RaftGroupService;
 type Service = RaftGroupService<RawHandle>;
 
 const MINUTE_MS: i64 = 60_000;
-const WITH_LEARNER: &str = "a:1,b:1/learner";
 
 async fn start(faulty: &FaultyHost, address: &str, conf: &str) -> Service {
     let builder = faulty.builder(address, conf);
@@ -164,40 +163,5 @@ fn idle_group_forgets_old_ids() {
         assert!(is_stale(&member.handle().propose_once(old, "old").await));
         assert_eq!(member.handle().propose_once(recent, "recent").await.unwrap(), "1 recent");
         member.shutdown().await;
-    });
-}
-
-/// A member with protocol version 2 neither expires IDs nor limits future IDs. The other members
-/// must decide as it does until it is upgraded, and also when they replay that part of the log.
-#[test]
-fn new_rules_take_effect_after_all_members_are_upgraded() {
-    in_virtual_time(async {
-        let faulty = FaultyHost::new();
-        faulty.inject("b:1", Fault::ProtocolVersion(2));
-        let leader = start(&faulty, "a:1", WITH_LEARNER).await;
-        let _learner = start(&faulty, "b:1", WITH_LEARNER).await;
-        let old = id_with_offset(&leader, -60 * MINUTE_MS, 0);
-        for _ in 0..2 {
-            assert_eq!(leader.handle().propose_once(old, "old").await.unwrap(), "1 old");
-            sleep_ms(1000).await;
-        }
-        assert_eq!(flood(&leader, 9 * MINUTE_MS, "flood").await, 250);
-
-        // A member that is down may still run the old version.
-        faulty.inject("b:1", Fault::Isolated);
-        sleep_ms(3000).await;
-        assert_eq!(flood(&leader, 9 * MINUTE_MS, "flood").await, 250);
-
-        faulty.heal();
-        sleep_ms(3000).await;
-        assert_eq!(flood(&leader, 9 * MINUTE_MS, "flood").await, 0);
-
-        let journal = Journal::default();
-        let lines = std::sync::Arc::clone(&journal.0);
-        let joiner = faulty.builder("c:1", "").start_forwarding(journal).await.unwrap();
-        leader.node().add_peer(joiner.node().id().clone()).await.unwrap();
-        joiner.handle().read_barrier().await.unwrap();
-        assert_eq!((joiner.node().status().snapshot.index.0, lines.lock().len()), (0, 501));
-        faulty.host.runtime.shutdown().await;
     });
 }

@@ -79,15 +79,9 @@ impl Node {
     pub fn apply(&self, task: Task) -> Result<(), RejectedTask> {
         // In a group started with `start_app` or `start_forwarding`, every command must have a
         // header. A task passed to this method is "raw": it has no such header.
-        match self.inner.check_raw_proposal_allowed() {
-            Ok(()) => self.enqueue(task),
-            Err(reason) => Err(RejectedTask { task: Box::new(task), reason }),
+        if let Err(reason) = self.inner.check_raw_proposal_allowed() {
+            return Err(RejectedTask { task: Box::new(task), reason });
         }
-    }
-
-    /// Queues a task like [`apply`](Self::apply), but also works in a group that was started with
-    /// `start_app` or `start_forwarding`.
-    pub(crate) fn enqueue(&self, task: Task) -> Result<(), RejectedTask> {
         let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // Blocking the event loop or the FSM worker could deadlock.
         if is_blocking && !self.inner.is_on_event_loop_or_fsm_worker() {

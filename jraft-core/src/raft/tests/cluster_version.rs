@@ -24,7 +24,7 @@ impl Group {
     }
 
     /// Creates a forwarding group of nodes 0 to 2, whose leader is node 0. Node 3 is not a member.
-    /// Like an older release, the test nodes do not report the progress of their state machines.
+    /// The test nodes do not report the progress of their state machines.
     fn forwarding_with_versions(versions: [u32; 4]) -> Self {
         let mut group = Self::with_initial_members(4, &[0, 1, 2]);
         group.has_group_time = true;
@@ -59,7 +59,7 @@ impl Group {
 
     /// Runs two heartbeat rounds: one collects the members' reports, the next distributes the
     /// resulting cluster version. Members in `sofajraft_members` send empty reports, like a node
-    /// that runs SOFAJRaft or protocol version 1.
+    /// that runs SOFAJRaft.
     fn exchange_reports(&mut self, leader: usize, sofajraft_members: &[usize]) {
         for _ in 0..2 {
             self.advance_ms(100);
@@ -103,8 +103,8 @@ fn cluster_version_is_minimum_of_members() {
     group.assert_version(0, PROTOCOL_VERSION, 2, Some(2));
     group.assert_version(1, PROTOCOL_VERSION, 2, None);
     group.exchange_reports(0, &[1]);
-    group.assert_version(0, 1, 1, Some(1));
-    group.assert_version(2, 1, 1, None);
+    group.assert_version(0, 0, 1, Some(1));
+    group.assert_version(2, 0, 1, None);
     group.restart_with_version(2, 3);
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 3, None);
@@ -130,9 +130,9 @@ fn outdated_voter_is_rejected_until_upgraded() {
 }
 
 #[test]
-fn voter_with_older_protocol_is_rejected() {
+fn sofajraft_voter_is_rejected() {
     let reason = Group::forwarding_with_versions([1; 4]).add_voter_expecting_rejection(&[3]);
-    assert!(reason.contains("protocol version 1, but"), "{reason}");
+    assert!(reason.contains("protocol version 0, but"), "{reason}");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn outdated_voter_is_rejected_after_partial_restart() {
     (0..2).for_each(|i| group.restart(i));
     group.elect(0);
     group.exchange_reports(0, &[]);
-    group.assert_version(0, 1, 1, None);
+    group.assert_version(0, 0, 1, None);
     let reason = group.add_voter_expecting_rejection(&[]);
     assert!(reason.ends_with("upgrade d:1 first"), "{reason}");
 }
@@ -156,10 +156,10 @@ fn old_voter_can_be_added_during_upgrade() {
 fn cluster_version_stays_at_lowest_until_all_members_respond() {
     let mut group = Group::bootstrapped(3, NodeOptions::default());
     group.elect(0);
-    group.assert_version(0, 1, 1, None);
+    group.assert_version(0, 0, 1, None);
     group.isolate(2);
     group.exchange_reports(0, &[]);
-    group.assert_version(0, 1, 1, None);
+    group.assert_version(0, 0, 1, None);
     group.heal();
     group.exchange_reports(0, &[]);
     group.assert_version(0, PROTOCOL_VERSION, 1, None);
@@ -172,7 +172,7 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
     group.elect(1);
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
     group.exchange_reports(1, &[2]);
-    group.assert_version(1, 1, 1, Some(2));
+    group.assert_version(1, 0, 1, Some(2));
     group.exchange_reports(1, &[]);
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
     // After it steps down, node 1 keeps the version that it computed as leader. It does not revert
@@ -181,10 +181,10 @@ fn new_leader_inherits_cluster_version_until_members_respond() {
     group.isolate(1);
     group.advance_ms(3000);
     group.fire(1, TimerKind::StepDown);
-    group.assert_version(1, 1, 1, None);
+    group.assert_version(1, 0, 1, None);
     group.heal();
     group.elect(1);
-    group.assert_version(1, 1, 1, None);
+    group.assert_version(1, 0, 1, None);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn unresponsive_member_holds_cluster_version_back() {
     (0..2).for_each(|i| group.restart(i));
     group.elect(1);
     (0..200).for_each(|_| group.exchange_reports(1, &[]));
-    group.assert_version(1, 1, 1, None);
+    group.assert_version(1, 0, 1, None);
     assert_eq!(group.state(1).cluster_version().unreported_member, Some(peer(2)));
 }
 
@@ -218,13 +218,13 @@ fn cluster_version_follows_membership() {
     group.isolate(3);
     drop(group.change(0, &add));
     group.settle();
-    group.assert_version(0, 1, 1, None);
+    group.assert_version(0, 0, 1, None);
     // Node 1 has received no heartbeat since the learner was added, so it still has the old cluster
     // version.
     group.assert_version(1, PROTOCOL_VERSION, 3, None);
     group.cut_links.extend([(0, 1), (0, 2)]);
     group.elect(1);
-    group.assert_version(1, 1, 1, None);
+    group.assert_version(1, 0, 1, None);
     group.heal();
     group.exchange_reports(1, &[]);
     group.assert_version(1, PROTOCOL_VERSION, 2, Some(3));

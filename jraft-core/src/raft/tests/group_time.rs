@@ -40,12 +40,12 @@ impl Group {
     }
 
     /// Sends one round of heartbeats, and replaces the time in each with the result of `change`.
-    fn send_changed_heartbeats(&mut self, leader: usize, change: impl Fn(u64) -> Option<u64>) {
+    fn send_changed_heartbeats(&mut self, leader: usize, change: impl Fn(u64) -> u64) {
         self.advance_ms(100);
         self.fire(leader, TimerKind::Heartbeat);
         for packet in &mut self.net {
             if let Payload::Request(RaftRequest::AppendEntries(request)) = &mut packet.payload {
-                request.group_time_us = change(request.group_time_us.unwrap());
+                request.group_time_us = request.group_time_us.map(&change);
             }
         }
         self.settle();
@@ -161,7 +161,7 @@ fn follower_ignores_heartbeats_that_it_reads_after_a_pause() {
 fn follower_abandons_estimate_that_stays_ahead_of_leader() {
     let mut group = Group::with_group_time();
     // To a follower, this is the same as a jump of its monotonic clock.
-    group.send_changed_heartbeats(0, |time| Some(time + 60_000_000));
+    group.send_changed_heartbeats(0, |time| time + 60_000_000);
     group.run_heartbeats(0, 20, 100);
     group.assert_time_error(1, 60_000, 60_000);
     group.run_heartbeats(0, 1, 100);
@@ -199,17 +199,6 @@ fn initialization_waits_for_log_and_remaining_voter() {
     group.elect(0);
     group.run_heartbeats(0, 20, 100);
     assert_eq!(group.time_error_ms(0), None, "the log may contain a higher time");
-}
-
-#[test]
-fn follower_of_older_release_is_ready_without_group_time() {
-    let mut group = Group::with_group_time();
-    group.restart(1);
-    assert!(group.state(1).group_time_problem().is_some());
-    group.send_changed_heartbeats(0, |_| None);
-    for i in 1..3 {
-        assert_eq!((group.time_error_ms(i), group.state(i).group_time_problem()), (None, None));
-    }
 }
 
 #[test]

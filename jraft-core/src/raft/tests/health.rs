@@ -147,19 +147,6 @@ fn member_with_full_disk_lowers_tolerance_at_once() {
 }
 
 #[test]
-fn halted_member_of_older_release_lowers_tolerance() {
-    let mut group = Group::healthy();
-    group.halt(2, group.state(2).committed().next().0);
-    group.run_rounds(1, |packet| {
-        if let Payload::Response(Ok(RaftResponse::AppendEntries(response))) = &mut packet.payload {
-            response.report.is_unready = false;
-        }
-        true
-    });
-    assert_eq!(group.health(), (vec![0, 1], 0));
-}
-
-#[test]
 fn halted_member_lowers_tolerance() {
     let mut group = Group::healthy();
     group.halt(2, group.state(2).committed().next().0);

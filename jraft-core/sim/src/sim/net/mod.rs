@@ -8,4 +8,3 @@ pub mod message;
 pub mod observed;
 mod payload;
 pub mod sofajraft;
-mod unbatched;

@@ -13,7 +13,6 @@ use jraft_core::rpc::{
 use parking_lot::Mutex;
 
 use super::sofajraft::{strip_inbound_request, strip_request, strip_response};
-use super::unbatched::WithoutBatches;
 use crate::checks::Observation;
 use crate::sim::executor::ProcessId;
 use crate::sim::fault::foreign_group::ServerRef;
@@ -37,8 +36,6 @@ pub struct ObservedTransport {
     pub clock: Arc<dyn Clock>,
     /// Whether to emulate SOFAJRaft by stripping protocol extensions.
     pub is_sofajraft: bool,
-    /// Whether the node rejects batches of forwarded commands, like an older version.
-    pub is_unbatched: bool,
     /// Set to the node's request handler when the node starts listening. Fault injection uses it to
     /// deliver requests without the network.
     pub(crate) server: Arc<Mutex<Option<ServerRef>>>,
@@ -61,10 +58,6 @@ impl RaftRpcFactory for ObservedTransport {
         let (observer, pid, is_sofajraft) =
             (Arc::clone(&self.observer), self.pid, self.is_sofajraft);
         *self.server.lock() = Some(Arc::downgrade(&raft));
-        let user = match self.is_unbatched {
-            true => Arc::new(WithoutBatches { inner: user, observer: Arc::downgrade(&observer) }),
-            false => user,
-        };
         self.inner.listen(
             endpoint,
             Arc::new(Server { inner: raft, observer, pid, is_sofajraft }),

@@ -239,8 +239,6 @@ pub struct Plan {
     pub pipelining: bool,
     /// The number of remote clients. Requires `forwarding`, and no `real_transport`.
     pub remote_clients: usize,
-    /// The nodes that reject batches of forwarded commands, like an older version of the library.
-    pub unbatched: Vec<usize>,
     /// Whether messages pass through the real codec and transport.
     pub real_transport: bool,
     /// The task scheduling policy.
@@ -299,7 +297,6 @@ impl Default for Plan {
             id_abuse: false,
             pipelining: false,
             remote_clients: 0,
-            unbatched: Vec::new(),
             real_transport: false,
             policy: Policy::Fair,
             net: NetProfile::default(),

@@ -446,9 +446,6 @@ fn add_forwarding_clients(plan: &mut Plan) {
     if rng.chance(600) && !plan.real_transport {
         plan.remote_clients = rng.choose(&[1, 2]);
     }
-    if rng.chance(150) {
-        plan.unbatched = (0..plan.nodes).filter(|_| rng.chance(600)).collect();
-    }
 }
 
 /// The maximum clock drift with lease reads, in parts per million. A leader uses only 90% of the

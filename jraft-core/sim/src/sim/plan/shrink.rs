@@ -87,7 +87,7 @@ struct Shrinker<'a> {
 /// A description, and a function that simplifies one of a plan's settings.
 type Simplification = (&'static str, fn(&mut Plan));
 
-const SIMPLIFICATIONS: [Simplification; 34] = [
+const SIMPLIFICATIONS: [Simplification; 33] = [
     ("no healthy-quorum phase", |plan| plan.healthy_quorum = false),
     ("no rolling restart", |plan| plan.rolling_restart = false),
     ("no permanent quorum loss", |plan| plan.survivors = 0), // 0 disables it
@@ -102,7 +102,6 @@ const SIMPLIFICATIONS: [Simplification; 34] = [
     ("no abuse of request IDs", |plan| plan.id_abuse = false),
     ("no pipelining", |plan| plan.pipelining = false),
     ("one remote client less", |plan| plan.remote_clients = plan.remote_clients.saturating_sub(1)),
-    ("no unbatched members", |plan| plan.unbatched.clear()),
     ("one client", |plan| plan.load.clients = 1),
     ("half of the clients", |plan| plan.load.clients = plan.load.clients.div_ceil(2)),
     ("one key", |plan| plan.load.keys = 1),
@@ -257,7 +256,6 @@ fn keep_nodes(plan: &mut Plan, nodes: usize) {
     plan.drifts.truncate(nodes);
     plan.priorities.truncate(nodes);
     plan.sofajraft.retain(|&node| node < nodes);
-    plan.unbatched.retain(|&node| node < nodes);
     plan.node_overrides.retain(|(node, ..)| *node < nodes);
     // The voters that survive a permanent quorum loss must remain a minority.
     plan.survivors = plan.survivors.min((nodes - plan.learners - 1) / 2);

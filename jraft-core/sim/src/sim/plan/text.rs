@@ -387,9 +387,6 @@ impl Plan {
         if self.remote_clients > 0 {
             writeln!(f, "remote-clients {}", self.remote_clients)?;
         }
-        if !self.unbatched.is_empty() {
-            writeln!(f, "unbatched{}", format_numbers(&self.unbatched))?;
-        }
         Ok(())
     }
 
@@ -413,7 +410,6 @@ impl Plan {
             "id-abuse" => self.id_abuse = true,
             "pipelining" => self.pipelining = true,
             "remote-clients" => self.remote_clients = words.value()?,
-            "unbatched" => self.unbatched = words.values()?,
             "wire" => self.real_transport = true,
             "policy" => self.policy = words.policy()?,
             "net" => self.net = words.net_profile()?,

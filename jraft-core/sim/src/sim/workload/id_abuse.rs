@@ -123,8 +123,8 @@ fn request_id(time_ms: u64, number: u64) -> RequestId {
 }
 
 /// Proposes the command `number` on `node`, and fails the run if `id` is reported as evicted
-/// although it is too far ahead of the group time. Returns `None` if the node is down, does not
-/// respond, or has not yet recorded protocol version 3, which `request_id_abuse` requires.
+/// although it is too far ahead of the group time. Returns `None` if the node is down or does not
+/// respond.
 async fn propose(
     observer: &Observer,
     node: usize,
@@ -133,9 +133,6 @@ async fn propose(
 ) -> Option<Result<(), ProposeError>> {
     let (executor, requests) = (&observer.executor, observer.request_tracker.as_ref()?);
     let (pid, member) = observer.forwarder(node)?;
-    if member.recorded_protocol_version() < 3 {
-        return None;
-    }
     let command = Command { number, key: 0, call: Call::Read };
     // The tracker counts the IDs, to know whether the dedup table can be full.
     requests.end_attempt(requests.begin(number, Some(id), pid, executor.now()));

@@ -287,12 +287,6 @@ impl RequestTracker {
         self.0.lock().healthy_since = Some(now);
     }
 
-    /// Records that a leader without support for batches has received one. The sender falls back to
-    /// a protocol that does not preserve the order of calls, so `call_order` is no longer checked.
-    pub fn record_unsupported_batch(&self) {
-        self.0.lock().coverage.unbatched_fallbacks += 1;
-    }
-
     /// Returns the coverage counters that concern forwarding and remote clients.
     pub fn coverage(&self) -> Coverage {
         self.0.lock().coverage.clone()
@@ -378,10 +372,7 @@ impl TrackerState {
     /// Checks that no later call of the same process was applied before `call` (`call_order`).
     fn check_call_order(&mut self, call: AppliedCall) -> CheckResult {
         let AppliedCall { attempt, entry, .. } = call;
-        let previous = self.last_applied.insert(attempt.pid, call);
-        let Some(previous) = previous.filter(|_| self.coverage.unbatched_fallbacks == 0) else {
-            return Ok(());
-        };
+        let Some(previous) = self.last_applied.insert(attempt.pid, call) else { return Ok(()) };
         if previous.attempt.number > attempt.number {
             return Err(format!(
                 "call_order: node {} proposed request {} before {}, but they are applied at \

@@ -201,16 +201,7 @@ impl World {
         }
         let server = Arc::clone(&self.nodes[pid.node].server);
         let (observer, clock) = (Arc::clone(&self.observer), Arc::clone(&env.clock));
-        let is_unbatched = self.plan.unbatched.contains(&pid.node);
-        Arc::new(ObservedTransport {
-            inner,
-            observer,
-            pid,
-            clock,
-            is_sofajraft,
-            is_unbatched,
-            server,
-        })
+        Arc::new(ObservedTransport { inner, observer, pid, clock, is_sofajraft, server })
     }
 
     /// Crashes the process of a node. If one of its tasks is being polled, that poll runs to its

@@ -52,9 +52,6 @@ impl Service {
         if let Some(client_fn) = client_fn {
             sessions::start_clients(observer, history, pid, service.handle(), client_fn, plan);
         }
-        if !plan.unbatched.is_empty() {
-            service.handle().emulate_old_leaders();
-        }
         if plan.watchers {
             watcher::start(observer, history, pid, service.handle());
         }

@@ -235,7 +235,7 @@ impl NodeState {
         }
         let is_behind = |peer: &PeerId| match progress(peer) {
             Some(ApplyProgress::Applied(index)) => *index < change.apply_target,
-            // An older release does not report its progress, so wait for its versions instead.
+            // SOFAJRaft reports no progress. Wait for its versions, which exclude it.
             Some(_) => has_versions && reports.reported_versions(peer).is_none(),
             None => false,
         };

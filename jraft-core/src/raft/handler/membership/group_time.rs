@@ -58,12 +58,9 @@ impl NodeState {
             return;
         }
         let state = &mut self.membership.time;
-        state.leader_omits_time = request.group_time_us.is_none();
         match (request.group_time_us, &mut state.clock) {
-            // The leader derives its timestamps from wall clocks, so the estimate is obsolete.
-            (None, _) => state.clock = None,
             // The leader has not initialized the group time yet.
-            (Some(0), _) => {}
+            (None | Some(0), _) => {}
             (Some(time), Some(clock)) => clock.follow(request.term, time, now),
             (Some(time), None) => state.clock = Some(GroupClock::new(request.term, time, now)),
         }
@@ -73,7 +70,6 @@ impl NodeState {
     pub(in crate::raft::handler) fn take_over_group_time(&mut self, now: MonoTime) {
         self.membership.time.elected_at = now;
         self.membership.time.log_time = None;
-        self.membership.time.leader_omits_time = false;
         self.set_leader_clock(self.clock_from_estimates(now));
     }
 
@@ -156,7 +152,7 @@ impl NodeState {
     /// Returns a readiness problem if this member is still waiting for the group time.
     pub(in crate::raft) fn group_time_problem(&self) -> Option<String> {
         let state = &self.membership.time;
-        (self.setup.has_group_time && state.clock.is_none() && !state.leader_omits_time)
+        (self.setup.has_group_time && state.clock.is_none())
             .then(|| "node has not received the group time yet".to_owned())
     }
 }

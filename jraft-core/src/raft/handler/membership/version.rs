@@ -6,7 +6,7 @@
 //! responses. The cluster version is the minimum of each version over all members, including
 //! learners. The leader computes it and announces it in its heartbeats. Until a member responds, a
 //! new leader assumes that the member supports the last announced version. A member that reports
-//! nothing, such as a SOFAJRaft node, counts as version 1.
+//! nothing, such as a SOFAJRaft node, has protocol version 0 and application version 1.
 //!
 //! An unresponsive member prevents the cluster version from rising, however long it is down,
 //! because it may return and an increase cannot be undone. The operator must remove a dead member.

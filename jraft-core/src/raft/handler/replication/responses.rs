@@ -157,8 +157,7 @@ const fn is_awaiting_readmission(replicator: &Replicator) -> bool {
 
 /// Returns whether the peer accepted a heartbeat, and reported no failed readiness check.
 fn reports_ready(response: &AppendEntriesResponse) -> bool {
-    // An older release reports a halt, but not its readiness.
-    response.success && !response.report.is_unready && response.report.halted_at.is_none()
+    response.success && !response.report.is_unready
 }
 
 /// If the peer rejected the heartbeat, probes for the last entry that the two logs share.

@@ -6,11 +6,7 @@ use jraft_spi::{LogIndex, PeerId};
 
 /// The version of this library's formats for payloads, snapshots and RPCs. Increment it for each
 /// format that older releases cannot read, and for each change to how they apply the log.
-///
-/// - 2: timestamps, request IDs and control entries.
-/// - 3: the time limits of the dedup table, and its fingerprints in snapshots.
-/// - 4: batches of forwarded commands, and the sessions of remote clients.
-pub(crate) const PROTOCOL_VERSION: u32 = 4;
+pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
 /// The minimum of the versions that the members support. The leader computes it from heartbeat
 /// responses, and followers learn it from the leader.

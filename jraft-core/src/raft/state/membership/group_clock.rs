@@ -35,8 +35,6 @@ pub(crate) struct GroupTimeState {
     pub(in crate::raft) clock: Option<GroupClock>,
     /// The offset of the local wall clock.
     pub(in crate::raft) wall_offset: i64,
-    /// Whether the last leader runs a release that does not send the group time.
-    pub(in crate::raft) leader_omits_time: bool,
     /// When this node last became leader.
     pub(in crate::raft) elected_at: MonoTime,
     /// On a leader, the highest time in the entries of earlier terms. `None` until the state
