@@ -32,6 +32,7 @@ mod snapshot_links;
 mod snapshot_validation;
 mod snapshots;
 mod sofajraft_snippets;
+mod start_methods;
 mod startup;
 mod status_watch;
 mod support;

@@ -109,6 +109,7 @@ fn append(leader: &str, term: u64, prev: LogId, text: Option<&'static str>) -> R
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }
 

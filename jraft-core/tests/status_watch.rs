@@ -70,6 +70,7 @@ fn heartbeat(term: u64) -> RaftRequest {
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }
 

@@ -171,6 +171,7 @@ fn append_request(group: &str, from: &str, to: &str, payloads: &[&'static [u8]])
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }
 
@@ -481,5 +482,6 @@ fn append_first_entry() -> RaftRequest {
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }

@@ -1,5 +1,7 @@
 //! Starts a group that replicates an `App`.
 
+use jraft_spi::message::StartMethod;
+
 use super::codec::decode;
 use super::machine::AppMachine;
 use super::{App, AppHandle};
@@ -31,6 +33,7 @@ impl RaftGroupBuilder {
         const { assert!(A::VERSION >= 1, "`App::VERSION` must be at least 1") };
         let (machine, state) = AppMachine::new(app);
         let app_info = AppInfo {
+            start_method: StartMethod::StartApp,
             required_version: required_version::<A>,
             version: A::VERSION,
             // The leader periodically checks that all members have the same state hash.

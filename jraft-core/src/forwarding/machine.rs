@@ -11,7 +11,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_spi::message::SupportedVersions;
+use jraft_spi::message::{StartMethod, SupportedVersions};
 use jraft_spi::{Configuration, LogEntry, LogId, LogIndex, Status, Term};
 
 use super::command_result::{CommandResult, take_reply};
@@ -28,6 +28,7 @@ use crate::cli::StateHash;
 use crate::fsm::{
     ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, GroupTime,
     HostedMachine, Position, SaveSnapshot, Slot, SnapshotReader, StateMachine, SyncState,
+    library_state_file,
 };
 use crate::node_status::LeaderChange;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
@@ -312,7 +313,8 @@ impl EnvelopeMachine {
         snapshot: &SnapshotReader,
         load_application: impl FnOnce(&mut dyn ForwardingStateMachine) -> Result<(), ApplyError>,
     ) -> Result<(), ApplyError> {
-        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot)?;
+        let file = library_state_file(self.start_method());
+        let Metadata { time, versions, dedup, sessions } = metadata::load(snapshot, file)?;
         self.raise_version(versions)?;
         load_application(&mut *self.inner)?;
         (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
@@ -335,6 +337,10 @@ impl EnvelopeMachine {
 }
 
 impl HostedMachine for EnvelopeMachine {
+    fn start_method(&self) -> StartMethod {
+        self.forwarding.app_info.start_method
+    }
+
     fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         self.is_replaying = true;
         let result = self.on_apply(entries);
@@ -343,12 +349,10 @@ impl HostedMachine for EnvelopeMachine {
     }
 
     fn save_library_state(&self) -> Option<SaveSnapshot> {
-        if self.time == GroupTime(0) && self.version == 1 && self.dedup == DedupTable::default() {
-            return None;
-        }
+        let file = library_state_file(self.start_method());
         let versions = self.forwarding.recorded_versions();
         let bytes = metadata::encode(self.time, versions, &self.dedup, &self.sessions);
-        Some(SaveSnapshot::new(move |writer| Ok(writer.write(metadata::FILE, &bytes)?)))
+        Some(SaveSnapshot::new(move |writer| Ok(writer.write(file, &bytes)?)))
     }
 
     fn load_library_state(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {

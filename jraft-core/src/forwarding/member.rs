@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::{MonoTime, SpawnTarget};
-use jraft_spi::message::SupportedVersions;
+use jraft_spi::message::{StartMethod, SupportedVersions};
 
 use super::clock::LeaderClock;
 use super::hash_check::local_hashes::{LocalHashes, compute_hash};
@@ -31,6 +31,7 @@ pub(crate) type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
 /// Describes the application to the forwarding layer.
 #[derive(Clone, Copy)]
 pub(crate) struct AppInfo {
+    pub(crate) start_method: StartMethod,
     pub(crate) required_version: RequiredVersionFn,
     /// The application version of this binary.
     pub(crate) version: u32,

@@ -14,8 +14,6 @@ use super::dedup::DedupTable;
 use super::sessions::SessionTable;
 use crate::fsm::{ApplyError, GroupTime, SnapshotReader};
 
-/// The name of the file. It is omitted if the log has no timestamps.
-pub(super) const FILE: &str = "jraft.state";
 /// The first byte of the file.
 const FORMAT: u8 = 4;
 
@@ -42,8 +40,9 @@ pub(super) fn encode(
     bytes
 }
 
-pub(super) fn load(snapshot: &SnapshotReader) -> Result<Metadata, ApplyError> {
-    if !snapshot.names().any(|name| name == FILE) {
+pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
+    // The file is missing from a backup of a group that was started with `start`.
+    if !snapshot.names().any(|name| name == file) {
         let (versions, dedup) = (SupportedVersions::MIN, DedupTable::default());
         return Ok(Metadata {
             time: GroupTime(0),
@@ -52,8 +51,8 @@ pub(super) fn load(snapshot: &SnapshotReader) -> Result<Metadata, ApplyError> {
             sessions: SessionTable::default(),
         });
     }
-    let message = || format!("{FILE} is corrupt, or was written by another version of jraft");
-    decode(&snapshot.read(FILE)?).ok_or_else(|| ApplyError::new(message()))
+    let message = || format!("{file} is corrupt, or was written by another version of jraft");
+    decode(&snapshot.read(file)?).ok_or_else(|| ApplyError::new(message()))
 }
 
 fn decode(bytes: &[u8]) -> Option<Metadata> {

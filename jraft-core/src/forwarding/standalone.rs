@@ -2,6 +2,7 @@
 //! node with a chosen application version.
 
 use bytes::Bytes;
+use jraft_spi::message::StartMethod;
 use jraft_spi::{LogEntry, LogIndex};
 
 use super::command_result::take_reply;
@@ -66,7 +67,12 @@ impl RaftGroupBuilder {
         version: u32,
         required_version: fn(&[u8]) -> Result<u32, String>,
     ) -> Result<RaftGroupService<RawHandle>, StartError> {
-        let app_info = AppInfo { required_version, version, periodic_hash_check: true };
+        let app_info = AppInfo {
+            start_method: StartMethod::StartForwarding,
+            required_version,
+            version,
+            periodic_hash_check: true,
+        };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }
 }

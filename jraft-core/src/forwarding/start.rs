@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use jraft_spi::message::StartMethod;
+
 use super::envelope::extract_command;
 use super::handle::RawHandle;
 use super::hash_check::processor::HashCheckProcessor;
@@ -34,8 +36,12 @@ impl RaftGroupBuilder {
         // `required_version` validates a command and returns the application version needed to
         // apply that command. These commands are opaque bytes, so each is valid and requires
         // version 1.
-        let app_info =
-            AppInfo { required_version: |_| Ok(1), version: 1, periodic_hash_check: false };
+        let app_info = AppInfo {
+            start_method: StartMethod::StartForwarding,
+            required_version: |_| Ok(1),
+            version: 1,
+            periodic_hash_check: false,
+        };
         self.start_forwarding_node(Box::new(machine), app_info).await
     }
 

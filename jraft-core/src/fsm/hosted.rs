@@ -1,9 +1,20 @@
 //! The state machine as the FSM worker sees it.
 
+use jraft_spi::message::StartMethod;
+
 use super::entries::Entries;
 use super::error::ApplyError;
 use super::machine::StateMachine;
 use super::snapshot::{SaveSnapshot, SnapshotReader};
+
+/// Returns the name of the snapshot file with the library state. The name shows which start method
+/// wrote a snapshot, even if it is a backup. A node started with `start` writes no such file.
+pub(crate) const fn library_state_file(method: StartMethod) -> &'static str {
+    match method {
+        StartMethod::StartApp => "jraft.app",
+        StartMethod::Start | StartMethod::StartForwarding => "jraft.state",
+    }
+}
 
 /// The application's state machine together with the *library state*: the part of the replicated
 /// state that the library keeps, such as request IDs and the group time.
@@ -11,6 +22,10 @@ use super::snapshot::{SaveSnapshot, SnapshotReader};
 /// Only a forwarding group has library state. If the application's state is on disk, the library
 /// state is saved and restored separately, because it is not in the application's database.
 pub(crate) trait HostedMachine: StateMachine {
+    fn start_method(&self) -> StartMethod {
+        StartMethod::Start
+    }
+
     /// Updates the library state from entries that the database already holds.
     fn replay(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         entries.skip_applied(entries.len());

@@ -13,7 +13,7 @@ mod time;
 pub(crate) use entries::{CommandInfo, Commands, Slot};
 pub use entries::{Entries, Entry};
 pub use error::ApplyError;
-pub(crate) use hosted::{HostedMachine, hosted};
+pub(crate) use hosted::{HostedMachine, hosted, library_state_file};
 pub use machine::{ForwardingStateMachine, StateMachine};
 pub(crate) use position::Positions;
 pub use position::{Position, SyncState};

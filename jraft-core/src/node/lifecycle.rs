@@ -19,6 +19,7 @@ use super::event_loop::{EventLoop, stable_hash};
 use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::recovery::{Stored, recover_meta};
+use super::start_method::check_start_method;
 use super::view::StatusWatch;
 use crate::closure::Rejection;
 use crate::fsm::{HostedMachine, Positions};
@@ -73,6 +74,7 @@ impl NodeImpl {
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, storage);
         let snapshots = parts.snapshots.map(start_worker);
+        let start_method = parts.machine.start_method();
         let node = (&id, &options, &initial_conf, &env);
         let checked = check_storage(node, (&log, &opened), snapshots.as_deref(), parts.machine);
         let (meta, snapshot, machine) = match checked.await {
@@ -103,10 +105,9 @@ impl NodeImpl {
         };
         let state = RecoveredState { meta, recovered: opened.recovered, initial_conf, snapshot };
         let app_version = parts.app_version;
-        let has_group_time = parts.extract_command.is_some();
         let group_hash = stable_hash(id.group.as_str());
         let setup = Setup::new(id, Arc::clone(&options));
-        let setup = Setup { app_version, has_group_time, group_hash, ..setup };
+        let setup = Setup { app_version, start_method, group_hash, ..setup };
         let state = NodeState::new(setup, state, env.clock.now());
         let node =
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);
@@ -292,7 +293,9 @@ async fn check_storage(
     // starts right after it.
     let log_starts_within_snapshot = opened.recovered.first <= snapshot.last.id.index;
     snapshot.is_install_interrupted |= !options.raft.sync && log_starts_within_snapshot;
-    let machine = open_machine(env, machine, snapshots.and_then(SnapshotThread::newest)).await?;
+    let newest = snapshots.and_then(SnapshotThread::newest);
+    check_start_method(id, machine.start_method(), opened, newest.as_deref())?;
+    let machine = open_machine(env, machine, newest).await?;
     let stored = Stored {
         meta: opened.meta.as_ref(),
         log: &opened.recovered,

@@ -28,6 +28,7 @@ mod recovery;
 mod served_snapshot;
 mod snapshot_slots;
 mod snapshots;
+mod start_method;
 mod timers;
 mod view;
 

@@ -340,7 +340,7 @@ impl RaftGroupBuilder {
     /// - [`StartError::Parse`], [`StartError::Options`], [`StartError::Missing`] or
     ///   [`StartError::Identity`] if the settings are invalid.
     /// - [`StartError::Storage`] or [`StartError::Listen`] if the storage or the listener cannot be
-    ///   opened.
+    ///   opened, or if the stored data was written after a start with another method.
     /// - [`StartError::Duplicate`] if the node or a request name is already registered.
     /// - [`StartError::Threads`] if a thread cannot be spawned.
     ///

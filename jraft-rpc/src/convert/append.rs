@@ -9,7 +9,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use jraft_spi::message::{
-    AppendEntriesRequest, AppendKind, EncodedBatch, EntryBatch, LeaseRequest, SupportedVersions,
+    AppendEntriesRequest, AppendKind, EncodedBatch, EntryBatch, LeaseRequest, StartMethod,
+    SupportedVersions,
 };
 use jraft_spi::{ClusterId, EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 
@@ -58,6 +59,9 @@ pub(super) fn encode(request: &AppendEntriesRequest) -> EncodedRequest {
         .for_each(|number| put_extension(&mut fields, CLUSTER_ID_KEY, number));
     if let Some(time) = request.group_time_us {
         put_extension(&mut fields, GROUP_TIME_KEY, time);
+    }
+    if request.start_method != StartMethod::Start {
+        put_extension(&mut fields, START_METHOD_KEY, request.start_method as u64);
     }
     let (metas, data) = match request.kind {
         AppendKind::Heartbeat => {
@@ -205,6 +209,9 @@ pub(super) fn decode(header: &[u8], content: &Bytes) -> Result<AppendEntriesRequ
             raw_request.app_version,
         ),
         group_time_us: raw_request.group_time_us,
+        start_method: StartMethod::from_number(raw_request.start_method).ok_or_else(|| {
+            DecodeError::invalid(format!("unknown start method {}", raw_request.start_method))
+        })?,
     })
 }
 
@@ -258,6 +265,7 @@ struct RawRequest<'a> {
     protocol_version: u32,
     app_version: u32,
     group_time_us: Option<u64>,
+    start_method: u64,
 }
 
 impl<'a> RawRequest<'a> {
@@ -287,6 +295,7 @@ impl<'a> RawRequest<'a> {
                 PROTOCOL_VERSION => raw_request.protocol_version = reader.int64(key)? as u32,
                 APP_VERSION => raw_request.app_version = reader.int64(key)? as u32,
                 GROUP_TIME => raw_request.group_time_us = Some(reader.int64(key)?.cast_unsigned()),
+                START_METHOD => raw_request.start_method = reader.int64(key)?.cast_unsigned(),
                 CLUSTER_ID => {
                     let id = reader.int64(key)?.cast_unsigned();
                     // A cluster ID has at most four numbers. Further values are ignored.
@@ -361,6 +370,8 @@ const CLUSTER_ID: u64 = 105;
 const CLUSTER_ID_KEY: [u8; 2] = [0xc8, 0x06];
 const GROUP_TIME: u64 = 120;
 const GROUP_TIME_KEY: [u8; 2] = [0xc0, 0x07];
+const START_METHOD: u64 = 122;
+const START_METHOD_KEY: [u8; 2] = [0xd0, 0x07];
 const PEER_UNHEALTHY: u64 = 130;
 const PEER_UNHEALTHY_KEY: [u8; 2] = [0x90, 0x08];
 

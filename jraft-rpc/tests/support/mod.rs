@@ -398,6 +398,7 @@ pub fn append_with_payloads(first_index: u64, payloads: Vec<Bytes>) -> RaftReque
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }
 

@@ -304,6 +304,7 @@ pub(super) fn append(leader: usize, term: u64, prev: (u64, u64), terms: &[u64]) 
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     })
 }
 

@@ -20,7 +20,9 @@ use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
 
 pub use cli::{CliCommand, CliRequest, CliResponse, PeerListChange};
-pub use report::{AppliedHash, ApplyProgress, MemberReport, SupportedVersions, TimeEstimate};
+pub use report::{
+    AppliedHash, ApplyProgress, MemberReport, StartMethod, SupportedVersions, TimeEstimate,
+};
 
 /// A request to a node, from another node or from an admin client.
 #[derive(Clone, Debug, PartialEq)]
@@ -226,6 +228,8 @@ pub struct AppendEntriesRequest {
     /// The leader's group time in microseconds since the Unix epoch, or 0 if the leader has not
     /// initialized it yet. Only set in the heartbeats and probes of forwarding groups (extension).
     pub group_time_us: Option<u64>,
+    /// How the leader was started (extension).
+    pub start_method: StartMethod,
 }
 
 /// A leader's request that a voter neither vote nor campaign for a period.

@@ -36,6 +36,37 @@ impl Default for SupportedVersions {
     }
 }
 
+/// The method of `RaftGroupBuilder` that started a node. It determines the format of commands and
+/// snapshots, so it must be the same on all members of a group, for as long as the group exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StartMethod {
+    /// `start`, or a SOFAJRaft node.
+    #[default]
+    Start = 0,
+    /// `start_forwarding`.
+    StartForwarding = 1,
+    /// `start_app`.
+    StartApp = 2,
+}
+
+impl StartMethod {
+    /// Returns the method whose discriminant is `number`, if there is one.
+    pub fn from_number(number: u64) -> Option<Self> {
+        let methods = [Self::Start, Self::StartForwarding, Self::StartApp];
+        methods.into_iter().find(|method| *method as u64 == number)
+    }
+}
+
+impl std::fmt::Display for StartMethod {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Start => "start",
+            Self::StartForwarding => "start_forwarding",
+            Self::StartApp => "start_app",
+        })
+    }
+}
+
 /// A member's versions and health, sent in vote and heartbeat responses. The default represents a
 /// member that reports nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

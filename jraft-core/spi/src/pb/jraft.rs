@@ -180,6 +180,8 @@ pub struct StablePbMeta {
     pub checksum: ::core::option::Option<u32>,
     #[prost(bool, optional, tag = "111")]
     pub lost_data: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "109")]
+    pub start_method: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LocalFileMeta {
@@ -394,6 +396,8 @@ pub struct AppendEntriesRequest {
     pub group_time_us: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
     pub peer_unhealthy: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "122")]
+    pub start_method: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendEntriesResponse {

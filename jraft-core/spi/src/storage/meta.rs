@@ -4,6 +4,7 @@ use prost::Message;
 
 use crate::conf::{ClusterId, Configuration};
 use crate::entity::{LogIndex, ParseError, PeerId, Term};
+use crate::message::StartMethod;
 use crate::pb;
 
 /// The state that a node persists outside its log: its term and vote, and the other values that
@@ -46,6 +47,9 @@ pub struct RaftMeta {
     /// A detected log divergence. While this field is set, the node does not participate in the
     /// group, so that the leader's conflicting entries cannot overwrite the node's log.
     pub divergence: Option<LogDivergence>,
+    /// How the node was started. `None` if no running node has written the metadata yet, as after a
+    /// restore from a backup.
+    pub start_method: Option<StartMethod>,
 }
 
 /// Records that a leader sent an entry that conflicts with an entry committed on this node.
@@ -111,6 +115,7 @@ impl RaftMeta {
                 .as_ref()
                 .map(|divergence| divergence.leader.to_string()),
             diverged_index: self.divergence.as_ref().map(|divergence| divergence.index.0),
+            start_method: self.start_method.map(|method| method as u64),
             checksum: None,
         };
         let mut bytes = message.encode_to_vec();
@@ -143,6 +148,10 @@ impl RaftMeta {
         meta.cluster_id = ClusterId::from_wire(&message.cluster_id);
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
+        if let Some(number) = message.start_method {
+            let unknown = || Malformed(format!("unknown start method {number}"));
+            meta.start_method = Some(StartMethod::from_number(number).ok_or_else(unknown)?);
+        }
         if let Some((members, term)) = message.forced_conf.zip(message.forced_conf_term) {
             let members = parse_field("forced configuration", &members)?;
             meta.forced_conf = Some(ForcedConfiguration { members, up_to_term: Term(term) });
@@ -192,6 +201,7 @@ mod tests {
             }),
             incarnation: 7,
             lost_data: true,
+            start_method: Some(StartMethod::StartApp),
             divergence: Some(LogDivergence { leader: "c:1".parse().unwrap(), index: LogIndex(8) }),
         }
     }
@@ -208,7 +218,10 @@ mod tests {
         let expected = b"\x08\x03\x12\x03\x61\x3a\x31\xa0\x06\x07\xa8\x06\x09\xb2\x06\x03\
             \x63\x3a\x31\xb8\x06\x08\xc8\x06\x05\xc8\x06\x04\xd2\x06\x03\x62\
             \x3a\x31\xd8\x06\x02\xe5\x06\x1d\x43\x47\xfc";
-        assert_eq!(RaftMeta { lost_data: false, ..all_fields() }.encode(), expected);
+        assert_eq!(
+            RaftMeta { lost_data: false, start_method: None, ..all_fields() }.encode(),
+            expected
+        );
     }
 
     #[test]

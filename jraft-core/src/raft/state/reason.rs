@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::message::SupportedVersions;
+use jraft_spi::message::{StartMethod, SupportedVersions};
 use jraft_spi::rpc::RpcError;
 use jraft_spi::storage::LogDivergence;
 use jraft_spi::{
@@ -162,6 +162,11 @@ pub(crate) enum Reason {
     LogDiverged(NodeId),
     #[error("cluster ID mismatch: {0} {1}")]
     ClusterIdMismatch(NodeId, HistoryMismatch),
+    #[error(
+        "{node} was started with `{own}`, but according to its leader the group was started with \
+         `{leader}`: start all members with the same method"
+    )]
+    StartMethodMismatch { node: NodeId, own: StartMethod, leader: StartMethod },
     /// The incarnation is the ID of the data directory. The node generates a new one, so that the
     /// leader treats the node as a member that has lost data.
     #[error("the node has lost data, and is renewing its incarnation")]
@@ -273,6 +278,7 @@ impl Reason {
             Self::NotActive(..)
             | Self::CommittedConflict(_)
             | Self::LogDiverged(_)
+            | Self::StartMethodMismatch { .. }
             | Self::SnapshotsUnsupported
             | Self::NotMember(_)
             | Self::HasLeader(_)

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jraft_spi::message::StartMethod;
 use jraft_spi::{NodeId, NodeOptions, PeerId};
 
 /// Upper bound on the size of a request in bytes, excluding its entries, group name and peer IDs.
@@ -16,8 +17,7 @@ pub(crate) struct Setup {
     pub(crate) timing: Timing,
     /// The highest application version that this member supports.
     pub(crate) app_version: u32,
-    /// Whether the group maintains a group time, as forwarding groups do.
-    pub(crate) has_group_time: bool,
+    pub(crate) start_method: StartMethod,
     /// A hash of the group's name. Breaks ties that would otherwise favor one peer in all groups.
     pub(crate) group_hash: u64,
     /// Maximum total size of the entries in one request, so that it fits into a frame.
@@ -36,11 +36,16 @@ impl Setup {
             max_entry_bytes_per_request,
             timing: Timing::new(&options),
             app_version: 1,
-            has_group_time: false,
+            start_method: StartMethod::Start,
             group_hash: 0,
             id,
             options,
         }
+    }
+
+    /// Returns whether the group maintains a group time, as forwarding groups do.
+    pub(crate) const fn has_group_time(&self) -> bool {
+        !matches!(self.start_method, StartMethod::Start)
     }
 
     pub(crate) const fn me(&self) -> &PeerId {

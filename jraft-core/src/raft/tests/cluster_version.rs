@@ -1,7 +1,7 @@
 //! Tests of the cluster version: the highest versions that all members support. The leader computes
 //! it from heartbeat responses.
 
-use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, SupportedVersions};
+use jraft_spi::message::{MemberReport, RaftRequest, RaftResponse, StartMethod, SupportedVersions};
 use jraft_spi::{ConfigurationChange, NodeOptions};
 
 use super::membership::{conf, rejection_status};
@@ -27,7 +27,7 @@ impl Group {
     /// The test nodes do not report the progress of their state machines.
     fn forwarding_with_versions(versions: [u32; 4]) -> Self {
         let mut group = Self::with_initial_members(4, &[0, 1, 2]);
-        group.has_group_time = true;
+        group.start_method = StartMethod::StartForwarding;
         (0..4).for_each(|i| group.restart_with_version(i, versions[i]));
         group.elect(0);
         group.exchange_reports(0, &[]);

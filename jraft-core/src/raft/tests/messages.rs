@@ -50,6 +50,7 @@ pub(super) fn append(
         lease: None,
         versions: Default::default(),
         group_time_us: None,
+        start_method: Default::default(),
     }
 }
 

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use jraft_spi::env::MonoTime;
+use jraft_spi::message::StartMethod;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::storage::ReadLimit;
 use jraft_spi::{
@@ -90,8 +91,7 @@ pub(super) struct Group {
     /// The number of tasks proposed so far. Tasks are numbered from 1.
     pub(super) task_count: u64,
     pub(super) options: Arc<NodeOptions>,
-    /// Whether nodes that start from now on maintain a group time.
-    pub(super) has_group_time: bool,
+    pub(super) start_method: StartMethod,
     conf: Configuration,
     /// Generator state for the jitter of timeouts.
     pub(super) jitter_seed: u64,
@@ -148,7 +148,7 @@ impl Group {
             task_count: 0,
             options: Arc::new(options),
             conf: conf.parse().unwrap(),
-            has_group_time: false,
+            start_method: StartMethod::Start,
             jitter_seed: 0,
         };
         for (i, image) in images.into_iter().enumerate() {
@@ -193,9 +193,9 @@ impl Group {
         };
         member.generation += 1;
         member.applied = LogIndex::ZERO;
-        let (app_version, has_group_time) = (member.app_version, self.has_group_time);
+        let (app_version, start_method) = (member.app_version, self.start_method);
         let setup =
-            Setup { app_version, has_group_time, ..Setup::new(id, Arc::clone(&self.options)) };
+            Setup { app_version, start_method, ..Setup::new(id, Arc::clone(&self.options)) };
         member.state = Some(NodeState::new(setup, recovered_state, self.now));
     }
 

@@ -96,6 +96,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
             is_peer_unhealthy: false,
             versions: Default::default(),
             group_time_us: None,
+            start_method: Default::default(),
         })
     };
     let entry = LogEntry::no_op(LogId::new(last_log.index.next(), FOREIGN_TERM));

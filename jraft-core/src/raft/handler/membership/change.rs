@@ -229,7 +229,7 @@ impl NodeState {
             return Err(reason);
         }
         // Only forwarding groups, which are the ones with a group time, record versions in the log.
-        let (reports, has_versions) = (&leadership.reports, self.setup.has_group_time);
+        let (reports, has_versions) = (&leadership.reports, self.setup.has_group_time());
         if has_versions {
             added.iter().try_for_each(|peer| self.check_new_voter_version(reports, peer))?;
         }

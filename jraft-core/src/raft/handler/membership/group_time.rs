@@ -33,7 +33,7 @@ use crate::raft::state::node_state::NodeState;
 impl NodeState {
     /// Records the offset of the local wall clock at the start of a step.
     pub(crate) fn record_wall_clock(&mut self, step: &Step) {
-        if self.setup.has_group_time {
+        if self.setup.has_group_time() {
             self.membership.time.wall_offset = wall_clock_offset(step.wall_ms, step.now);
         }
     }
@@ -54,7 +54,7 @@ impl NodeState {
         request: &AppendEntriesRequest,
         now: MonoTime,
     ) {
-        if request.kind == AppendKind::Entries || !self.setup.has_group_time {
+        if request.kind == AppendKind::Entries || !self.setup.has_group_time() {
             return;
         }
         let state = &mut self.membership.time;
@@ -98,7 +98,7 @@ impl NodeState {
     /// On a leader, corrects the group time or tries to initialize it. Called once per heartbeat
     /// interval.
     pub(in crate::raft::handler) fn maintain_group_time(&mut self, now: MonoTime) {
-        if !self.setup.has_group_time {
+        if !self.setup.has_group_time() {
             return;
         }
         let Some(wall_clocks) = self.wall_clocks() else { return };
@@ -152,7 +152,7 @@ impl NodeState {
     /// Returns a readiness problem if this member is still waiting for the group time.
     pub(in crate::raft) fn group_time_problem(&self) -> Option<String> {
         let state = &self.membership.time;
-        (self.setup.has_group_time && state.clock.is_none())
+        (self.setup.has_group_time() && state.clock.is_none())
             .then(|| "node has not received the group time yet".to_owned())
     }
 }

@@ -63,6 +63,9 @@ impl NodeState {
         let sender = (&request.server, request.cluster_id);
         // `check_leader_cluster_id` returns `None` if it has rejected the request.
         let Some(reply) = self.check_leader_cluster_id(sender, reply, step) else { return };
+        if let Err(reason) = self.check_start_method(request) {
+            return step.reject(reply, reason);
+        }
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {
             return self.reject_append(request, reply, /* last_log_index */ None, step);
         }
@@ -92,6 +95,20 @@ impl NodeState {
             }
             AppendKind::Entries => self.accept_entries(request, reply, step),
         }
+    }
+
+    /// Fails if this node could not apply the leader's entries. It must not store them either, so
+    /// that it can be restarted with the right method.
+    fn check_start_method(&mut self, request: &AppendEntriesRequest) -> Result<(), Reason> {
+        let (own, leader) = (self.setup.start_method, request.start_method);
+        if own == leader {
+            return Ok(());
+        }
+        let reason = Reason::StartMethodMismatch { node: self.id().clone(), own, leader };
+        if self.leader.is_none() {
+            self.election.no_leader.on_leader_rejected(&request.server, &reason.status());
+        }
+        Err(reason)
     }
 
     /// Rejects a request whose `prev` entry is not in the log.

@@ -66,6 +66,7 @@ impl NodeState {
         meta.forced_conf = self.membership.forced_conf.clone();
         meta.incarnation = incarnation;
         meta.lost_data = self.membership.lost_data;
+        meta.start_method = Some(self.setup.start_method);
         meta.divergence = self.membership.divergence.clone();
         self.health.disk.start_timing(write_id, step.now);
         step.push(Effect::Write { write: Write::Meta(meta), write_id });

@@ -124,8 +124,10 @@ impl NoLeader {
     /// Records that this node rejected a request of `leader` for `reason`. That explains the
     /// missing leader better than the results of vote requests do.
     pub(crate) fn on_leader_rejected(&mut self, leader: &PeerId, reason: &Status) {
+        // Discarding data helps only if the histories differ.
+        let advice = if reason.is(RaftError::ESTALE) { REJECTED_LEADER_ADVICE } else { "" };
         let reason = reason.message();
-        let message = format!("rejected the leader {leader} ({reason}){REJECTED_LEADER_ADVICE}");
+        let message = format!("rejected the leader {leader} ({reason}){advice}");
         self.diagnosis = Some(Status::new(RaftError::EAGAIN, message));
         self.has_rejected_leader = true;
     }

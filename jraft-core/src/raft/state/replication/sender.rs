@@ -204,7 +204,8 @@ impl Sender {
             } else {
                 SupportedVersions::MIN
             },
-            group_time_us: (self.setup.has_group_time && kind != AppendKind::Entries)
+            start_method: self.setup.start_method,
+            group_time_us: (self.setup.has_group_time() && kind != AppendKind::Entries)
                 .then(|| self.group_clock.map_or(0, |clock| clock.time(step.now))),
         });
         let sent =
