@@ -9,9 +9,10 @@ use futures_util::future::join_all;
 use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
+use jraft_core::task::RawHandle;
 use jraft_core::{
     ApplyError, Entries, ForwardingStateMachine, RaftError, RaftGroupBuilder, RaftGroupService,
-    Runtime, RuntimeBuilder, StateMachine,
+    RequestId, Runtime, RuntimeBuilder, StateMachine,
 };
 
 use crate::support::{
@@ -48,7 +49,9 @@ impl StateMachine for Machine {
             if entry.data()[..] == *STUCK {
                 block(std::future::pending::<()>());
             }
-            entry.reply(Bytes::from(vec![0; REPLY_BYTES]));
+            if !entry.data().is_empty() {
+                entry.reply(Bytes::from(vec![0; REPLY_BYTES]));
+            }
         }
         Ok(())
     }
@@ -295,6 +298,31 @@ fn stuck_group_gets_backpressure_at_memory_limit_of_process() {
     });
 }
 
+/// The driver takes no tasks while too many callbacks wait for the state machine's worker.
+#[test]
+fn queued_tasks_of_stuck_group_share_memory_limit() {
+    in_virtual_time(async {
+        let (runtime, network) =
+            (build(Runtime::builder().log_memory_bytes(8 << 20)), Network::new());
+        let mut services = Vec::new();
+        for group in 0..2 {
+            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 64);
+            services.push(builder.start(Machine::default()).await.unwrap());
+        }
+        let stuck = services[0].node();
+        stuck.wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        drop(stuck.propose::<()>(STUCK));
+        let command = Bytes::from(vec![0; 1 << 20]);
+        for _ in 0..200 {
+            drop(stuck.apply(jraft_core::Task::new(command.clone()).done(drop)));
+            sleep_ms(10).await;
+        }
+        let queued = stuck.report().proposals.queued;
+        assert!((1..=8).contains(&queued), "{queued} MiB are queued");
+    });
+}
+
 #[test]
 fn stored_replies_share_budget() {
     in_virtual_time(async {
@@ -347,6 +375,120 @@ fn idle_group_evicts_replies_when_another_group_needs_budget() {
         assert!(stores_replies(0, 12).await);
         assert!(!stores_replies(1, 6).await, "the budget must be exhausted");
         assert!(stores_replies(2, 10).await, "group 0 must have evicted its replies");
+    });
+}
+
+/// The memory that a stored request ID takes at least.
+const ID_BYTES: usize = 64;
+/// The budget for the request IDs of [`runtime_with_id_budget`].
+const ID_BUDGET: usize = 4096 * ID_BYTES;
+
+fn runtime_with_id_budget() -> Runtime {
+    Runtime::builder().env(runtime().env()).log_memory_bytes(4 * ID_BUDGET).build().unwrap()
+}
+
+async fn start_forwarding(builder: RaftGroupBuilder, conf: &str) -> RaftGroupService<RawHandle> {
+    builder.initial_conf(conf).start_forwarding(Machine::default()).await.unwrap()
+}
+
+/// Proposes `count` empty commands, and returns the IDs of those that were applied. The IDs are
+/// `lead_ms` ahead of the group time.
+async fn flood(handle: &RawHandle, count: usize, lead_ms: u128) -> Vec<RequestId> {
+    let mut applied = Vec::new();
+    for _ in 0..count.div_ceil(100) {
+        let new_id = |_| (u128::from(handle.new_request_id()) + (lead_ms << 80)).try_into();
+        let ids: Vec<RequestId> = (0..100).map(new_id).map(Result::unwrap).collect();
+        let results = join_all(ids.iter().map(|id| handle.propose_once(*id, ""))).await;
+        for (id, result) in ids.into_iter().zip(results) {
+            match result {
+                Ok(_) => applied.push(id),
+                Err(error) => assert!(lead_ms > 0 && error.is_rejected(), "{error}"),
+            }
+        }
+        sleep_ms(2).await;
+    }
+    applied
+}
+
+/// Returns how many of the ascending `ids` the group still stores.
+async fn count_stored(handle: &RawHandle, mut ids: &[RequestId]) -> usize {
+    let mut stored = 0;
+    while !ids.is_empty() {
+        let (older, newer) = ids.split_at(ids.len() / 2);
+        if handle.propose_once(newer[0], "").await.is_ok() {
+            (stored, ids) = (stored + newer.len(), older);
+        } else {
+            ids = &newer[1..];
+        }
+    }
+    stored
+}
+
+/// Only the runtime of `b:1` is short of memory. It has the leaders, or only learners.
+#[test]
+fn request_ids_of_all_groups_share_budget() {
+    for conf in ["a:1/learner,b:1", "a:1,b:1/learner"] {
+        in_virtual_time(async {
+            let (large, small, network) = (runtime(), runtime_with_id_budget(), Network::new());
+            let mut groups = Vec::new();
+            for (group, count) in [100, 3000, 3000, 8000].into_iter().enumerate() {
+                let a = start_forwarding(member(&large, &network, group, "a:1"), conf).await;
+                let b = start_forwarding(member(&small, &network, group, "b:1"), conf).await;
+                groups.push((a, b, count));
+            }
+            let mut ids = Vec::new();
+            for (a, _, count) in &groups {
+                ids.push(flood(a.handle(), *count, 0).await);
+            }
+            sleep_ms(5000).await;
+            let mut stored = Vec::new();
+            for ((a, b, _), ids) in groups.iter().zip(&ids) {
+                stored.push(count_stored(b.handle(), ids).await);
+                assert_eq!(count_stored(a.handle(), ids).await, stored[stored.len() - 1]);
+            }
+            // A group is charged in units of 256 IDs.
+            let (total, max_ids) = (stored.iter().sum::<usize>(), ID_BUDGET / ID_BYTES);
+            assert!(total <= max_ids + 4 * 256, "{stored:?}");
+            assert_eq!(stored[0], 100, "a group within its share must keep all IDs");
+            assert!(stored[1..].iter().all(|count| *count >= max_ids / 4 / 2), "{stored:?}");
+        });
+    }
+}
+
+#[test]
+fn future_ids_and_their_replies_share_budget() {
+    in_virtual_time(async {
+        let (runtime, network) = (runtime_with_id_budget(), Network::new());
+        let flooded = start_forwarding(member(&runtime, &network, 0, "a:1"), "a:1").await;
+        let other = start_forwarding(member(&runtime, &network, 1, "a:1"), "a:1").await;
+        let handle = flooded.handle();
+        let applied = flood(handle, 8000, 60_000).await.len();
+        assert!(applied * ID_BYTES <= ID_BUDGET * 5 / 4, "{applied}");
+        for handle in [handle, other.handle()] {
+            let ids = flood(handle, 100, 0).await;
+            assert_eq!(count_stored(handle, &ids).await, 100);
+        }
+        // The budget holds 8 replies.
+        let new_id = |_| (u128::from(other.handle().new_request_id()) + (60_000 << 80)).try_into();
+        let ids: Vec<RequestId> = (0..40).map(new_id).map(Result::unwrap).collect();
+        let propose_all = || join_all(ids.iter().map(|id| other.handle().propose_once(*id, "x")));
+        assert!(propose_all().await.iter().all(Result::is_ok));
+        let replies = propose_all().await.iter().flatten().count();
+        assert!(replies <= 8, "{replies}");
+    });
+}
+
+#[test]
+fn small_pending_commands_are_charged_with_their_overhead() {
+    in_virtual_time(async {
+        let (runtime, network) = (runtime_with_id_budget(), Network::new());
+        let conf = "a:1,missing:1";
+        let stuck = start_forwarding(member(&runtime, &network, 0, "a:1"), conf).await;
+        let _other = start_forwarding(member(&runtime, &network, 1, "a:1"), conf).await;
+        (0..16_000).for_each(|_| drop(stuck.handle().propose("x")));
+        // A pending command takes more than 200 bytes.
+        let queued = stuck.node().report().proposals.queued as usize;
+        assert!(queued * 200 <= 4 * ID_BUDGET, "{queued}");
     });
 }
 

@@ -13,6 +13,9 @@
 //!   a quarter of the table. The smallest ID of a full table is therefore not a future ID, and the
 //!   horizon cannot move far enough ahead to reject other clients' requests for long.
 //!
+//! A [trim entry](super::table_budget) also evicts the oldest IDs. It cannot evict future IDs, and
+//! lowers their limit instead.
+//!
 //! Replies determine only the response to a duplicate, which is never applied. They may therefore
 //! differ between members.
 
@@ -78,6 +81,8 @@ pub(super) struct DedupTable {
     time: GroupTime,
     /// The number of future IDs.
     future_ids: usize,
+    /// The limit for `future_ids` that trim entries have set. It ends once there are no future IDs.
+    trimmed_future_limit: Option<u32>,
     /// The total size of the stored replies of future IDs.
     future_reply_bytes: usize,
 }
@@ -131,7 +136,7 @@ impl DedupTable {
             return Some(CommandResult::Unknown(self.evicted_error(id, horizon)));
         }
         let Some(entry) = self.requests.get(id) else {
-            let has_no_room = self.future_ids >= max_requests() / 4 && self.is_future(id);
+            let has_no_room = self.future_ids >= self.max_future_ids() && self.is_future(id);
             return has_no_room.then(|| CommandResult::Rejected(self.future_id_error(id)));
         };
         if entry.fingerprint != fingerprint {
@@ -175,6 +180,42 @@ impl DedupTable {
                 self.future_reply_bytes -= entry.reply_len();
             }
         }
+        if self.future_ids == 0 {
+            self.trimmed_future_limit = None;
+        }
+    }
+
+    fn max_future_ids(&self) -> usize {
+        self.trimmed_future_limit.map_or(max_requests() / 4, |limit| limit as usize)
+    }
+
+    /// Returns whether [`trim`](Self::trim) would free memory, or stop the growth of future IDs.
+    pub(super) fn can_trim_to(&self, len: usize) -> bool {
+        self.requests.len() - self.future_ids > self.ids_kept_by_trim(len)
+            || (self.future_ids > 0 && len / 4 < self.max_future_ids())
+    }
+
+    /// Evicts the oldest IDs until about `len` remain, and limits future IDs to a quarter of `len`.
+    pub(super) fn trim(&mut self, len: usize) {
+        while self.requests.len() - self.future_ids > self.ids_kept_by_trim(len) {
+            self.evict_oldest();
+        }
+        self.trimmed_future_limit = Some(self.max_future_ids().min(len / 4) as u32);
+    }
+
+    /// Returns how many IDs that are not future IDs a trim to `len` keeps. They keep at least a
+    /// quarter of that space.
+    fn ids_kept_by_trim(&self, len: usize) -> usize {
+        len.saturating_sub(self.future_ids).max(len / 4)
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Returns the memory of the table without its replies.
+    pub(super) fn key_bytes(&self) -> usize {
+        self.requests.bytes()
     }
 
     /// Evicts the IDs that have expired by `time`.
@@ -199,8 +240,7 @@ impl DedupTable {
 
     /// Stores the reply to a request, within the size limits.
     ///
-    /// Future IDs may use a quarter of the space. Their replies therefore never have to be evicted.
-    /// Evicting one would prevent the replies of all smaller IDs from being stored.
+    /// Future IDs may use a quarter of the space, so that they cannot displace all other replies.
     pub(super) fn store_reply(&mut self, id: RequestId, reply: &[u8]) {
         let is_evicted = self.last_evicted_reply.is_some_and(|last| id <= last);
         let future_bytes = if self.is_future(id) { reply.len() } else { 0 };
@@ -221,9 +261,15 @@ impl DedupTable {
         self.reply_bytes
     }
 
-    /// Evicts the oldest replies until the rest fit into `limit` bytes, or belong to future IDs.
+    /// Evicts the oldest replies until the rest fit into `limit` bytes.
     pub(super) fn evict_replies(&mut self, limit: usize) {
-        let limit = limit.max(self.future_reply_bytes);
+        // `last_evicted_reply` must not reach a future ID, or no smaller ID could store a reply.
+        if self.future_reply_bytes > limit / 4 {
+            for (_, entry) in self.requests.iter_mut_from(self.first_future_id()) {
+                entry.reply = None;
+            }
+            self.reply_bytes -= std::mem::take(&mut self.future_reply_bytes);
+        }
         let Some(start) = self.last_evicted_reply.or_else(|| self.requests.first_key()) else {
             return;
         };
@@ -236,15 +282,16 @@ impl DedupTable {
         }
     }
 
-    /// Appends the encoding: the horizon (16 bytes, zero if none), then
-    /// `id, index u64, fingerprint u64, length u32, reply` for each request. A length of `u32::MAX`
-    /// marks a reply that is not stored.
+    /// Appends the encoding: the horizon (16 bytes, zero if none), the trimmed limit of future IDs
+    /// (u32), then `id, index u64, fingerprint u64, length u32, reply` for each request. `u32::MAX`
+    /// marks a limit that is not set, and a reply that is not stored.
     ///
     /// `with_replies` is `false` when the table is hashed to compare the members' states.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         const MAX_ENTRY_HEADER_LEN: usize = 16 + 8 + 8 + 4;
-        bytes.reserve(16 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
+        bytes.reserve(20 + self.requests.len() * MAX_ENTRY_HEADER_LEN + self.reply_bytes);
         bytes.extend_from_slice(&self.horizon.map_or([0; 16], RequestId::to_bytes));
+        bytes.extend_from_slice(&self.trimmed_future_limit.unwrap_or(u32::MAX).to_be_bytes());
         for (id, DedupEntry { index, fingerprint, reply }) in self.requests.iter() {
             bytes.extend_from_slice(&id.to_bytes());
             bytes.extend_from_slice(&index.0.to_be_bytes());
@@ -266,7 +313,9 @@ impl DedupTable {
         }
         let horizon = take(&mut bytes)?;
         let horizon = (horizon != [0; 16]).then(|| RequestId::from_bytes(horizon));
-        let mut dedup = Self { horizon, time, ..Self::default() };
+        let limit = u32::from_be_bytes(take(&mut bytes)?);
+        let trimmed_future_limit = (limit != u32::MAX).then_some(limit);
+        let mut dedup = Self { horizon, time, trimmed_future_limit, ..Self::default() };
         while !bytes.is_empty() {
             let id = RequestId::from_bytes(take(&mut bytes)?);
             if dedup.requests.last_key() >= Some(id) {
@@ -374,6 +423,7 @@ mod tests {
         dedup.insert(id(10), LogIndex(10), HASH);
         dedup.advance_time(GroupTime(7));
         dedup.horizon = Some(id(2));
+        dedup.trim(100);
         let mut bytes = Vec::new();
         dedup.encode(&mut bytes, /* with_replies */ true);
         assert_eq!(DedupTable::decode(&bytes, GroupTime(7)), Some(dedup));

@@ -43,6 +43,8 @@ const HASH_CHECK: u8 = 1;
 const RAISE_VERSIONS: u8 = 2;
 /// Followed by a time.
 const EVICT_IDS: u8 = 3;
+/// Followed by [`TableSizes`].
+const TRIM: u8 = 4;
 
 /// An error from decoding an envelope, request or result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,6 +106,26 @@ pub(super) enum Content {
     RaiseVersion(SupportedVersions),
     /// Evicts the request IDs that have expired by this time.
     EvictIds(GroupTime),
+    /// Evicts the oldest request IDs and sessions. See [`table_budget`](super::table_budget).
+    Trim(TableSizes),
+}
+
+/// How many request IDs and how many session calls a group keeps at a trim entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct TableSizes {
+    pub(super) ids: u32,
+    pub(super) calls: u32,
+}
+
+impl TableSizes {
+    pub(super) fn encode(self) -> Vec<u8> {
+        [self.ids, self.calls].map(u32::to_be_bytes).concat()
+    }
+
+    pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let ids = u32::from_be_bytes(take(&mut bytes)?);
+        Some(Self { ids, calls: u32::from_be_bytes(bytes.try_into().ok()?) })
+    }
 }
 
 impl Envelope {
@@ -144,6 +166,7 @@ impl Envelope {
                 let time = time.try_into().map_err(|_| length_error)?;
                 Content::EvictIds(GroupTime(u64::from_be_bytes(time)))
             }
+            [TRIM, sizes @ ..] => Content::Trim(TableSizes::decode(sizes).ok_or(length_error)?),
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
@@ -163,7 +186,8 @@ pub(super) fn extract_command(payload: Bytes) -> Result<Option<Bytes>, String> {
         | Content::Tick
         | Content::HashCheck
         | Content::RaiseVersion(_)
-        | Content::EvictIds(_) => Ok(None),
+        | Content::EvictIds(_)
+        | Content::Trim(_) => Ok(None),
     }
 }
 
@@ -253,6 +277,11 @@ pub(super) fn hash_check(time: GroupTime) -> Vec<u8> {
 /// Returns a control entry that evicts the request IDs that have expired by `expired_by`.
 pub(super) fn evict_ids(expired_by: GroupTime, time: GroupTime) -> Vec<u8> {
     control_entry(EVICT_IDS, &expired_by.0.to_be_bytes(), time)
+}
+
+/// Returns a control entry that evicts the oldest request IDs and sessions beyond `sizes`.
+pub(super) fn trim(sizes: TableSizes, time: GroupTime) -> Vec<u8> {
+    control_entry(TRIM, &sizes.encode(), time)
 }
 
 fn control_entry(kind: u8, fields: &[u8], time: GroupTime) -> Vec<u8> {

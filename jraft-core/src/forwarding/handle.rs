@@ -91,7 +91,9 @@ impl RawHandle {
     ///
     /// The command is applied at most once. A retry with the same `id`, on any member and after any
     /// restart, returns the original reply. The group keeps an ID for ten minutes from its creation
-    /// time, unless 262,144 newer IDs arrive first. It keeps replies of up to 64 KiB.
+    /// time, unless 262,144 newer IDs arrive first, or the runtime of a member is
+    /// [short of memory](crate::RuntimeBuilder::log_memory_bytes). It keeps replies of up to
+    /// 64 KiB.
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):

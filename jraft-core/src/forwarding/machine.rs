@@ -21,8 +21,8 @@ use super::hash_check::processor::spawn_periodic_check;
 use super::member::{ForwardingState, Member};
 use super::metadata::{self, Metadata};
 use super::pending::tracker::Applied;
-use super::reply_budget::ReplyCharge;
 use super::sessions::SessionTable;
+use super::table_budget::TableCharges;
 use super::versions::spawn_version_recorder;
 use crate::cli::StateHash;
 use crate::fsm::{
@@ -42,7 +42,8 @@ pub(super) struct EnvelopeMachine {
     version: u32,
     dedup: DedupTable,
     sessions: SessionTable,
-    reply_charge: ReplyCharge,
+    /// `None` until the node is attached.
+    charges: Option<TableCharges>,
     /// The results for local callers, which are delivered together at the end of `on_apply`.
     applied: Applied,
     /// The envelopes of the batch that is passed to `inner` next.
@@ -66,7 +67,7 @@ impl EnvelopeMachine {
             version: 1,
             dedup: DedupTable::default(),
             sessions: SessionTable::default(),
-            reply_charge: ReplyCharge::default(),
+            charges: None,
             applied: Applied::default(),
             envelopes: Vec::new(),
             infos: Vec::new(),
@@ -84,6 +85,10 @@ impl EnvelopeMachine {
             Content::EvictIds(expired_by) => {
                 self.dedup.evict_expired(expired_by);
                 self.sessions.evict_expired(expired_by);
+            }
+            Content::Trim(sizes) => {
+                self.dedup.trim(sizes.ids as usize);
+                self.sessions.trim(sizes.calls as usize);
             }
             Content::HashCheck => {
                 // Forget the result of the previous hash check, since this one replaces it.
@@ -319,13 +324,18 @@ impl EnvelopeMachine {
         load_application(&mut *self.inner)?;
         (self.time, self.dedup, self.sessions) = (time, dedup, sessions);
         self.forwarding.tracker.on_snapshot_loaded();
-        self.charge_replies();
+        self.charge_tables();
         self.set_alarm();
         Ok(())
     }
 
-    fn charge_replies(&mut self) {
-        self.reply_charge.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
+    fn charge_tables(&mut self) {
+        if self.charges.is_none() {
+            self.charges = self.forwarding.member().map(|member| TableCharges::new(&member));
+        }
+        if let Some(charges) = &mut self.charges {
+            charges.update(&self.forwarding, &mut self.dedup, &mut self.sessions);
+        }
     }
 
     /// Schedules a wake-up for the group time that the application requests through `wake_at`, and
@@ -359,8 +369,8 @@ impl HostedMachine for EnvelopeMachine {
         self.load(snapshot, |_| Ok(()))
     }
 
-    fn evict_replies(&mut self) {
-        self.reply_charge.shrink_to_share(&mut self.dedup, &mut self.sessions);
+    fn shrink_tables(&mut self) {
+        self.charge_tables();
     }
 }
 
@@ -385,13 +395,13 @@ impl StateMachine for EnvelopeMachine {
         // `wake_at` is called once, after all entries are applied, so a panic in it is attributed
         // to the last entry.
         catch_panic("wake_at", || self.set_alarm())?;
-        self.charge_replies();
+        self.charge_tables();
         self.complete_local_commands(entries);
         Ok(())
     }
 
     fn on_leader_start(&mut self, term: Term) {
-        self.charge_replies();
+        self.charge_tables();
         self.inner.on_leader_start(term);
         self.set_alarm();
         // `member()` is `None` only during startup, before the node is attached to this state.
@@ -410,7 +420,7 @@ impl StateMachine for EnvelopeMachine {
 
     fn on_start_following(&mut self, change: &LeaderChange) {
         // A snapshot that is loaded at startup cannot be charged yet, and no command may follow it.
-        self.charge_replies();
+        self.charge_tables();
         self.inner.on_start_following(change);
     }
 

@@ -53,7 +53,6 @@ mod metadata;
 mod pending;
 mod proposal;
 mod read;
-mod reply_budget;
 mod request_id;
 mod sender;
 mod sessions;
@@ -61,6 +60,7 @@ mod sorted_deque;
 #[cfg(feature = "sim")]
 mod standalone;
 mod start;
+mod table_budget;
 #[cfg(test)]
 #[cfg(feature = "app")]
 pub(crate) mod tests;

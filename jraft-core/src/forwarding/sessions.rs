@@ -133,6 +133,25 @@ impl SessionTable {
         }
     }
 
+    /// Returns the number of calls in all sessions.
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Estimates the memory of the table without its replies. Its containers are half full on
+    /// average, and a session has room for at least four calls.
+    pub(super) fn key_bytes(&self) -> usize {
+        let session_bytes = 2 * size_of::<(RequestId, Session)>() + 2 * size_of::<AppliedCall>();
+        self.sessions.len() * session_bytes + self.len * 2 * size_of::<AppliedCall>()
+    }
+
+    /// Evicts the oldest sessions until at most `len` calls remain.
+    pub(super) fn trim(&mut self, len: usize) {
+        while self.len > len {
+            self.evict_oldest();
+        }
+    }
+
     pub(super) const fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
@@ -294,6 +313,17 @@ mod tests {
         table.evict_expired(GroupTime(660_000));
         assert_eq!((table.len, table.reply_bytes, table.next_expiry()), (0, 0, None));
         assert!(is_stale(apply(&mut table, call(7, 1, 1), b"")));
+    }
+
+    #[test]
+    fn trim_evicts_oldest_sessions() {
+        let mut table = SessionTable::default();
+        (1..=4).for_each(|session| drop(apply(&mut table, call(session, 1, 1), b"x")));
+        let bytes = table.key_bytes();
+        table.trim(2);
+        assert_eq!((table.key_bytes(), table.reply_bytes), (bytes / 2, 2));
+        assert!(is_stale(apply(&mut table, call(2, 1, 1), b"")));
+        assert!(!is_stale(apply(&mut table, call(3, 1, 1), b"")));
     }
 
     #[test]

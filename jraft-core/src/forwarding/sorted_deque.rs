@@ -20,6 +20,11 @@ impl<K: Ord + Copy, V> SortedDeque<K, V> {
         self.len
     }
 
+    /// Returns the memory that the chunks take.
+    pub(super) fn bytes(&self) -> usize {
+        self.chunks.len() * CHUNK_LEN * size_of::<(K, V)>()
+    }
+
     pub(super) fn first_key(&self) -> Option<K> {
         Some(self.chunks.front()?.front()?.0)
     }

@@ -11,6 +11,7 @@ use super::leader::processor::BatchProcessor;
 use super::machine::EnvelopeMachine;
 use super::member::{AppInfo, ForwardingState, Member};
 use super::sender::task::spawn_sender;
+use super::table_budget::TrimProcessor;
 use crate::fsm::ForwardingStateMachine;
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
@@ -66,6 +67,9 @@ impl RaftGroupBuilder {
                 state_for_forwarding.attach(node);
                 BatchProcessor::new(member(node, state_for_forwarding))
             });
+        let state_for_trims = Arc::clone(&forwarding);
+        let builder =
+            builder.user_processor(move |node| TrimProcessor::new(member(node, state_for_trims)));
         let state_for_hash_check = Arc::clone(&forwarding);
         let builder = builder.user_processor(move |node| {
             HashCheckProcessor::new(member(node, state_for_hash_check))

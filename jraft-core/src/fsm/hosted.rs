@@ -42,8 +42,9 @@ pub(crate) trait HostedMachine: StateMachine {
         Ok(())
     }
 
-    /// Evicts the stored replies that exceed this group's share of the runtime's budget.
-    fn evict_replies(&mut self) {}
+    /// Frees the stored replies and request IDs that exceed this group's share of the runtime's
+    /// budgets.
+    fn shrink_tables(&mut self) {}
 }
 
 impl HostedMachine for Box<dyn StateMachine> {}

@@ -17,8 +17,8 @@ const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
-    /// callback, logs leader changes, samples the node's load, and evicts stored replies if another
-    /// group is short of memory for its own.
+    /// callback, logs leader changes, samples the node's load, and evicts stored replies and
+    /// request IDs if the runtime is short of memory for them.
     pub(super) fn register_periodic_checks(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
         let mut was_long = false;
@@ -31,8 +31,10 @@ impl NodeImpl {
                 leader_change.poll(&node);
                 load_sampler.poll(&node);
                 let shortages = node.event_loop.limits.reply_shortages.load(Ordering::Relaxed);
-                if std::mem::replace(&mut last_shortages, shortages) != shortages {
-                    node.fsm.request_reply_eviction();
+                if std::mem::replace(&mut last_shortages, shortages) != shortages
+                    || node.event_loop.limits.request_keys.share().is_some()
+                {
+                    node.fsm.request_table_eviction();
                 }
                 true
             }

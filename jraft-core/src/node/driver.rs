@@ -202,12 +202,23 @@ impl NodeDriver {
             proposals.len()
         };
         if queue_len == 0 {
-            return;
+            return self.release_idle_buffers();
         }
         self.has_concurrent_tasks = queue_len > 1 || !self.pending.is_empty();
         // The last iteration ignores backpressure, since no later one could take the tasks.
         if iteration == Iteration::Last || !self.node.fsm.is_saturated() {
             self.batch_queued_at = proposals.take(&mut self.tasks);
+        }
+    }
+
+    /// Frees the memory of the last burst of tasks, which no budget is charged for.
+    fn release_idle_buffers(&mut self) {
+        if self.pending.capacity() > 0
+            && self.pending.is_empty()
+            && self.last_step_at.since(self.batch_queued_at).as_secs() > 0
+        {
+            (self.tasks, self.pending) = (Vec::new(), VecDeque::new());
+            self.node.proposals.shrink_to_fit();
         }
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct ProcessLimits {
     pub(crate) memory: Arc<MemoryBudget>,
     /// The memory for the replies that forwarding groups store for retries.
     pub(crate) replies: Arc<MemoryBudget>,
+    /// The memory for the request IDs and sessions of forwarding groups, without their replies.
+    pub(crate) request_keys: Arc<MemoryBudget>,
     /// How often a group has found `replies` exhausted. After each increase, all groups evict the
     /// replies that exceed their share.
     pub(crate) reply_shortages: AtomicUsize,
@@ -53,6 +55,7 @@ impl ProcessLimits {
         Arc::new(Self {
             memory: MemoryBudget::new(settings.log_memory_bytes, &nodes),
             replies: MemoryBudget::new(settings.log_memory_bytes / 4, &nodes),
+            request_keys: MemoryBudget::new(settings.log_memory_bytes / 4, &nodes),
             reply_shortages: AtomicUsize::new(0),
             nodes,
             saves: slots(),
@@ -150,6 +153,11 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
+    /// Returns whether the budget is exhausted, and this buffer must not grow.
+    pub(crate) fn exceeds_share(&self) -> bool {
+        self.bytes > 0 && self.budget.share().is_some_and(|share| self.bytes > share)
+    }
+
     /// Records the current size of the buffer.
     pub(crate) fn set(&mut self, bytes: usize) {
         let new = bytes - bytes % CHARGE_UNIT;

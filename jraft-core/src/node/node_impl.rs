@@ -115,7 +115,12 @@ impl NodeImpl {
         let inbox = Arc::new(Inbox::default());
         Arc::new(Self {
             timers: NodeTimers::new(&inbox, &id, &options, &event_loop),
-            proposals: ProposalQueue::new(capacity, done_queue, Arc::clone(&env.clock)),
+            proposals: ProposalQueue::new(
+                capacity,
+                event_loop.limits.memory.charge(),
+                done_queue,
+                Arc::clone(&env.clock),
+            ),
             metrics: NodeMetrics::new(env.clock.now()),
             id,
             options,

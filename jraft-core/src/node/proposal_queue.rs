@@ -9,6 +9,7 @@ use std::task::Waker;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
+use super::limits::Charge;
 use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Rejection, Task};
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
@@ -26,9 +27,12 @@ pub(crate) struct ProposalQueue {
     clock: Arc<dyn Clock>,
 }
 
-#[derive(Default)]
 struct Queue {
     tasks: Vec<Task>,
+    /// The total size of the commands in `tasks`.
+    bytes: usize,
+    /// Charges `bytes` to the runtime's memory budget.
+    charge: Charge,
     /// When the oldest task was queued.
     oldest_queued_at: MonoTime,
     /// Wakers of the futures that wait for capacity, by waiter ID. A future that is polled again
@@ -36,6 +40,13 @@ struct Queue {
     wakers: BTreeMap<u64, Waker>,
     blocked_threads: usize,
     closed: bool,
+}
+
+impl Queue {
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.charge.set(bytes);
+    }
 }
 
 /// The behavior of [`ProposalQueue::push`] when the queue is full.
@@ -52,11 +63,20 @@ pub(crate) enum WhenFull<'a> {
 impl ProposalQueue {
     pub(crate) fn new(
         capacity: usize,
+        charge: Charge,
         done_queue: Arc<dyn DoneQueue>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {
-            state: Mutex::default(),
+            state: Mutex::new(Queue {
+                tasks: Vec::new(),
+                bytes: 0,
+                charge,
+                oldest_queued_at: MonoTime::ZERO,
+                wakers: BTreeMap::new(),
+                blocked_threads: 0,
+                closed: false,
+            }),
             len: AtomicUsize::new(0),
             not_full: Condvar::new(),
             next_waiter_id: AtomicU64::new(0),
@@ -71,7 +91,8 @@ impl ProposalQueue {
     /// Returns `true` if the queue was empty, in which case the caller must wake the node driver.
     pub(crate) fn push(&self, task: Task, when_full: &WhenFull<'_>) -> Result<bool, RejectedTask> {
         let mut queue = self.state.lock();
-        while !queue.closed && queue.tasks.len() >= self.capacity {
+        while !queue.closed && (queue.tasks.len() >= self.capacity || queue.charge.exceeds_share())
+        {
             match when_full {
                 WhenFull::Wait => {
                     queue.blocked_threads += 1;
@@ -91,6 +112,8 @@ impl ProposalQueue {
         if queue.closed {
             return Err(RejectedTask { task: Box::new(task), reason: Rejection::shutting_down() });
         }
+        let bytes = queue.bytes + task.data.len();
+        queue.set_bytes(bytes);
         queue.tasks.push(task);
         self.len.store(queue.tasks.len(), Ordering::Release);
         let is_first = queue.tasks.len() == 1;
@@ -120,6 +143,7 @@ impl ProposalQueue {
             return oldest_queued_at;
         }
         std::mem::swap(&mut queue.tasks, out);
+        queue.set_bytes(0);
         self.len.store(0, Ordering::Release);
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
@@ -143,6 +167,10 @@ impl ProposalQueue {
         let wakers = self.notify_waiters(&mut queue);
         drop(queue);
         wakers.into_values().for_each(Waker::wake);
+    }
+
+    pub(crate) fn shrink_to_fit(&self) {
+        self.state.lock().tasks.shrink_to_fit();
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -180,7 +208,8 @@ impl DoneQueue for BatchDoneQueue {
 fn queue_full_rejection(task: Task) -> RejectedTask {
     let status = Status::new(
         RaftError::EBUSY,
-        "Node is busy, has too many tasks (option `disruptor_buffer_size`).",
+        "Node is busy, has too many tasks (option `disruptor_buffer_size`, or its share of the \
+         runtime's `log_memory_bytes`).",
     );
     RejectedTask { task: Box::new(task), reason: Rejection::Busy(status) }
 }

@@ -18,6 +18,10 @@ use crate::sync::atomic::{AtomicUsize, Ordering};
 /// The maximum total size of a member's pending commands. The last one may exceed it.
 pub(in crate::forwarding) const MAX_PENDING_BYTES: usize = 64 << 20;
 
+/// The memory that a pending command takes besides its bytes: its slots in the queues, the channel
+/// for its result, and the unused capacity of a short envelope.
+const COMMAND_OVERHEAD_BYTES: usize = 256;
+
 pub(in crate::forwarding) type ProposeResult = Result<AppliedReply, ProposeError>;
 
 /// A command whose caller has no result yet.
@@ -43,6 +47,10 @@ impl Command {
     ) -> Self {
         let (was_sent, may_be_applied) = (false, false);
         Self { number: 0, envelope, app_version, queued_at, was_sent, may_be_applied, result }
+    }
+
+    const fn bytes(&self) -> usize {
+        self.envelope.len() + COMMAND_OVERHEAD_BYTES
     }
 }
 
@@ -87,7 +95,7 @@ impl State {
 
     fn admit(&mut self, command: Command, node: &NodeImpl) {
         self.pending_commands += 1;
-        self.set_pending_bytes(self.pending_bytes + command.envelope.len(), node);
+        self.set_pending_bytes(self.pending_bytes + command.bytes(), node);
         self.ready.push(command);
     }
 
@@ -137,7 +145,7 @@ impl CommandQueue {
         results: Vec<(Command, ProposeResult)>,
         node: &NodeImpl,
     ) {
-        let bytes: usize = results.iter().map(|(command, _)| command.envelope.len()).sum();
+        let bytes: usize = results.iter().map(|(command, _)| command.bytes()).sum();
         self.update(|state| {
             state.pending_commands -= results.len();
             state.set_pending_bytes(state.pending_bytes - bytes, node);
@@ -169,6 +177,10 @@ impl CommandQueue {
         if self.ready_len() > 0 {
             self.update(|state| std::mem::swap(&mut state.ready, out));
         }
+    }
+
+    pub(in crate::forwarding) fn shrink_to_fit(&self) {
+        self.state.lock().ready.shrink_to_fit();
     }
 
     pub(in crate::forwarding) fn ready_len(&self) -> usize {

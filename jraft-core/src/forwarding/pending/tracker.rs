@@ -167,6 +167,10 @@ impl Tracker {
         commands.get(position).map(|command| (command.number, command.queued_at))
     }
 
+    pub(in crate::forwarding) fn shrink_to_fit(&self) {
+        self.state.lock().commands.shrink_to_fit();
+    }
+
     pub(in crate::forwarding) fn is_empty(&self) -> bool {
         self.state.lock().commands.is_empty()
     }

@@ -129,7 +129,19 @@ impl Sender {
             (self.drain_request, self.drain_guard, has_events) = (None, guard.ok(), true);
             self.member.forwarding.queue.close(self.member.node.inner());
         }
-        has_events | self.timer.poll_fired(context)
+        let has_fired = self.timer.poll_fired(context);
+        // The timer stays armed for the deadline of a command that has long completed.
+        if has_fired && self.is_idle() {
+            self.release_buffers();
+        }
+        has_events | has_fired
+    }
+
+    /// Frees the memory of the last burst of commands, which no budget is charged for.
+    fn release_buffers(&mut self) {
+        (self.unsent, self.taken) = (VecDeque::new(), Vec::new());
+        self.member.forwarding.queue.shrink_to_fit();
+        self.member.forwarding.tracker.shrink_to_fit();
     }
 
     /// Returns whether the queue or the tracker has a change that needs a step.

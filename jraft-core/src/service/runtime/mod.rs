@@ -107,7 +107,10 @@ impl RuntimeBuilder {
     /// has no effect on a runtime with a single group.
     ///
     /// The replies that are stored for `propose_once` and remote clients may use another quarter of
-    /// this value. Above that, all groups over their share evict their oldest replies.
+    /// this value. Above that, all groups over their share evict their oldest replies. Request
+    /// IDs and client sessions may also use a quarter, at about 64 bytes per ID. Above that, the
+    /// groups over their share evict their oldest ones on all members, which shortens the time in
+    /// which clients can retry.
     pub const fn log_memory_bytes(mut self, bytes: usize) -> Self {
         self.limits.log_memory_bytes = bytes;
         self

@@ -119,9 +119,9 @@ impl Worker for FsmWorker {
                 self.handle.waiters.on_wakeup();
                 self.resolve_orphans_and_applied_callbacks();
             }
-            FsmCommand::EvictReplies => {
+            FsmCommand::ShrinkTables => {
                 self.handle.is_eviction_queued.store(false, Ordering::SeqCst);
-                self.machine.evict_replies();
+                self.machine.shrink_tables();
             }
             FsmCommand::SaveSnapshot(job_id, kind) => self.save_snapshot(job_id, kind),
             FsmCommand::Resume => self.resume(),

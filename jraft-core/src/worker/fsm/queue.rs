@@ -46,8 +46,8 @@ pub(crate) enum FsmCommand {
     CompleteDroppedTask(Callback, Outcome),
     /// Run the [`Waiters`] whose index is already applied.
     RunWaiters,
-    /// Evict the stored replies that exceed this group's share of the runtime's budget.
-    EvictReplies,
+    /// Frees the stored replies and request IDs that exceed the group's share of memory.
+    ShrinkTables,
     /// Capture the state for a snapshot.
     SaveSnapshot(JobId, SnapshotKind),
     /// Continue from the latest checkpoint or snapshot, which the database already holds.
@@ -79,7 +79,7 @@ impl Work for FsmCommand {
             | Self::AbandonOrphans(..)
             | Self::Notice(_)
             | Self::RunWaiters
-            | Self::EvictReplies
+            | Self::ShrinkTables
             | Self::SaveSnapshot(..)
             | Self::Resume
             | Self::LoadSnapshot(_)
@@ -97,7 +97,7 @@ pub(crate) struct FsmThread {
     pending_completions: AtomicUsize,
     /// Number of pending `Complete` commands at which backpressure applies.
     max_completions: usize,
-    /// Whether an `EvictReplies` command is queued.
+    /// Whether a `ShrinkTables` command is queued.
     pub(super) is_eviction_queued: AtomicBool,
 }
 
@@ -114,10 +114,10 @@ impl FsmThread {
         }
     }
 
-    /// Queues `EvictReplies`, unless it is already queued.
-    pub(crate) fn request_reply_eviction(&self) {
+    /// Queues `ShrinkTables`, unless it is already queued.
+    pub(crate) fn request_table_eviction(&self) {
         if !self.is_eviction_queued.swap(true, Ordering::SeqCst) {
-            self.push(FsmCommand::EvictReplies);
+            self.push(FsmCommand::ShrinkTables);
         }
     }
 

@@ -40,6 +40,7 @@ impl Fixture {
     fn new() -> Arc<Self> {
         let proposals = ProposalQueue::new(
             CAPACITY,
+            crate::node::ProcessLimits::new(Default::default()).memory.charge(),
             Arc::new(FsmThread::new(MAX_COMPLETIONS)),
             Arc::<ManualClock>::default(),
         );
