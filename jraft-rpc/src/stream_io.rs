@@ -5,7 +5,9 @@
 //! the server must pause reading to apply backpressure, both sides must notice every read (even of
 //! a partial frame), and large payloads must be written without copying.
 
+use std::future::poll_fn;
 use std::io;
+use std::task::Poll;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -58,4 +60,13 @@ pub(crate) async fn read_some(
         0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "connection closed by peer")),
         bytes => Ok(bytes),
     }
+}
+
+/// Resolves the next time the task is woken, for example by incoming data.
+pub(crate) async fn next_wakeup() {
+    let mut is_woken = false;
+    poll_fn(
+        |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },
+    )
+    .await;
 }

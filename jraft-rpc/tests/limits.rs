@@ -15,7 +15,6 @@ use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use jraft_spi::{Endpoint, RaftError, RpcOptions};
 use parking_lot::Mutex;
-use tokio::io::AsyncWriteExt;
 use tokio::time::Instant;
 
 /// Returns the frame of a ping with request ID `id` and a timeout of 1000 ms.
@@ -165,38 +164,18 @@ fn limits_memory_across_connections() {
         let mut options = RpcOptions::default();
         options.max_frame_bytes = 1 << 20;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
-        let content_len = 1 << 20;
-        let large_frame = encode_user_request(UserMessage::new("test.Echo", vec![0; content_len]));
-        let large_frame = large_frame.to_frame(/* id */ 7, /* timeout_ms */ 1);
-        let frame_header = large_frame.slice(..large_frame.len() - content_len);
-        let written_bytes = Arc::new(Mutex::new(0));
+        let frame = encode_user_request(UserMessage::new("test.Echo", vec![0; 1 << 20]));
+        let frame = frame.to_frame(/* id */ 7, /* timeout_ms */ 1);
         let started = Instant::test_now();
         let mut senders = Vec::new();
         for _ in 0..40 {
-            let (mut raw_client, frame_header, written_bytes) =
-                (server.connect_raw().await, frame_header.clone(), Arc::clone(&written_bytes));
-            senders.push(spawn(async move {
-                raw_client.send(&frame_header).await;
-                // Send all but the last byte, so that the server must keep the incomplete frame in
-                // memory.
-                let mut remaining = content_len - 1;
-                while remaining > 0 {
-                    let chunk = vec![0; remaining.min(10_000)];
-                    let Ok(sent) = raw_client.frames.get_mut().write(&chunk).await else { return };
-                    remaining -= sent;
-                    *written_bytes.lock() += sent;
-                }
-                // `None` means that the server has closed the connection.
-                assert_eq!(raw_client.frame().await, None);
-            }));
+            let mut raw_client = server.connect_raw().await;
+            // Send all but the last byte, so that the server must keep an accepted frame in memory.
+            raw_client.send(&frame[..frame.len() - 1]).await;
+            senders.push(raw_client);
         }
-        wait_ms(1000).await;
-        // The clients can write somewhat more than the server's memory limit, because each
-        // in-memory pipe buffers 64 KiB, and the server may already have read one more buffer from
-        // each connection.
-        let (limit, pipe_bytes) = (8 << 20, 40 * (64 << 10));
-        let written_bytes = *written_bytes.lock();
-        assert!((limit..limit + 2 * pipe_bytes).contains(&written_bytes), "{written_bytes}");
+        // The budget is 32 MiB.
+        assert_eq!(server.listener.stats().bad_requests.busy, 40 - 32);
         // Small requests and requests from members are still accepted.
         let client = server.factory.client();
         let echo = |len| {
@@ -210,8 +189,8 @@ fn limits_memory_across_connections() {
         let entry = append_with_payloads(2, vec![vec![0; 1 << 19].into()]);
         assert_eq!(client.call(&server.endpoint, entry, TIMEOUT).await, Ok(append_response(2)));
         // The server closes the connections with stalled frames, which frees the memory.
-        for sender in senders {
-            sender.await.unwrap();
+        for sender in &mut senders[..32] {
+            assert_eq!(sender.frame().await, None);
         }
         assert!((30..=70).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         assert!(

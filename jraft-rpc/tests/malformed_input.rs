@@ -220,10 +220,11 @@ fn rejects_invalid_cli_requests() {
             );
             // About a million empty peer names. Each takes 2 bytes on the wire but would take 24
             // bytes in memory, so the server must reject the message before decoding it.
+            let limit = if class == Class::GetPeersRequest { 4096 } else { 65_536 };
             let oversized_content = [&b"\x0a\x01g"[..], &b"\x22\x00".repeat(1 << 20)].concat();
             assert_einval(
                 &request(&oversized_content).await,
-                "CLI message is too large: 2097155 bytes",
+                &format!("request is too large: 2097155 bytes, limit {limit}"),
             );
         }
         let cli_request_count = server

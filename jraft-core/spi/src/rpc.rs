@@ -266,6 +266,20 @@ pub trait UserProcessor: Send + Sync + 'static {
     /// Returns the access level that this request requires when TLS is enabled. If the sender lacks
     /// it, the transport responds with `EACCES` and does not call [`handle`](Self::handle).
     fn access(&self) -> Access;
+    /// Checks a sender that has the required [`access`](Self::access), before the transport reads
+    /// the body. `sender` is `None` without TLS. The default implementation accepts every sender.
+    ///
+    /// # Errors
+    ///
+    /// Returns the response to a rejected request, usually `EACCES`.
+    fn authorize(&self, _sender: Option<&Identity>) -> Result<(), Status> {
+        Ok(())
+    }
+    /// Returns the maximum size of a request body in bytes. The built-in transport discards a
+    /// larger one, and responds with `EINVAL`. The default is 1 MiB.
+    fn max_body_bytes(&self) -> usize {
+        1 << 20
+    }
     /// Handles a request. It runs on the event loop and must not block; `reply` may be completed
     /// later from any thread.
     fn handle(&self, request: UserRequest, reply: Replier);

@@ -46,14 +46,14 @@ pub struct BadRequests {
     pub frame: u64,
     /// No processor is registered for the request name.
     pub unknown: u64,
-    /// The frame exceeded the `max_frame_bytes` option.
+    /// The frame exceeded the `max_frame_bytes` option, or the limit of its request type.
     pub too_large: u64,
     /// The client stopped sending in the middle of a frame.
     pub stalled: u64,
     /// The client's certificate does not grant the required access.
     pub forbidden: u64,
-    /// An application request exceeded its share of the connection, or arrived while too many other
-    /// connections each had an application request in flight.
+    /// A request exceeded its share of the connection or its client's share of memory, or arrived
+    /// while too many other connections each had an application request in flight.
     pub busy: u64,
 }
 

@@ -299,7 +299,9 @@ impl RaftGroupBuilder {
     ///
     /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
     /// finer rules, check [`UserRequest::identity`] in the handler. The future that `handler`
-    /// returns is polled on the event loop and must not block.
+    /// returns is polled on the event loop and must not block. A request may have up to 1 MiB. For
+    /// another limit, or to check the sender before the body is read, use
+    /// [`user_processor`](Self::user_processor).
     pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, handler: F) -> Self
     where
         F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,

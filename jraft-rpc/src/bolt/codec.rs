@@ -48,7 +48,7 @@ impl Decoder for BoltCodec {
         match fixed_header {
             Some(fixed_header) if missing_bytes == 0 => Ok(Some(split_frame(buffer, fixed_header))),
             _ => {
-                reserve_for_read(buffer, missing_bytes);
+                reserve_for_read(buffer, missing_bytes, MIN_RESERVE_BYTES);
                 Ok(None)
             }
         }
@@ -86,7 +86,7 @@ impl Encoder<Frame> for BoltCodec {
 }
 
 /// Removes a complete frame from `buffer`, without copying its parts.
-fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
+pub(crate) fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
     let mut rest = buffer.split_to(fixed_header.frame_len()).freeze();
     rest.advance(fixed_header.len());
     let [class, header, content] = fixed_header.lens.map(|len| rest.split_to(len));
@@ -103,19 +103,19 @@ fn split_frame(buffer: &mut BytesMut, fixed_header: FixedHeader) -> Frame {
     }
 }
 
-/// Reserves space for the next read.
+/// Reserves space for the next read, at least `min_bytes` at a time.
 ///
 /// The buffer grows with the data actually received, at most doubling each time, so a peer cannot
 /// force a large allocation by declaring a large frame. For a 512 KiB frame, gradual growth is also
 /// a third faster than reserving the full length at once.
-fn reserve_for_read(buffer: &mut BytesMut, missing_bytes: usize) {
-    let wanted_bytes = missing_bytes.min(buffer.len().max(MIN_RESERVE_BYTES));
+pub(crate) fn reserve_for_read(buffer: &mut BytesMut, missing_bytes: usize, min_bytes: usize) {
+    let wanted_bytes = missing_bytes.min(buffer.len().max(min_bytes));
     if buffer.capacity() - buffer.len() < wanted_bytes.max(MIN_SPARE_BYTES) {
-        buffer.reserve(wanted_bytes.max(MIN_RESERVE_BYTES));
+        buffer.reserve(wanted_bytes.max(min_bytes));
     }
 }
 
-/// Minimum number of bytes to reserve at a time.
-const MIN_RESERVE_BYTES: usize = 32 << 10;
+/// The usual minimum number of bytes to reserve at a time.
+pub(crate) const MIN_RESERVE_BYTES: usize = 32 << 10;
 /// Minimum spare capacity that justifies a `read` system call.
 const MIN_SPARE_BYTES: usize = 4 << 10;

@@ -40,6 +40,7 @@ pub use error::FrameError;
 pub use frame::{Accepts, Frame, RequestFrame, ResponseFrame};
 pub use status::ResponseStatus;
 
+pub(crate) use codec::{MIN_RESERVE_BYTES, reserve_for_read, split_frame};
 #[cfg(feature = "tls")]
 pub(crate) use error::guess_protocol;
 pub(crate) use fixed_header::{CODEC_HESSIAN, FixedHeader, FrameKind, MAX_PART_LEN};

@@ -1,7 +1,7 @@
 //! Authorizes requests, based on the client's certificate.
 //!
 //! Every request type declares its required [`Access`], here or in `UserProcessor::access`. Access
-//! is checked before the request is decoded. SECURITY.md lists who may send each request.
+//! is checked before the body is buffered. SECURITY.md lists who may send each request.
 
 use jraft_spi::PeerId;
 use jraft_spi::identity::Access;
@@ -48,6 +48,18 @@ pub(super) const fn required_access(class: Class) -> Option<Access> {
         | Class::RemovePeerResponse
         | Class::ChangePeersResponse
         | Class::LearnersOpResponse => None,
+    }
+}
+
+/// Returns the maximum length of the bolt header and the content of a SOFAJRaft request.
+pub(super) const fn max_body_bytes(class: Class) -> usize {
+    match class {
+        Class::PingRequest | Class::GetLeaderRequest | Class::GetPeersRequest => 4 << 10,
+        // These carry the application's data, so only `max_frame_bytes` applies.
+        Class::AppendEntriesRequest | Class::InstallSnapshotRequest | Class::ReadIndexRequest => {
+            usize::MAX
+        }
+        _ => 64 << 10,
     }
 }
 

@@ -8,13 +8,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use jraft_spi::Endpoint;
 use jraft_spi::env::MonoTime;
+use jraft_spi::{Endpoint, RaftError, Status};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::context::Context;
+use super::guests::Guest;
 use super::in_flight::{Handler, InFlight, Request};
+use super::memory::MemoryShare;
 use super::metrics::BadRequest;
 use super::order::ResponseOrder;
 use super::progress::FrameProgress;
@@ -32,6 +34,10 @@ pub(super) struct Connection {
     pub(super) client_addr: String,
     /// The client's identity, set by the TLS handshake.
     pub(super) client_identity: OnceLock<PeerIdentity>,
+    /// Set by the TLS handshake if the client is not a member.
+    pub(super) guest: OnceLock<Arc<Guest>>,
+    /// The memory of this connection, unless it is a guest's.
+    own_memory: MemoryShare,
     pub(super) state: Mutex<State>,
     writer_wakeup: Notify,
     /// Whether more requests may be read. `false` while too much is in flight or unsent.
@@ -55,12 +61,15 @@ pub(super) struct State {
     /// The time of the latest of these events: the connection was accepted, it was given a slot, or
     /// one of its requests completed.
     last_active_at: MonoTime,
-    /// The number of bytes received so far for a frame that is still incomplete.
-    pub(super) buffered_bytes: usize,
+    /// The full length of an accepted frame that is still incomplete.
+    pub(super) accepted_bytes: usize,
+    /// The most unsent bytes since the queue was last empty. A buffer that is partly written still
+    /// occupies all its memory.
+    peak_unsent_bytes: usize,
     /// How fast the incomplete frame is arriving, to detect a stalled sender.
     pub(super) progress: FrameProgress,
     /// Bytes that this connection has charged to the port's memory budget.
-    pub(super) held_bytes: usize,
+    held_bytes: usize,
     /// Whether the connection is being closed to free its slot.
     pub(super) is_evicted: bool,
     /// Whether the connection has closed. Later responses are discarded.
@@ -71,9 +80,11 @@ impl Connection {
     pub(super) fn new(context: Arc<Context>, client_addr: String) -> Arc<Self> {
         let now = context.env.clock.now();
         Arc::new(Self {
+            own_memory: MemoryShare::new(&context.limits.trusted_memory),
             context,
             client_addr,
             client_identity: OnceLock::new(),
+            guest: OnceLock::new(),
             state: Mutex::new(State {
                 out_queue: OutQueue::default(),
                 order: ResponseOrder::new(),
@@ -81,7 +92,8 @@ impl Connection {
                 in_flight: InFlight::default(),
                 kind: ConnectionKind::Unidentified,
                 last_active_at: now,
-                buffered_bytes: 0,
+                accepted_bytes: 0,
+                peak_unsent_bytes: 0,
                 progress: FrameProgress::default(),
                 held_bytes: 0,
                 is_evicted: false,
@@ -124,6 +136,12 @@ impl Connection {
         })
     }
 
+    /// Returns the certificate names of the client, if it is a guest.
+    pub(super) fn guest_names(&self) -> Option<&[String]> {
+        self.guest.get()?;
+        self.client_identity.get().map(|client| &client.identity.names[..])
+    }
+
     /// Records that `leader` sends heartbeats on this connection.
     pub(super) fn record_heartbeat_sender(&self, leader: &Endpoint) {
         let leaders = &mut self.state.lock().leaders;
@@ -139,7 +157,7 @@ impl Connection {
         let leaders = self.with_state(|state| {
             state.is_closed = true;
             state.order = ResponseOrder::new();
-            state.buffered_bytes = 0;
+            state.accepted_bytes = 0;
             std::mem::take(&mut state.leaders)
         });
         leaders.iter().for_each(|leader| self.context.raft.on_leader_disconnected(leader));
@@ -148,10 +166,11 @@ impl Connection {
     /// Calls `f` with the locked state, then updates the memory budget and the backpressure flag
     /// and wakes the affected tasks.
     pub(super) fn with_state<R>(&self, f: impl FnOnce(&mut State) -> R) -> R {
-        let Context { options, limits, .. } = &*self.context;
+        let options = &self.context.options;
         let mut state = self.state.lock();
         let result = f(&mut state);
-        if state.is_closed {
+        // An empty queue keeps the capacity of its largest buffer, which the budget would not see.
+        if state.is_closed || (self.guest.get().is_some() && state.out_queue.unsent_bytes() == 0) {
             state.out_queue = OutQueue::default();
         } else if state.out_queue.has_queued_data() {
             self.writer_wakeup.notify_one();
@@ -160,16 +179,45 @@ impl Connection {
         if unsent_bytes > MAX_UNSENT_BYTES {
             self.stop();
         }
-        let held_bytes = state.buffered_bytes + state.in_flight.bytes + unsent_bytes;
-        limits.update_held_bytes(std::mem::replace(&mut state.held_bytes, held_bytes), held_bytes);
+        self.charge_memory(&mut state);
         let has_capacity = state.in_flight.len()
             < options.max_open_requests_per_connection as usize
             && state.in_flight.bytes <= options.max_frame_bytes as usize
-            && unsent_bytes <= PAUSE_READING_UNSENT_BYTES;
+            && unsent_bytes <= PAUSE_READING_UNSENT_BYTES
+            && (unsent_bytes <= RESERVED_BYTES || self.has_memory(&state));
         if !self.has_capacity.swap(has_capacity, Ordering::AcqRel) && has_capacity {
             self.capacity_available.notify_one();
         }
         result
+    }
+
+    /// Charges the requests and responses of this connection to its client, unless that is a
+    /// member.
+    fn charge_memory(&self, state: &mut State) {
+        let unsent_bytes = state.out_queue.unsent_bytes();
+        state.peak_unsent_bytes =
+            if unsent_bytes == 0 { 0 } else { state.peak_unsent_bytes.max(unsent_bytes) };
+        let request_bytes =
+            state.accepted_bytes + state.in_flight.bytes + state.in_flight.len() * REQUEST_OVERHEAD;
+        let is_member = state.kind == ConnectionKind::Member;
+        let held_bytes = if is_member { 0 } else { request_bytes + state.peak_unsent_bytes };
+        if held_bytes != state.held_bytes {
+            self.memory().update(std::mem::replace(&mut state.held_bytes, held_bytes), held_bytes);
+        }
+    }
+
+    /// Returns whether a request of `bytes` bytes may be buffered.
+    pub(super) fn has_memory_for(&self, bytes: usize) -> bool {
+        let state = self.state.lock();
+        state.held_bytes + bytes <= RESERVED_BYTES || self.has_memory(&state)
+    }
+
+    fn has_memory(&self, state: &State) -> bool {
+        state.kind == ConnectionKind::Member || self.memory().has_room()
+    }
+
+    fn memory(&self) -> &MemoryShare {
+        self.guest.get().map_or(&self.own_memory, |guest| &guest.memory)
     }
 
     /// Tracks a request until it completes or times out, and returns its sequence number.
@@ -192,12 +240,12 @@ impl Connection {
         // Copy the name, because a slice would keep the whole read buffer in memory.
         let name = (handler == Handler::Application).then(|| Box::<[u8]>::from(&request.class[..]));
         self.with_state(|state| {
+            state.accepted_bytes = 0;
             if let Some(name) = &name {
                 if !state.in_flight.has_room_for(name, bytes, options) {
                     return Err("too many requests are in flight on this connection; retry later");
                 }
-                if !state.in_flight.has_application_requests() && !limits.try_add_busy_connection()
-                {
+                if self.may_become_busy(state) && !limits.try_add_busy_connection() {
                     return Err("too many connections have requests in flight; retry later");
                 }
             }
@@ -206,6 +254,11 @@ impl Connection {
             let position = is_ordered.then(|| state.order.reserve(&request.header));
             Ok(state.in_flight.add(Request { reply_to, position, bytes, name, deadline }))
         })
+    }
+
+    /// Returns whether the next application request adds to the port's busy connections.
+    fn may_become_busy(&self, state: &State) -> bool {
+        self.guest.get().is_none() && !state.in_flight.has_application_requests()
     }
 
     /// Sends the response to a request, unless the request has expired.
@@ -221,11 +274,21 @@ impl Connection {
         });
     }
 
-    fn finish_request(&self, state: &mut State, sequence: u64, content: Content) {
+    fn finish_request(&self, state: &mut State, sequence: u64, mut content: Content) {
         let Context { env, options, limits, .. } = &*self.context;
         let Some(request) = state.in_flight.remove(sequence) else { return };
-        if request.name.is_some() && !state.in_flight.has_application_requests() {
+        if request.name.is_some() && self.may_become_busy(state) {
             limits.remove_busy_connection();
+        }
+        if matches!(&content, Content::User(it) if it.body.len() > request.bytes + REQUEST_OVERHEAD)
+        {
+            self.charge_memory(state);
+            if !self.has_memory(state) {
+                // Not `EBUSY`, which means that the request had no effect.
+                let reason = "the response was dropped, because this client's requests and \
+                              responses exceed its share of memory";
+                content = Content::Error(Status::new(RaftError::EINTERNAL, reason));
+            }
         }
         state.last_active_at = env.clock.now();
         // A response can reveal that the client is a group member. The kind is only ever upgraded:
@@ -292,6 +355,10 @@ fn request_timeout(request: &RequestFrame) -> Duration {
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum number of leader addresses recorded per connection.
 const MAX_LEADERS: usize = 8;
+/// An estimate of the memory that a request in flight needs besides its bytes.
+const REQUEST_OVERHEAD: usize = 1 << 10;
+/// The bytes that each connection may hold even if its client has no memory left.
+const RESERVED_BYTES: usize = 4 << 10;
 /// Unsent bytes above which no more requests are read.
 const PAUSE_READING_UNSENT_BYTES: usize = 4 << 20;
 /// Unsent bytes above which the connection is closed, because the client is not reading.

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use jraft_spi::identity::Access;
 use jraft_spi::message::{AppendKind, RaftRequest};
 use jraft_spi::rpc::{Replier, UserProcessor, UserRequest};
 use jraft_spi::{RaftError, Status};
 
-use super::access::{denial_reason, impersonation_reason, required_access};
+use super::access::{denial_reason, impersonation_reason, max_body_bytes, required_access};
 use super::connection::Connection;
 use super::context::Context;
 use super::in_flight::Handler;
@@ -16,30 +17,88 @@ use crate::bolt::{Class, RequestFrame, ResponseStatus};
 use crate::convert::{DecodeError, decode_request};
 use crate::io::address_host;
 
-/// Handles one request. Requests of a connection are dispatched in the order of arrival.
-pub(super) fn dispatch(connection: &Arc<Connection>, request: RequestFrame) {
-    // `Class::find` knows the Java class names of SOFAJRaft's messages. A class without a required
-    // access level is not a request that nodes handle.
-    match Class::find(&request.class).map(|class| (class, required_access(class))) {
-        Some((class, Some(access))) => {
-            match denial_reason(connection.client_identity.get(), access) {
-                Some(reason) => deny(connection, &request, &reason),
-                None => handle_raft_request(connection, class, &request),
-            }
-        }
-        Some((_, None)) => respond_no_processor(connection, &request),
-        None => match find_processor(connection, &request) {
-            Some(processor) => handle_user_request(connection, &*processor, request),
-            None => respond_no_processor(connection, &request),
-        },
+/// What is known about a request before its body has arrived.
+pub(super) struct RequestHead<'a> {
+    pub(super) reply_to: ReplyTo,
+    pub(super) class: &'a [u8],
+    /// The length of the bolt header and the content.
+    pub(super) body_len: usize,
+}
+
+/// The handler of an accepted request.
+pub(super) enum Route {
+    Raft(Class),
+    User(Arc<dyn UserProcessor>),
+}
+
+/// Returns the handler of a request, or rejects the request if it has no handler, its sender lacks
+/// access, it is too large, or there is no memory for it.
+pub(super) fn route(connection: &Connection, head: &RequestHead<'_>) -> Option<Route> {
+    let Some((route, access, max_bytes)) = find_route(connection, head.class) else {
+        let class = printable(head.class);
+        connection.report_bad_request(
+            BadRequest::NoProcessor,
+            "no processor for a request",
+            &class,
+        );
+        // An empty `SERVER_EXCEPTION` must not be sent in any other case, because clients treat it
+        // as proof that the request was not handled.
+        let content = Content::BoltStatus(ResponseStatus::SERVER_EXCEPTION);
+        respond_now(connection, head.reply_to, content);
+        return None;
+    };
+    let len = head.body_len;
+    let (kind, status) = if let Err(status) = authorize(connection, &route, access) {
+        (BadRequest::Forbidden, status)
+    } else if len > max_bytes {
+        let reason = format!("request is too large: {len} bytes, limit {max_bytes}");
+        (BadRequest::TooLarge, Status::new(RaftError::EINVAL, reason))
+    } else if !connection.has_memory_for(len) {
+        let reason = "this client's requests and responses exceed its share of memory; retry later";
+        (BadRequest::Busy, Status::new(RaftError::EBUSY, reason))
+    } else {
+        return Some(route);
+    };
+    reject(connection, head.reply_to, head.class, kind, status);
+    None
+}
+
+/// Returns the handler of a request class, the access that it requires, and its size limit.
+fn find_route(connection: &Connection, class: &[u8]) -> Option<(Route, Access, usize)> {
+    // A class of SOFAJRaft without a required access level is not a request that nodes handle.
+    if let Some(class) = Class::find(class) {
+        return Some((Route::Raft(class), required_access(class)?, max_body_bytes(class)));
+    }
+    let name = std::str::from_utf8(class).ok().filter(|name| !name.is_empty())?;
+    let processor = connection.context.processors.find(name)?;
+    let (access, max_bytes) = (processor.access(), processor.max_body_bytes());
+    Some((Route::User(processor), access, max_bytes))
+}
+
+fn authorize(connection: &Connection, route: &Route, access: Access) -> Result<(), Status> {
+    let client = connection.client_identity.get();
+    match (denial_reason(client, access), route) {
+        (Some(reason), _) => Err(Status::new(RaftError::EACCES, reason)),
+        (None, Route::User(processor)) => processor.authorize(client.map(|it| &*it.identity)),
+        (None, Route::Raft(_)) => Ok(()),
     }
 }
 
-/// Rejects a request that the client's certificate does not allow.
-fn deny(connection: &Arc<Connection>, request: &RequestFrame, reason: &str) {
-    let message = format!("{}: {reason}", printable_class(request));
-    connection.report_bad_request(BadRequest::Forbidden, "denied a request", &message);
-    respond_now(connection, request, Content::Error(Status::new(RaftError::EACCES, reason)));
+/// Handles one request. Requests of a connection are dispatched in the order of arrival.
+pub(super) fn dispatch(connection: &Arc<Connection>, route: Route, request: RequestFrame) {
+    match route {
+        Route::Raft(class) => handle_raft_request(connection, class, &request),
+        Route::User(processor) => handle_user_request(connection, &*processor, request),
+    }
+}
+
+/// Counts and logs a rejection, and responds with it.
+fn reject(connection: &Connection, to: ReplyTo, class: &[u8], kind: BadRequest, status: Status) {
+    let message =
+        if kind == BadRequest::Forbidden { "denied a request" } else { "rejected a request" };
+    let detail = format!("{}: {}", printable(class), status.message());
+    connection.report_bad_request(kind, message, &detail);
+    respond_now(connection, to, Content::Error(status));
 }
 
 fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &RequestFrame) {
@@ -49,24 +108,19 @@ fn handle_raft_request(connection: &Arc<Connection>, class: Class, request: &Req
         connection.report_bad_request(BadRequest::Malformed, "ignored a request", reason);
         return;
     }
+    let reply_to = ReplyTo::for_request(request);
+    let reject = |kind, status| reject(connection, reply_to, &request.class, kind, status);
     match decode_request(class, &request.header, &request.content) {
         Ok(message) => match impersonation_reason(connection.client_identity.get(), &message) {
-            Some(reason) => deny(connection, request, &reason),
+            Some(reason) => reject(BadRequest::Forbidden, Status::new(RaftError::EACCES, reason)),
             None => forward_to_node(connection, request, message),
         },
         Err(DecodeError::Unparsable(reason)) => {
             connection.report_bad_request(BadRequest::Malformed, "rejected a request", &reason);
             let status = ResponseStatus::SERVER_DESERIAL_EXCEPTION;
-            respond_now(connection, request, Content::BoltStatus(status));
+            respond_now(connection, reply_to, Content::BoltStatus(status));
         }
-        Err(DecodeError::Invalid(status)) => {
-            connection.report_bad_request(
-                BadRequest::Malformed,
-                "rejected a request",
-                status.message(),
-            );
-            respond_now(connection, request, Content::Error(status));
-        }
+        Err(DecodeError::Invalid(status)) => reject(BadRequest::Malformed, status),
     }
 }
 
@@ -116,8 +170,8 @@ fn track_request<T: 'static>(
     to_content: fn(T) -> Content,
 ) -> Option<Replier<T>> {
     let reject = |reason: &&str| {
-        connection.report_bad_request(BadRequest::Busy, "rejected a request", reason);
-        respond_now(connection, request, Content::Error(Status::new(RaftError::EBUSY, *reason)));
+        let status = Status::new(RaftError::EBUSY, *reason);
+        reject(connection, ReplyTo::for_request(request), &request.class, BadRequest::Busy, status);
     };
     let sequence = connection.track_request(request, handler).inspect_err(reject).ok()?;
     // A strong reference would form a cycle: the node holds the replier, and the connection holds
@@ -130,50 +184,26 @@ fn track_request<T: 'static>(
     }))
 }
 
-fn find_processor(
-    connection: &Arc<Connection>,
-    request: &RequestFrame,
-) -> Option<Arc<dyn UserProcessor>> {
-    let name = std::str::from_utf8(&request.class).ok().filter(|name| !name.is_empty())?;
-    connection.context.processors.find(name)
-}
-
 fn handle_user_request(
     connection: &Arc<Connection>,
     processor: &dyn UserProcessor,
     request: RequestFrame,
 ) {
-    let client = connection.client_identity.get();
-    if let Some(reason) = denial_reason(client, processor.access()) {
-        return deny(connection, &request, &reason);
-    }
-    let identity = client.map(|client| Arc::clone(&client.identity));
+    let identity = connection.client_identity.get().map(|client| Arc::clone(&client.identity));
     if let Some(reply) = track_request(connection, &request, Handler::Application, Content::User) {
         processor.handle(UserRequest::new(request.content).with_identity(identity), reply);
     }
 }
 
-/// Responds with an empty `SERVER_EXCEPTION` to a request whose class has no handler. An empty
-/// `SERVER_EXCEPTION` must not be sent in any other case, because clients treat it as proof that
-/// the request was not handled.
-fn respond_no_processor(connection: &Arc<Connection>, request: &RequestFrame) {
-    connection.report_bad_request(
-        BadRequest::NoProcessor,
-        "no processor for a request",
-        &printable_class(request),
-    );
-    respond_now(connection, request, Content::BoltStatus(ResponseStatus::SERVER_EXCEPTION));
-}
-
-/// Returns the class name of a request, truncated and escaped for logging.
-fn printable_class(request: &RequestFrame) -> String {
-    let name = &request.class[..request.class.len().min(MAX_LOGGED_NAME_LEN)];
+/// Returns a class name, truncated and escaped for logging.
+fn printable(class: &[u8]) -> String {
+    let name = &class[..class.len().min(MAX_LOGGED_NAME_LEN)];
     String::from_utf8_lossy(name).escape_debug().to_string()
 }
 
-fn respond_now(connection: &Arc<Connection>, request: &RequestFrame, content: Content) {
+fn respond_now(connection: &Connection, reply_to: ReplyTo, content: Content) {
     let max_content = connection.context.options.max_frame_bytes as usize;
-    let response = Response { reply_to: ReplyTo::for_request(request), content };
+    let response = Response { reply_to, content };
     connection.with_state(|state| response.write_to(&mut state.out_queue, max_content));
 }
 

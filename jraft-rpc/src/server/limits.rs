@@ -1,9 +1,12 @@
 //! The connection and memory limits of a port.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::RpcOptions;
 
+use super::guests::{GUEST_MEMORY_BYTES, Guests};
+use super::memory::MemoryBudget;
 use crate::io::PendingConnections;
 
 /// The limits of a port, and their current usage.
@@ -18,12 +21,14 @@ pub(crate) struct PortLimits {
     pub(super) max_pending: usize,
     /// Maximum number of connections with an application request in flight. It is lower than
     /// `max_clients`, so that some connections soon become idle even under load. An idle connection
-    /// can be evicted to admit a new one, which may come from a group member.
+    /// can be evicted to admit a new one, which may come from a group member. Guests do not count,
+    /// because they exist only if members are recognized by their certificates.
     max_busy_connections: usize,
     busy_connections: AtomicUsize,
-    /// The memory budget of the port, for all connections together.
-    max_held_bytes: usize,
-    held_bytes: AtomicUsize,
+    pub(super) guests: Guests,
+    /// The memory budget of the connections that have a member's access, because of their
+    /// certificate or because they do not use TLS, until they are known to be a member's.
+    pub(super) trusted_memory: Arc<MemoryBudget>,
 }
 
 impl PortLimits {
@@ -33,14 +38,15 @@ impl PortLimits {
         let max_pending = PendingConnections::capacity_for(connection_limit);
         let max_admitted = connection_limit.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);
+        let trusted_bytes = MEMORY_BUDGET_FRAMES * options.max_frame_bytes as usize;
         Self {
             max_clients,
             max_admitted: max_admitted.max(1),
             max_pending,
             max_busy_connections: (max_clients - max_clients.div_ceil(8)).max(1),
             busy_connections: AtomicUsize::new(0),
-            max_held_bytes: MEMORY_BUDGET_FRAMES * options.max_frame_bytes as usize,
-            held_bytes: AtomicUsize::new(0),
+            guests: Guests::new(),
+            trusted_memory: MemoryBudget::new(trusted_bytes.max(GUEST_MEMORY_BYTES)),
         }
     }
 
@@ -57,24 +63,7 @@ impl PortLimits {
     pub(super) fn remove_busy_connection(&self) {
         self.busy_connections.fetch_sub(1, Ordering::Relaxed);
     }
-
-    /// Records that a connection's memory usage changed from `old_bytes` to `new_bytes`.
-    pub(super) fn update_held_bytes(&self, old_bytes: usize, new_bytes: usize) {
-        if new_bytes >= old_bytes {
-            self.held_bytes.fetch_add(new_bytes - old_bytes, Ordering::Relaxed);
-        } else {
-            self.held_bytes.fetch_sub(old_bytes - new_bytes, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns whether a connection that holds `held_bytes` of memory must pause reading. This is
-    /// the case if the port exceeds its memory budget and the connection holds more than an equal
-    /// share of that budget.
-    pub(super) fn must_pause_reading(&self, held_bytes: usize) -> bool {
-        let share = self.max_held_bytes / (self.max_clients + self.max_pending);
-        held_bytes > share && self.held_bytes.load(Ordering::Relaxed) > self.max_held_bytes
-    }
 }
 
-/// The memory budget of a port, in multiples of `max_frame_bytes`.
+/// The size of `trusted_memory`, in multiples of `max_frame_bytes`.
 const MEMORY_BUDGET_FRAMES: usize = 8;

@@ -2,8 +2,8 @@
 //!
 //! A new connection starts in the pending pool, where it does not count towards `max_connections`.
 //! Once it has authenticated, it is *admitted*: it takes one of the port's limited *slots*. If no
-//! slot is free, an idle client is evicted, or the connection waits. A `PendingSlot` is not one of
-//! these slots, but a connection's place in the pending pool.
+//! slot is free, it takes that of an idle client or of the guest with the most connections, or it
+//! waits. A `PendingSlot` is not one of these slots, but a connection's place in the pending pool.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -54,6 +54,21 @@ impl State {
     /// Returns the connections that are not being evicted, each with its slot.
     fn slots(&self) -> impl Iterator<Item = (&Arc<Connection>, Slot)> {
         self.connections.values().filter_map(|connection| Some((connection, connection.slot()?)))
+    }
+
+    /// Returns the least active connection of the guest with the most connections, if that guest
+    /// has at least two more than the client of `newcomer`.
+    fn excess_connection(&self, newcomer: &Connection) -> Option<&Arc<Connection>> {
+        let mut by_guest = BTreeMap::<_, Vec<_>>::new();
+        for (connection, slot) in self.slots().filter(|(_, it)| it.kind == ConnectionKind::Client) {
+            if let Some(names) = connection.guest_names() {
+                by_guest.entry(names).or_default().push((connection, slot));
+            }
+        }
+        let own = newcomer.guest_names().and_then(|names| by_guest.get(names)).map_or(0, Vec::len);
+        let most = by_guest.into_values().max_by_key(Vec::len).filter(|it| it.len() >= own + 2)?;
+        let least_active = most.into_iter().min_by_key(|(_, it)| (it.is_busy, it.last_active_at));
+        least_active.map(|(connection, _)| connection)
     }
 }
 
@@ -193,6 +208,10 @@ impl Shared {
         // A *listed* member has a certificate whose name is in the configured list of members.
         let is_member = connection.client_identity.get().is_some_and(|peer| peer.is_listed_member);
         let kind = if is_member { ConnectionKind::Member } else { ConnectionKind::Client };
+        // The queue may be full of connections of a guest that already has too many.
+        if connection.guest.get().is_some() && self.try_admit(connection, kind) {
+            return pending_slot.release();
+        }
         let _queue_permit = if is_member { None } else { self.client_queue.acquire().await.ok() };
         while !self.try_admit(connection, kind) {
             self.warn(
@@ -204,8 +223,8 @@ impl Shared {
         pending_slot.release();
     }
 
-    /// Admits the connection if a slot is free or an idle client can be evicted. Returns whether it
-    /// was admitted.
+    /// Admits the connection if a slot is free or another connection can be evicted. Returns
+    /// whether it was admitted.
     ///
     /// Connections of group members are exempt from `max_connections` (`limits.max_clients`),
     /// because a process with a thousand groups has thousands of such connections. They are bounded
@@ -219,8 +238,10 @@ impl Shared {
             let fits = usage.clients + usage.members < limits.max_admitted
                 && (kind == ConnectionKind::Member || usage.clients < limits.max_clients);
             if !fits {
-                let Some(idle_connection) = usage.longest_idle_client else { return false };
-                idle_connection.evict();
+                let evicted =
+                    usage.longest_idle_client.or_else(|| state.excess_connection(connection));
+                let Some(evicted) = evicted else { return false };
+                evicted.evict();
             }
         }
         connection.admit(kind);

@@ -1,18 +1,21 @@
 //! The RPC server (SOFAJRaft's `BoltRpcServer`).
 //!
 //! `listener` accepts and admits connections, `serve` runs each of them, and `dispatch` routes
-//! their requests.
+//! their requests. `guests` and `memory` keep one client from starving the others.
 
 mod access;
 mod connection;
 mod context;
 mod dispatch;
+mod guests;
 mod in_flight;
 mod limits;
 mod listener;
+mod memory;
 mod metrics;
 mod order;
 mod progress;
+mod reader;
 mod response;
 mod serve;
 mod slots;

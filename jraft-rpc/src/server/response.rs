@@ -12,9 +12,9 @@ use crate::out_queue::OutQueue;
 /// The fields of a request that its response needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplyTo {
-    id: i32,
-    codec: u8,
-    one_way: bool,
+    pub(super) id: i32,
+    pub(super) codec: u8,
+    pub(super) one_way: bool,
 }
 
 impl ReplyTo {

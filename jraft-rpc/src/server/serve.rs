@@ -7,16 +7,15 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::io::{AsyncRead, split};
-use tokio_util::codec::Decoder;
 
 use super::connection::{Connection, MAX_UNSENT_BYTES};
 use super::dispatch::dispatch;
+use super::guests::{STEP_BYTES, end_step};
 use super::metrics::BadRequest;
 use super::progress::{FrameProgress, PROGRESS_WINDOW};
-use super::slots::ConnectionKind;
-use crate::bolt::{Accepts, BoltCodec, FixedHeader, Frame, FrameKind};
+use super::reader::{FrameReader, Input};
+use crate::bolt::{FixedHeader, FrameKind};
 use crate::io::{Authenticated, Stream};
 use crate::stream_io::{read_some, write_loop};
 
@@ -36,9 +35,13 @@ impl Connection {
             () = self.stop_signal.notified() => Err(io::Error::other(self.stop_reason())),
             result = self.handshake(stream) => result,
         };
-        match result {
-            Ok(stream) => self.serve_frames(stream, admission).await,
-            Err(error) => self.log_close(&error.to_string()),
+        let io = match result {
+            Ok(stream) => self.serve_frames(stream, admission),
+            Err(error) => return self.log_close(&error.to_string()),
+        };
+        match self.guest.get() {
+            Some(guest) => self.context.limits.guests.run(guest, io).await,
+            None => io.await,
         }
     }
 
@@ -51,8 +54,11 @@ impl Connection {
                 self.warn("rejected a connection", &error.to_string());
             }
         })?;
-        if let Some(identity) = identity {
-            drop(self.client_identity.set(identity));
+        if let Some(client) = identity {
+            if !client.identity.is_member {
+                self.guest.get_or_init(|| self.context.limits.guests.get(&client.identity.names));
+            }
+            drop(self.client_identity.set(client));
         }
         Ok(stream)
     }
@@ -104,20 +110,18 @@ impl Connection {
         if let Some(admission) = admission.take_if(|_| self.client_identity.get().is_some()) {
             admission.await;
         }
-        let max_content = self.context.options.max_frame_bytes as usize;
-        let mut codec = BoltCodec::new(Accepts::Requests, max_content);
-        let mut buffer = BytesMut::new();
+        let (mut frames, mut step_bytes) = (FrameReader::default(), 0);
         loop {
             let mut has_completed_frame = false;
             loop {
                 self.wait_for_capacity().await;
-                match codec.decode(&mut buffer) {
-                    Ok(Some(frame)) => {
+                match frames.next(self) {
+                    Ok(Some(input)) => {
                         if let Some(admission) = admission.take() {
                             admission.await;
                         }
                         has_completed_frame = true;
-                        self.handle_frame(frame);
+                        self.handle_input(input);
                     }
                     Ok(None) => break,
                     Err(error) => {
@@ -131,12 +135,19 @@ impl Connection {
                     }
                 }
             }
-            self.record_buffered(buffer.len(), has_completed_frame);
-            self.wait_for_memory().await;
-            match read_some(&mut reader, &mut buffer).await {
-                Ok(bytes) => self.context.metrics.received_bytes.add(bytes as u64),
+            self.record_buffered(&frames, has_completed_frame);
+            if step_bytes >= STEP_BYTES && self.guest.get().is_some() {
+                step_bytes = 0;
+                end_step().await;
+            }
+            match read_some(&mut reader, &mut frames.buffer).await {
+                Ok(bytes) => {
+                    self.context.metrics.received_bytes.add(bytes as u64);
+                    step_bytes = bytes.saturating_add(step_bytes);
+                }
                 Err(error)
-                    if error.kind() == io::ErrorKind::UnexpectedEof && !buffer.is_empty() =>
+                    if error.kind() == io::ErrorKind::UnexpectedEof
+                        && !frames.buffer.is_empty() =>
                 {
                     return "connection closed by peer in the middle of a frame".to_owned();
                 }
@@ -146,14 +157,13 @@ impl Connection {
         }
     }
 
-    fn handle_frame(self: &Arc<Self>, frame: Frame) {
-        match frame {
-            Frame::Heartbeat { id } => self.with_state(|state| {
+    fn handle_input(self: &Arc<Self>, input: Input) {
+        match input {
+            Input::Heartbeat { id } => self.with_state(|state| {
                 FixedHeader::without_body(FrameKind::HeartbeatAck, id).put(state.out_queue.tail())
             }),
-            Frame::Request(request) => dispatch(self, request),
-            // Unreachable, because the server's codec rejects response frames.
-            Frame::Response(_) | Frame::HeartbeatAck { .. } => {}
+            Input::Request(route, request) => dispatch(self, route, request),
+            Input::Rejected => {}
         }
     }
 
@@ -168,28 +178,11 @@ impl Connection {
         }
     }
 
-    /// Pauses reading while the port is over its memory budget. Connections from group members are
-    /// exempt.
-    ///
-    /// Frames that are already buffered are still handled, because a request's memory is freed only
-    /// when it is answered. If the pause stalls a partly received frame for too long,
-    /// `enforce_timeouts` closes the connection.
-    async fn wait_for_memory(&self) {
-        let limits = &self.context.limits;
-        let must_wait = || {
-            let state = self.state.lock();
-            state.kind != ConnectionKind::Member && limits.must_pause_reading(state.held_bytes)
-        };
-        while must_wait() {
-            self.context.env.sleep(MEMORY_POLL_INTERVAL).await;
-        }
-    }
-
-    /// Records the number of bytes that are read but not decoded, for the memory budget and for
-    /// detecting a stalled frame.
-    fn record_buffered(&self, bytes: usize, has_completed_frame: bool) {
+    /// Records the incomplete frame, for the memory budget and for detecting a stalled sender.
+    fn record_buffered(&self, frames: &FrameReader, has_completed_frame: bool) {
+        let bytes = frames.buffer.len();
         self.with_state(|state| {
-            state.buffered_bytes = bytes;
+            state.accepted_bytes = frames.accepted_bytes();
             if has_completed_frame {
                 state.progress = FrameProgress::default();
             }
@@ -233,5 +226,3 @@ impl Connection {
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How often a connection is checked for traffic and progress.
 const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a paused reader checks the memory budget.
-const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -213,6 +213,7 @@ impl UserProcessors for Processors {
 /// - `drop`: drops the replier without responding.
 /// - `keep`: never responds.
 /// - `large`: responds with more than 64 MiB.
+/// - `2 MiB`: responds with that many bytes.
 /// - `who`: responds with the client's identity.
 pub struct Echo;
 
@@ -223,12 +224,16 @@ impl UserProcessor for Echo {
     fn access(&self) -> Access {
         Access::Anyone
     }
+    fn max_body_bytes(&self) -> usize {
+        usize::MAX
+    }
     fn handle(&self, request: UserRequest, reply: Replier) {
         match &request.body[..] {
             b"reject" => reply.send(Err(Status::new(RaftError::EPERM, "rejected"))),
             b"drop" => drop(reply),
             b"keep" => std::mem::forget(reply),
             b"large" => reply.send(Ok(UserMessage::new("x", vec![0; (64 << 20) + 1]))),
+            b"2 MiB" => reply.send(Ok(UserMessage::new("x", vec![0; 2 << 20]))),
             b"who" => {
                 let name =
                     request.identity.map_or_else(String::new, |identity| identity.to_string());

@@ -3,6 +3,7 @@
 mod access;
 mod certificates;
 mod floods;
+mod guests;
 mod handshakes;
 mod plaintext;
 mod reloads;

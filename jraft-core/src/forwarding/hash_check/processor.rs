@@ -122,6 +122,10 @@ impl UserProcessor for HashCheckProcessor {
         Access::MemberOrAdmin
     }
 
+    fn max_body_bytes(&self) -> usize {
+        4 << 10
+    }
+
     fn handle(&self, request: UserRequest, reply: Replier) {
         let node = &self.member.node;
         match node.check_cli_enabled().and_then(|()| decode(&request.body)) {

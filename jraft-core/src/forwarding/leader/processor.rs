@@ -41,6 +41,10 @@ impl UserProcessor for BatchProcessor {
         Access::Member
     }
 
+    fn max_body_bytes(&self) -> usize {
+        self.member.node.options().rpc.max_frame_bytes as usize
+    }
+
     fn handle(&self, request: UserRequest, reply: Replier) {
         let name = Arc::clone(&self.name);
         let respond = move |response: BatchResponse| {

@@ -7,6 +7,8 @@ use serde::de::DeserializeOwned;
 
 /// The maximum size of a request or response body.
 pub(super) const MAX_BODY_BYTES: usize = 1 << 20;
+/// The maximum size of a request that the transport reads. A request names at most one node.
+pub(super) const MAX_REQUEST_BYTES: usize = 4 << 10;
 
 /// Encodes `body` as a user message with the request name `name`.
 pub(crate) fn encode(name: &str, body: &impl Serialize) -> Result<UserMessage, Status> {

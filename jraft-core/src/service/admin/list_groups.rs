@@ -8,7 +8,7 @@ use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{GroupId, PeerId, Status};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{MAX_BODY_BYTES, decode, encode};
+use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
 use crate::group_summary::GroupSummary;
 use crate::node::Node;
 use crate::sync::Mutex;
@@ -89,6 +89,10 @@ impl UserProcessor for PortNodes {
 
     fn access(&self) -> Access {
         Access::MemberOrAdmin
+    }
+
+    fn max_body_bytes(&self) -> usize {
+        MAX_REQUEST_BYTES
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {

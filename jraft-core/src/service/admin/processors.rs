@@ -7,7 +7,7 @@ use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{GroupId, PeerId, RaftError, Status};
 use serde::{Deserialize, Serialize};
 
-use super::codec::{MAX_BODY_BYTES, decode, encode};
+use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
 use crate::explain::Record;
 use crate::node::{Node, NodeManager};
 
@@ -70,6 +70,10 @@ impl<T: Serialize + 'static> UserProcessor for QueryProcessor<T> {
 
     fn access(&self) -> Access {
         Access::MemberOrAdmin
+    }
+
+    fn max_body_bytes(&self) -> usize {
+        MAX_REQUEST_BYTES
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {

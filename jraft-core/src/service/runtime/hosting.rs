@@ -118,7 +118,7 @@ impl Runtime {
     /// it belongs to no group, and stays until [`shutdown`](Self::shutdown). Use it to create and
     /// destroy groups, or to route requests to them. `access` declares who may send the request
     /// when TLS is on. The future that `handler` returns is polled on an event loop and must not
-    /// block.
+    /// block. A request may have up to 1 MiB.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if the runtime or one of its groups already handles

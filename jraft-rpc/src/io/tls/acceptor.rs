@@ -102,7 +102,7 @@ impl TlsAcceptor {
             &configs.server
         };
         let stream = self.accept_tls(stream, first_bytes, client_addr, Arc::clone(config)).await;
-        let stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
+        let mut stream = stream.map_err(|error| io::Error::other(describe_error(&error)))?;
         let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let Some(leaf) = certificates.first().cloned() else {
             if !self.allows_anonymous {
@@ -120,6 +120,8 @@ impl TlsAcceptor {
         if identity.is_member {
             // Give later handshakes from this host priority over those from unknown hosts.
             self.limiter.record_member_host(client_addr);
+        } else {
+            stream.get_mut().1.set_buffer_limit(Some(GUEST_SEND_BUFFER_BYTES));
         }
         self.successful_handshakes.add(1);
         let expiry_secs = active_config.configs.trust_store.earliest_expiry_secs(&certificates);
@@ -225,6 +227,9 @@ const BOLT_V1: u8 = 1;
 const BOLT_V2: u8 = 2;
 /// A fatal `protocol_version` alert.
 const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 70];
+/// The encrypted bytes that wait for a client that is not a member. The port's memory budget does
+/// not see them.
+const GUEST_SEND_BUFFER_BYTES: usize = 16 << 10;
 /// Maximum bytes to drain from a rejected client.
 const MAX_DRAINED_BYTES: u64 = 1 << 20;
 /// Maximum time to wait for a rejected client to disconnect.

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::io::address_host;
+use crate::stream_io::next_wakeup;
 
 /// Schedules the handshake steps of one port. Each queue is a semaphore with a single permit.
 pub(super) struct HandshakeLimiter {
@@ -118,15 +119,6 @@ impl HandshakeLimiter {
         let pause = (now.since(started_at) * PAUSE_FACTOR).min(MAX_PAUSE);
         self.next_step_at.store((next_step_at + pause).as_nanos(), Ordering::Relaxed);
     }
-}
-
-/// Resolves the next time the task is woken, for example by incoming data.
-async fn next_wakeup() {
-    let mut is_woken = false;
-    poll_fn(
-        |_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending },
-    )
-    .await;
 }
 
 /// The ratio of a pause to the step before it.
