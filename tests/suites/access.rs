@@ -5,20 +5,22 @@ mod tokio_env;
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use jraft_core::client::{Api, Client, Request};
+use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::env::{BoxFuture, Env};
 use jraft_core::members::Endpoint;
 use jraft_core::memory::Network;
 use jraft_core::option::RpcOptions;
+use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{
     Access, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener,
     UserMessage, UserProcessors,
 };
 use jraft_core::{
-    App, AppHandle, RaftError, RaftGroupService, Rejection, Runtime, Status, Task, TlsFiles,
+    App, AppHandle, ProposeError, RaftError, RaftGroupService, Rejection, Runtime, Status, Task,
+    TlsFiles,
 };
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
@@ -113,6 +115,86 @@ async fn is_allowed(client: &dyn RaftClientService, name: &str) -> bool {
 }
 
 #[test]
+fn denied_client_is_rejected_before_its_request_is_decoded() {
+    run(|world| async move {
+        let (node, _) = world.start_member(0, 1).await;
+        node.serve::<Counter>(|_, _| false, |counter, ()| counter.0).unwrap();
+        let guest = world.transport(world.certificate(&["guest.corp.test"])).client();
+        for len in [1, 2 << 20] {
+            let request = UserMessage::new("jraft.Client/g", vec![0xc1; len]);
+            let error = guest.invoke(&endpoint(0), request, TIMEOUT).await.unwrap_err();
+            assert!(matches!(&error, RpcError::Remote(it) if it.is(RaftError::EACCES)), "{error}");
+        }
+        let started = world.env.clock.now();
+        let error = world.counter(guest).propose(1).await.unwrap_err();
+        assert!(error.is_rejected() && Status::from(error).is(RaftError::EACCES));
+        assert!(world.env.clock.now().since(started) < Duration::from_secs(1));
+    });
+}
+
+/// A client's transport. `thief` sends the first request for "add 100" before the client does.
+struct Leaking {
+    own: Arc<dyn RaftClientService>,
+    thief: Mutex<Option<Arc<dyn RaftClientService>>>,
+    /// The amount with which the thief replaces the 100.
+    amount: u8,
+}
+
+impl RaftClientService for Leaking {
+    fn call(
+        &self,
+        to: &Endpoint,
+        request: RaftRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
+        self.own.call(to, request, timeout)
+    }
+
+    fn invoke(
+        &self,
+        to: &Endpoint,
+        request: UserMessage,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
+        let thief = self.thief.lock().unwrap().take_if(|_| request.body.ends_with(&[0, 1, 100]));
+        let (own, to, amount) = (Arc::clone(&self.own), to.clone(), self.amount);
+        Box::pin(async move {
+            if let Some(thief) = thief {
+                let body = [&request.body[..request.body.len() - 1], &[amount]].concat();
+                thief.invoke(&to, UserMessage::new(&request.name, body), timeout).await.unwrap();
+            }
+            own.invoke(&to, request, timeout).await
+        })
+    }
+}
+
+#[test]
+fn stored_reply_belongs_to_one_sender_and_one_command() {
+    run(|world| async move {
+        let (node, _) = world.start_member(0, 1).await;
+        node.serve::<Counter>(|_, _| true, |counter, ()| counter.0).unwrap();
+        let [own, other] = ["own.corp.test", "other.corp.test"]
+            .map(|name| world.transport(world.certificate(&[name])).client());
+        let leak_to = |thief: &Arc<_>, amount| {
+            let (own, thief) = (Arc::clone(&own), Mutex::new(Some(Arc::clone(thief))));
+            world.counter(Arc::new(Leaking { own, thief, amount }))
+        };
+        // The client moves its command to a new session.
+        assert_eq!(leak_to(&other, 0).propose(100).await.unwrap(), 100);
+        assert_eq!(leak_to(&other, 100).propose(100).await.unwrap(), 300);
+        let error = leak_to(&own, 0).propose(100).await.unwrap_err();
+        assert!(matches!(error, ProposeError::RequestIdReused { .. }), "{error}");
+
+        let [own, other] = [own, other].map(|transport| world.counter(transport));
+        let id = own.new_request_id().await.unwrap();
+        assert_eq!(own.propose_once(id, 1).await.unwrap(), 301);
+        let error = other.propose_once(id, 1).await.unwrap_err();
+        assert!(matches!(error, ProposeError::RequestIdReused { .. }), "{error}");
+        assert_eq!(own.propose_once(id, 1).await.unwrap(), 301);
+    });
+}
+
+#[test]
 fn client_certificate_cannot_forward_commands() {
     run(|world| async move {
         let (node, _) = world.start_member(0, 1).await;
@@ -138,7 +220,7 @@ fn access_check_of_serve_sees_client_certificate() {
             // Anyone may read, and only "writer" may add, but not subtract.
             let served = node.serve::<Counter>(
                 |identity, request| match request {
-                    Request::Query(()) => true,
+                    Request::Connect | Request::Query(()) => true,
                     Request::Command(delta) => {
                         *delta > 0 && identity.is_some_and(|it| it.names == ["writer.corp.test"])
                     }
@@ -147,12 +229,7 @@ fn access_check_of_serve_sees_client_certificate() {
             );
             served.unwrap();
         }
-        let runtime = Runtime::builder().env(world.env.clone()).build().unwrap();
-        let connect = |files| {
-            let (transport, address) = (world.transport(files).client(), endpoint(0).to_string());
-            let client = Client::with_transport(&runtime, transport, &address).unwrap();
-            client.group::<Counter>("g").unwrap()
-        };
+        let connect = |files| world.counter(world.transport(files).client());
         let [writer, reader] = ["writer.corp.test", "reader.corp.test"]
             .map(|name| connect(world.certificate(&[name])));
         let (allowed, denied) = tokio::join!(writer.propose(5), writer.propose(-100));
@@ -296,6 +373,13 @@ impl World {
         let net: Arc<dyn Net> = Arc::new(tls.clone());
         let bolt = BoltRpcFactory::new(self.env.clone(), net, RpcOptions::default());
         Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
+    }
+
+    /// Returns a client that starts at the first member.
+    fn counter(&self, transport: Arc<dyn RaftClientService>) -> GroupClient<Counter> {
+        let runtime = Runtime::builder().env(self.env.clone()).build().unwrap();
+        let client = Client::with_transport(&runtime, transport, &endpoint(0).to_string());
+        client.unwrap().group("g").unwrap()
     }
 
     /// Starts member `index` of a group with `size` members. The node accepts the certificate names

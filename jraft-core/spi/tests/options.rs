@@ -20,13 +20,14 @@ const DIFFERENT_DEFAULTS: [(&str, &str); 4] = [
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 17] = [
+const EXTENSIONS: [&str; 18] = [
     "apply_mode",
     "hash_check_interval_secs",
     "log_dir_bytes",
     "log_retention_bytes",
     "log_retention_for_peer_bytes",
     "log_retention_secs",
+    "max_call_bytes",
     "max_connections",
     "max_frame_bytes",
     "max_open_requests_per_connection",

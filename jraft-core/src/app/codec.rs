@@ -3,6 +3,8 @@
 //! Commands and states must not contain unknown fields, because a member that dropped one would
 //! diverge. Replies may contain them, because replies do not affect the state.
 
+use std::any::type_name;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use jraft_spi::{RaftError, Status};
 use serde::Serialize;
@@ -99,7 +101,7 @@ pub(crate) fn decode_reply<O: DeserializeOwned>(bytes: &[u8]) -> Result<O, Statu
         }
         _ => match decode_leniently(bytes) {
             Ok(reply) => return Ok(reply),
-            Err(error) => format!("cannot decode the reply: {error}"),
+            Err(error) => format!("cannot decode the reply as `{}`: {error}", type_name::<O>()),
         },
     };
     Err(Status::new(RaftError::EINTERNAL, message))

@@ -19,8 +19,11 @@ pub trait Api: 'static {
     type Answer: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// A decoded request of a client, as the access check of a member sees it.
+/// What a client asks for, as the access check of a member sees it.
 pub enum Request<'a, P: Api> {
+    /// The client wants to call the group. This is checked for every RPC before its body is read,
+    /// so deny it to senders that may make no call at all.
+    Connect,
     /// A command that the client proposes.
     Command(&'a P::Cmd),
     /// A query.

@@ -4,7 +4,7 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{Endpoint, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::protocol::Call;
+use super::protocol::{Call, too_large_message};
 use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// What a caller asks for.
@@ -19,6 +19,14 @@ pub(super) enum Kind {
         session: RequestId,
         sequence: u64,
     },
+}
+
+/// Commands and queries have separate queues and requests, so that queries continue while commands
+/// wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Category {
+    Commands,
+    Queries,
 }
 
 /// A call whose caller has no result yet.
@@ -53,8 +61,15 @@ impl PendingCall {
         }
     }
 
-    pub(super) const fn is_command(&self) -> bool {
-        !matches!(self.kind, Kind::Query | Kind::NewRequestId)
+    pub(super) const fn category(&self) -> Category {
+        match self.kind {
+            Kind::Query | Kind::NewRequestId => Category::Queries,
+            _ => Category::Commands,
+        }
+    }
+
+    pub(super) fn is_command(&self) -> bool {
+        self.category() == Category::Commands
     }
 
     /// Fails a call that is in flight to `member` at its deadline. The request continues for the
@@ -72,9 +87,7 @@ impl PendingCall {
 
     /// Fails a call that does not fit into a request.
     pub(super) fn reject_size(self, limit: usize) {
-        let len = self.body.len();
-        let message =
-            format!("request is too large: {len} bytes, limit {limit} (half of `max_frame_bytes`)");
+        let message = too_large_message(self.body.len(), limit);
         self.complete(CommandResult::Rejected(Status::new(RaftError::EINVAL, message)));
     }
 

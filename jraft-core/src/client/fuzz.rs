@@ -13,8 +13,8 @@ use super::route::Route;
 ///
 /// Panics if a decoded value does not survive a round trip through its encoder.
 pub fn fuzz_client(input: &[u8]) {
-    if let Ok((cluster_id, calls)) = decode_request(input) {
-        assert_eq!(encode_request(cluster_id, calls.into_iter()), input);
+    if let Ok((header, calls)) = decode_request(input) {
+        assert_eq!(encode_request(header, calls.into_iter()), input);
     }
     let (body, seed) = (Bytes::copy_from_slice(input), Endpoint::new("a", 1));
     for calls in 0..=3 {

@@ -26,7 +26,8 @@ use crate::service::Runtime;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// The number of calls that can wait for the sender task. Further callers wait for room.
+/// The number of calls in each category that can wait for the sender task. Further callers wait
+/// for room.
 const QUEUE_CAPACITY: usize = 4096;
 
 /// A connection to the processes that host one or more groups.
@@ -90,7 +91,8 @@ impl Client {
     /// afterwards. Default: 10 s. Maximum: 24 hours.
     ///
     /// The client waits for one member for 15 % of this time, or for the age of the oldest call in
-    /// the request if that is longer, before it tries the next one.
+    /// the request if that is longer, before it tries the next one. After the same 15 %, it gives
+    /// up on a group that no address serves, and on a command for a leader whose disk is full.
     #[must_use = "this returns the modified client"]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(MAX_TIMEOUT);
@@ -118,11 +120,13 @@ impl Client {
     /// Returns a [`ParseError`] if `name` is not a valid group name.
     pub fn group<P: Api>(&self, name: &str) -> Result<GroupClient<P>, ParseError> {
         let (env, group): (_, GroupId) = (self.runtime.env(), name.parse()?);
-        let (calls, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (commands, command_receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (queries, query_receiver) = mpsc::channel(QUEUE_CAPACITY);
         let transport = Arc::clone(&self.transport);
         let route = Route::new(self.seeds.clone(), self.has_discovery);
         let sender = Sender::new(env.clone(), transport, group.clone(), route, self.timeout);
-        env.spawn_on_loop("client", sender.run(receiver));
+        env.spawn_on_loop("client", sender.run([command_receiver, query_receiver]));
+        let calls = [commands, queries];
         let (timeout, _runtime) = (self.timeout, self.runtime.clone());
         let max_call_bytes = RpcOptions::default().max_frame_bytes as usize / 2;
         let shared = Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime });
@@ -152,7 +156,8 @@ pub struct GroupClient<P> {
 struct Shared {
     group: GroupId,
     env: Env,
-    calls: mpsc::Sender<PendingCall>,
+    /// Indexed by `Category`.
+    calls: [mpsc::Sender<PendingCall>; 2],
     timeout: Duration,
     max_call_bytes: usize,
     /// Keeps alive the event loop that runs the sender task.
@@ -167,8 +172,9 @@ impl<P: Api> GroupClient<P> {
     ///
     /// # Errors
     /// - [`ProposeError::Rejected`]: the command was not applied. It is invalid or too large
-    ///   (`EINVAL`), the access check denied it (`EACCES`), or no member accepted it before the
-    ///   timeout (`ETIMEDOUT`, with the reason in the message).
+    ///   (`EINVAL`), the access check denied it (`EACCES`), no address serves the group (`ENOENT`),
+    ///   the leader's disk is full (`EBUSY`), or no member accepted it before the timeout
+    ///   (`ETIMEDOUT`, with the reason in the message).
     /// - [`ProposeError::Unknown`]: the command may have been applied. A member received it, but no
     ///   result arrived before the timeout.
     /// - [`ProposeError::ReplyEvicted`]: the command was applied, but its reply was lost or did not
@@ -223,7 +229,8 @@ impl<P: Api> GroupClient<P> {
     /// # Errors
     /// Returns [`Rejection::Invalid`] if a member cannot decode the query or the answer is too
     /// large, [`Rejection::Timeout`] if no member answers in time, and [`Rejection::Failed`] if the
-    /// access check denies the query (`EACCES`) or the answer cannot be decoded.
+    /// access check denies the query (`EACCES`), no address serves the group (`ENOENT`), or the
+    /// answer cannot be decoded.
     ///
     /// # Cancel safety
     /// Cancel safe.
@@ -260,7 +267,8 @@ impl Shared {
             last_error: None,
             result,
         };
-        self.calls.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
+        let queue = &self.calls[call.category() as usize];
+        queue.send(call).await.map_err(|_| Rejection::ShuttingDown(stopped()))?;
         let result = receiver.await.unwrap_or_else(|_| CommandResult::Unknown(stopped()));
         result.into_result(Rejection::from_remote_status)
     }

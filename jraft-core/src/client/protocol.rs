@@ -1,18 +1,21 @@
 //! The RPC between a client and a member. One request carries a batch of calls.
 //!
 //! ```text
-//! request:  01, cluster ID u64 (zero if unknown), then for each call:
+//! request:  01, cluster ID u64 (zero if unknown), maximum wait u8 (ms), then for each call:
 //!           00, query string
 //!           01, request ID (16 bytes), command string
 //!           02, session ID (16 bytes), sequence u64, first pending u64, command string
 //!           03                                          asks for a new request ID
 //! response: 01, cluster ID u64, size limit u32, session ID (16 bytes, zero if none),
+//!           01 if the member is a leader with a full disk or else 00,
 //!           leader string, members string, then for each call: result string
 //! ```
 //!
 //! [`wire`](crate::forwarding::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
 //! without calls only fetches the fields at the start of the response.
+
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::GroupId;
@@ -39,6 +42,26 @@ pub(super) fn request_name(group: &GroupId) -> String {
     format!("jraft.Client/{group}")
 }
 
+pub(super) fn too_large_message(len: usize, limit: usize) -> String {
+    format!("request is too large: {len} bytes, limit {limit} (option `max_call_bytes`)")
+}
+
+/// The fields at the start of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RequestHeader {
+    /// The ID of the cluster that the client calls, or 0 for any.
+    pub(super) cluster_id: u64,
+    /// How long the member may wait for a leader and retry, before it rejects the calls. The client
+    /// waits longer, so it learns the reason and that the calls had no effect.
+    pub(super) max_wait_ms: u8,
+}
+
+impl RequestHeader {
+    pub(super) const fn max_wait(self) -> Duration {
+        Duration::from_millis(self.max_wait_ms as u64)
+    }
+}
+
 /// One call in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call<'a> {
@@ -48,12 +71,13 @@ pub(super) enum Call<'a> {
 }
 
 pub(super) fn encode_request<'a>(
-    cluster_id: u64,
+    header: RequestHeader,
     calls: impl Iterator<Item = Call<'a>>,
 ) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64 * (calls.size_hint().0 + 1));
     bytes.put_u8(VERSION);
-    bytes.put_u64(cluster_id);
+    bytes.put_u64(header.cluster_id);
+    bytes.put_u8(header.max_wait_ms);
     for call in calls {
         match call {
             Call::Query(_) => bytes.put_u8(QUERY),
@@ -76,10 +100,12 @@ pub(super) fn encode_request<'a>(
     bytes
 }
 
-/// Returns the cluster ID and the calls of a request.
-pub(super) fn decode_request(mut bytes: &[u8]) -> Result<(u64, Vec<Call<'_>>), MalformedMessage> {
+pub(super) fn decode_request(
+    mut bytes: &[u8],
+) -> Result<(RequestHeader, Vec<Call<'_>>), MalformedMessage> {
     get_version(&mut bytes, VERSION)?;
-    let cluster_id = bytes.try_get_u64()?;
+    let header =
+        RequestHeader { cluster_id: bytes.try_get_u64()?, max_wait_ms: bytes.try_get_u8()? };
     let mut calls = Vec::new();
     while !bytes.is_empty() {
         if calls.len() == MAX_CALLS {
@@ -103,7 +129,7 @@ pub(super) fn decode_request(mut bytes: &[u8]) -> Result<(u64, Vec<Call<'_>>), M
             kind => return Err(MalformedMessage::Kind(kind)),
         });
     }
-    Ok((cluster_id, calls))
+    Ok((header, calls))
 }
 
 /// What a member knows about its group. Every response starts with it.
@@ -111,11 +137,13 @@ pub(super) fn decode_request(mut bytes: &[u8]) -> Result<(u64, Vec<Call<'_>>), M
 pub(super) struct GroupInfo {
     /// The current cluster ID, or 0 if there is none.
     pub(super) cluster_id: u64,
-    /// The maximum size of the calls in one request.
+    /// The maximum size of one call, and of all calls in a request with their overhead.
     pub(super) max_bytes: u32,
     /// An unused ID for the client's next session. `None` unless the member knows the leader and
     /// the group time.
     pub(super) session: Option<RequestId>,
+    /// Whether the member is the leader and its disk is full, so that no member accepts commands.
+    pub(super) is_leader_disk_full: bool,
     /// The leader's peer ID as text, or empty if it is unknown.
     pub(super) leader: Bytes,
     /// The configuration as text.
@@ -128,6 +156,7 @@ pub(super) fn encode_response(info: &GroupInfo, results: &[CommandResult]) -> Ve
     bytes.put_u64(info.cluster_id);
     bytes.put_u32(info.max_bytes);
     bytes.put_u128(info.session.map_or(0, u128::from));
+    bytes.put_u8(info.is_leader_disk_full.into());
     put_bytes(&mut bytes, &info.leader);
     put_bytes(&mut bytes, &info.members);
     let mut encoded = Vec::new();
@@ -150,6 +179,7 @@ pub(super) fn decode_response(
         cluster_id: bytes.try_get_u64()?,
         max_bytes: bytes.try_get_u32()?,
         session: bytes.try_get_u128()?.try_into().ok(),
+        is_leader_disk_full: bytes.try_get_u8()? != 0,
         leader: body.slice_ref(get_bytes(&mut bytes)?),
         members: body.slice_ref(get_bytes(&mut bytes)?),
     };
@@ -181,16 +211,20 @@ mod tests {
         ];
         let (id, numbers) = (id().to_bytes(), [5_u64, 4].map(u64::to_be_bytes).concat());
         let parts = [&b"\0\0\0\0\x01q\x01"[..], &id, b"\0\0\0\x01a\x02", &id, &numbers];
-        let bytes = [&b"\x01\0\0\0\0\0\0\0\x09"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
-        assert_eq!(encode_request(9, calls.into_iter()), bytes);
-        assert_eq!(decode_request(&bytes).unwrap(), (9, calls.to_vec()));
+        let bytes =
+            [&b"\x01\0\0\0\0\0\0\0\x09\x64"[..], &parts.concat(), b"\0\0\0\x01b\x03"].concat();
+        let header = RequestHeader { cluster_id: 9, max_wait_ms: 100 };
+        assert_eq!(encode_request(header, calls.into_iter()), bytes);
+        assert_eq!(decode_request(&bytes).unwrap(), (header, calls.to_vec()));
         let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
         assert_eq!(valid_prefixes.count(), calls.len());
     }
 
     #[test]
     fn rejects_too_many_calls() {
-        let request = |count| encode_request(0, std::iter::repeat_n(Call::NewRequestId, count));
+        let request = |count| {
+            encode_request(RequestHeader::default(), std::iter::repeat_n(Call::NewRequestId, count))
+        };
         assert!(decode_request(&request(MAX_CALLS)).is_ok());
         assert!(decode_request(&request(MAX_CALLS + 1)).is_err());
     }
@@ -198,7 +232,9 @@ mod tests {
     #[test]
     fn responses_round_trip() {
         let (session, leader, members) = (Some(id()), "a:1".into(), "a:1,b:1".into());
-        let info = GroupInfo { cluster_id: 9, max_bytes: 512, session, leader, members };
+        let (cluster_id, max_bytes, is_leader_disk_full) = (9, 512, true);
+        let info =
+            GroupInfo { cluster_id, max_bytes, session, is_leader_disk_full, leader, members };
         let results = vec![
             CommandResult::Committed(LogIndex(3), "reply".into()),
             CommandResult::Rejected(Status::new(RaftError::EBUSY, "busy")),

@@ -19,6 +19,8 @@ pub(super) struct Route {
     pub(super) target: Endpoint,
     /// The leader in the latest response.
     pub(super) leader: Option<Endpoint>,
+    /// The cluster of the last member without a leader that added addresses, or 0.
+    hinted_cluster_id: u64,
     /// The latest response, kept so that its text is parsed only when it changes.
     info: GroupInfo,
 }
@@ -27,7 +29,8 @@ impl Route {
     /// Creates a route that starts at the first of `seeds`, which must not be empty.
     pub(super) fn new(seeds: Vec<Endpoint>, has_discovery: bool) -> Self {
         let (target, addresses) = (seeds[0].clone(), seeds.clone());
-        Self { seeds, has_discovery, addresses, target, leader: None, info: GroupInfo::default() }
+        let info = GroupInfo::default();
+        Self { seeds, has_discovery, addresses, target, leader: None, hinted_cluster_id: 0, info }
     }
 
     /// Moves to the next address if the current one has failed, and returns whether it did.
@@ -50,10 +53,13 @@ impl Route {
             return;
         }
         // A member without a leader may have been removed long ago, so its list only adds
-        // addresses.
+        // addresses. Without a cluster, it has only its initial list, which nobody has confirmed.
         if info.leader.is_empty() {
-            let members = parse::<Configuration>(&info.members).unwrap_or_default();
-            self.add_addresses(endpoints(&members));
+            if info.cluster_id != 0 {
+                let members = parse::<Configuration>(&info.members).unwrap_or_default();
+                self.add_addresses(endpoints(&members));
+                self.hinted_cluster_id = info.cluster_id;
+            }
             self.info.members.clear();
             return;
         }
@@ -82,6 +88,12 @@ impl Route {
                 self.addresses.push(address);
             }
         }
+    }
+
+    /// Returns the cluster to which `address` must belong, or 0 for any, as long as the client has
+    /// not reached one. The address of a former member may now belong to another cluster.
+    pub(super) fn expected_cluster_id(&self, address: &Endpoint) -> u64 {
+        if self.seeds.contains(address) { 0 } else { self.hinted_cluster_id }
     }
 
     pub(super) fn address_count(&self) -> usize {

@@ -13,13 +13,13 @@ use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::{Endpoint, GroupId, RaftError, Status};
 use tokio::sync::mpsc;
 
-use super::call::{Kind, PendingCall, error_of, retry_reason};
-
-use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES};
+use super::call::{Category, Kind, PendingCall, error_of, retry_reason};
+use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
 use super::route::Route;
 use crate::forwarding::{Backoff, CommandResult, RequestId, WakeTimer};
 
-/// The maximum number of requests in flight. Calls that are made meanwhile form the next batch.
+/// The maximum number of requests in flight per category. Calls that are made meanwhile form the
+/// next batch.
 const MAX_REQUESTS_IN_FLIGHT: usize = 4;
 /// The payload of one request. A larger call is sent on its own.
 const MAX_REQUEST_BYTES: usize = 256 << 10;
@@ -36,6 +36,8 @@ const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the client stays away from a leader that has not responded to calls. Such a leader may
 /// still respond to probes.
 const AVOID_LEADER_FOR: Duration = Duration::from_secs(10);
+/// How long a member may wait for a leader or retry, at most. It covers a short election.
+const MAX_MEMBER_WAIT_MS: u8 = 100;
 
 /// A request in flight. A request without calls is a *probe*.
 struct Attempt {
@@ -46,6 +48,26 @@ struct Attempt {
     first_sequence: Option<u64>,
 }
 
+impl Attempt {
+    fn category(&self) -> Option<Category> {
+        self.calls.first().map(PendingCall::category)
+    }
+}
+
+/// A pause after failures.
+#[derive(Default)]
+struct Pause {
+    until: MonoTime,
+    backoff: Backoff,
+}
+
+impl Pause {
+    fn start(&mut self, now: MonoTime, random: u64) {
+        let jitter = 0.5 + (random % 512) as f64 / 1024.0;
+        self.until = now + self.backoff.next_delay().mul_f64(jitter);
+    }
+}
+
 /// The state of the task.
 pub(super) struct Sender {
     env: Env,
@@ -54,8 +76,8 @@ pub(super) struct Sender {
     /// The timeout of each call.
     timeout: Duration,
     route: Route,
-    /// Calls that are not in flight, ordered by deadline.
-    waiting: VecDeque<PendingCall>,
+    /// Calls that are not in flight, indexed by [`Category`] and ordered by deadline.
+    waiting: [VecDeque<PendingCall>; 2],
     /// Calls in the last tenth of their timeout, ordered by deadline. They are not sent, because a
     /// command would probably end with an unknown outcome instead of a definite rejection.
     expiring: VecDeque<PendingCall>,
@@ -74,9 +96,11 @@ pub(super) struct Sender {
     next_sequence: u64,
     /// The number of consecutive failures, and the reason for the most informative one.
     failures: Option<(usize, Status)>,
-    backoff: Backoff,
+    /// Delays all requests.
+    pause: Pause,
+    /// Delays commands and probes, after a member that could serve queries has failed some.
+    command_pause: Pause,
     random: Box<dyn FnMut() -> u64 + Send>,
-    retry_at: MonoTime,
     /// When the last request and the last probe were sent. `None` until the first call.
     last_request_at: Option<MonoTime>,
     last_probe_at: Option<MonoTime>,
@@ -99,7 +123,7 @@ impl Sender {
             group,
             timeout,
             route,
-            waiting: VecDeque::new(),
+            waiting: Default::default(),
             expiring: VecDeque::new(),
             attempts: BTreeMap::new(),
             last_attempt_number: 0,
@@ -110,8 +134,8 @@ impl Sender {
             unresponsive: None,
             next_sequence: 0,
             failures: None,
-            backoff: Backoff::default(),
-            retry_at: MonoTime::ZERO,
+            pause: Pause::default(),
+            command_pause: Pause::default(),
             last_request_at: None,
             last_probe_at: None,
             timer: WakeTimer::default(),
@@ -119,21 +143,28 @@ impl Sender {
     }
 
     /// Runs until all handles are dropped. No caller can be waiting by then.
-    pub(super) async fn run(mut self, mut calls: mpsc::Receiver<PendingCall>) {
+    pub(super) async fn run(mut self, mut receivers: [mpsc::Receiver<PendingCall>; 2]) {
         let mut received = Vec::new();
         poll_fn(|context| {
             self.poll_events(context);
-            // Calls beyond one batch stay in the channel, whose capacity provides backpressure.
-            let room = MAX_CALLS.saturating_sub(self.waiting.len());
-            let has_new_calls = room > 0
-                && match calls.poll_recv_many(context, &mut received, room) {
-                    Poll::Ready(0) => return Poll::Ready(()),
-                    poll => poll.is_ready(),
-                };
-            self.waiting.extend(received.drain(..));
+            // Whether a channel may have calls for which it will not wake this task.
+            let mut may_have_more = [true; 2];
+            for (category, calls) in receivers.iter_mut().enumerate() {
+                // Calls beyond one batch stay in the channel, whose capacity provides backpressure.
+                let room = MAX_CALLS.saturating_sub(self.waiting[category].len());
+                if room > 0 {
+                    match calls.poll_recv_many(context, &mut received, room) {
+                        Poll::Ready(0) => return Poll::Ready(()),
+                        poll => may_have_more[category] = poll.is_ready(),
+                    }
+                }
+                self.waiting[category].extend(received.drain(..));
+            }
             self.step();
-            let has_new_room = room == 0 && self.waiting.len() < MAX_CALLS;
-            if self.poll_events(context) || has_new_calls || has_new_room {
+            let can_receive = |category: usize| {
+                may_have_more[category] && self.waiting[category].len() < MAX_CALLS
+            };
+            if (0..2).any(can_receive) | self.poll_events(context) {
                 context.waker().wake_by_ref();
             }
             Poll::Pending
@@ -157,10 +188,16 @@ impl Sender {
         self.session.take_if(|(_, requested_at)| now.since(*requested_at) > SESSION_LIFETIME);
         let mut wake_at = self.expire(now);
         let mut wake_by = |time| wake_at = wake_at.into_iter().chain([time]).min();
-        if self.retry_at > now {
-            wake_by(self.retry_at);
+        if self.pause.until <= now {
+            while self.send_batch(Category::Queries, now) {}
+        }
+        if self.pause.until > now {
+            wake_by(self.pause.until);
+        } else if self.command_pause.until > now {
+            // A probe would move the route back to a leader that has just failed.
+            wake_by(self.command_pause.until);
         } else {
-            while self.attempts.len() < MAX_REQUESTS_IN_FLIGHT && self.send_batch(now) {}
+            while self.send_batch(Category::Commands, now) {}
             match self.next_probe() {
                 Some((at, to)) if at <= now => self.send(to, Vec::new(), now),
                 Some((at, _)) => wake_by(at),
@@ -178,9 +215,11 @@ impl Sender {
     /// would leave every request too little time, and would never clear.
     fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
         let send_deadline = |call: &PendingCall| call.deadline - self.timeout / 10;
-        while let Some(call) = self.waiting.pop_front_if(|call| send_deadline(call) <= now) {
-            let position = self.expiring.partition_point(|other| other.deadline <= call.deadline);
-            self.expiring.insert(position, call);
+        for waiting in &mut self.waiting {
+            while let Some(call) = waiting.pop_front_if(|call| send_deadline(call) <= now) {
+                let position = self.expiring.partition_point(|it| it.deadline <= call.deadline);
+                self.expiring.insert(position, call);
+            }
         }
         while let Some(call) = self.expiring.pop_front_if(|call| call.deadline <= now) {
             let status = self.timeout_status(&call);
@@ -195,7 +234,8 @@ impl Sender {
         };
         let in_flight = self.attempts.values_mut().filter_map(next_deadline);
         let expiring = self.expiring.front().map(|call| call.deadline);
-        in_flight.chain(expiring).chain(self.waiting.front().map(send_deadline)).min()
+        let waiting = self.waiting.iter().filter_map(VecDeque::front).map(send_deadline);
+        in_flight.chain(expiring).chain(waiting).min()
     }
 
     /// Returns when and where to send the next probe: for a session ID, to move to the leader, or
@@ -205,7 +245,7 @@ impl Sender {
         let is_probing = |address: &Endpoint| {
             self.attempts.values().any(|attempt| attempt.calls.is_empty() && attempt.to == *address)
         };
-        if self.session.is_none() && !self.waiting.is_empty() {
+        if self.session.is_none() && self.oldest_waiting().is_some() {
             return (!is_probing(target)).then(|| (MonoTime::ZERO, target.clone()));
         }
         let last_request_at = self.last_request_at?;
@@ -226,19 +266,30 @@ impl Sender {
         self.attempts.is_empty().then(|| (last_request_at + delay, target.clone()))
     }
 
+    fn oldest_waiting(&self) -> Option<&PendingCall> {
+        self.waiting.iter().filter_map(VecDeque::front).min_by_key(|call| call.deadline)
+    }
+
     /// Sends the next batch of waiting calls. Returns `false` if no call can be sent.
-    fn send_batch(&mut self, now: MonoTime) -> bool {
+    fn send_batch(&mut self, category: Category, now: MonoTime) -> bool {
         let Some(max_bytes) = self.max_bytes else { return false };
+        let in_flight =
+            self.attempts.values().filter(|attempt| attempt.category() == Some(category));
+        if self.waiting[category as usize].is_empty() || in_flight.count() >= MAX_REQUESTS_IN_FLIGHT
+        {
+            return false;
+        }
         // The response must also fit into a frame if every call fails.
         let max_calls = (max_bytes / MAX_ERROR_BYTES).clamp(1, MAX_CALLS);
         let (first_pending, mut calls, mut bytes) = (self.first_pending(), Vec::new(), 0);
-        while let Some(call) = self.waiting.front_mut().filter(|_| calls.len() < max_calls) {
+        let waiting = &mut self.waiting[category as usize];
+        while let Some(call) = waiting.front_mut().filter(|_| calls.len() < max_calls) {
             if call.result.is_closed() {
-                self.waiting.pop_front();
+                waiting.pop_front();
                 continue;
             }
             if call.body.len() > max_bytes {
-                self.waiting.pop_front().into_iter().for_each(|call| call.reject_size(max_bytes));
+                waiting.pop_front().into_iter().for_each(|call| call.reject_size(max_bytes));
                 continue;
             }
             bytes += CALL_OVERHEAD + call.body.len();
@@ -251,7 +302,7 @@ impl Sender {
                 call.kind = Kind::SessionCommand { session, sequence: self.next_sequence };
                 self.next_sequence += 1;
             }
-            calls.extend(self.waiting.pop_front());
+            calls.extend(waiting.pop_front());
         }
         let has_calls = !calls.is_empty();
         if has_calls {
@@ -262,7 +313,8 @@ impl Sender {
 
     /// Returns the lowest sequence number that is waiting or in flight.
     fn first_pending(&self) -> u64 {
-        let waiting = self.waiting.iter().filter_map(PendingCall::sequence);
+        let waiting =
+            self.waiting[Category::Commands as usize].iter().filter_map(PendingCall::sequence);
         let in_flight = self.attempts.values().filter_map(|attempt| attempt.first_sequence);
         waiting.chain(in_flight).min().unwrap_or(self.next_sequence)
     }
@@ -272,7 +324,7 @@ impl Sender {
         let first_pending = self.first_pending().min(first_sequence.unwrap_or(u64::MAX));
         let (cluster_id, encoded) =
             (self.cluster_id, calls.iter().map(|call| call.to_call(first_pending)));
-        let body = protocol::encode_request(cluster_id, encoded);
+        let body = protocol::encode_request(self.request_header(&to), encoded);
         let request = UserMessage::new(protocol::request_name(&self.group), body);
         let response = self.transport.invoke(&to, request, self.attempt_timeout(&calls, now));
         self.last_attempt_number += 1;
@@ -287,16 +339,29 @@ impl Sender {
             .insert(number, Attempt { to, sent_at: now, cluster_id, calls, first_sequence });
     }
 
+    fn request_header(&self, to: &Endpoint) -> RequestHeader {
+        let cluster_id =
+            if self.cluster_id == 0 { self.route.expected_cluster_id(to) } else { self.cluster_id };
+        // A call is sent only while a tenth of its timeout remains.
+        let max_wait_ms = u8::try_from((self.timeout / 20).as_millis()).unwrap_or(u8::MAX);
+        RequestHeader { cluster_id, max_wait_ms: max_wait_ms.min(MAX_MEMBER_WAIT_MS) }
+    }
+
+    fn min_attempt_timeout(&self) -> Duration {
+        self.timeout / 20 * 3
+    }
+
     /// Returns the timeout of a request with `calls`. It grows with the age of the oldest call, so
     /// that a group that is merely slow still completes calls.
     fn attempt_timeout(&self, calls: &[PendingCall], now: MonoTime) -> Duration {
-        let minimum = self.timeout / 20 * 3;
-        let Some(oldest) = calls.first().or_else(|| self.waiting.front()) else { return minimum };
+        let minimum = self.min_attempt_timeout();
+        let Some(oldest) = calls.first().or_else(|| self.oldest_waiting()) else { return minimum };
         let remaining = oldest.deadline.since(now);
         minimum.max(self.timeout.saturating_sub(remaining))
     }
 
     fn on_response(&mut self, attempt: Attempt, response: Result<UserMessage, RpcError>) {
+        let category = attempt.category();
         let Attempt { to, sent_at, cluster_id, calls, .. } = attempt;
         if matches!(response, Err(RpcError::TimedOut { .. })) && !calls.is_empty() {
             self.unresponsive = Some((to.clone(), self.env.clock.now() + AVOID_LEADER_FOR));
@@ -307,28 +372,95 @@ impl Sender {
                 CommandResult::Unknown(Status::new(RaftError::EINTERNAL, message))
             })
         });
-        let (mut failure, results) = match decoded {
+        let is_leader_disk_full = decoded.as_ref().is_ok_and(|(info, _)| info.is_leader_disk_full);
+        let (request_failure, results) = match decoded {
             // The cluster ID has changed since the request was sent, so ignore its information.
             Ok((_, results)) if cluster_id != self.cluster_id => (None, results),
             Ok((info, results)) => (self.on_group_info(&to, info, sent_at), results),
             Err(result) => (error_of(&result).cloned(), vec![result; calls.len()]),
         };
+        let call_failure = self.on_results(calls, results);
+        let (now, is_command) = (self.env.clock.now(), category == Some(Category::Commands));
+        match (request_failure, call_failure) {
+            // Another member would only forward the commands to this one.
+            (None, Some(status)) if is_command && is_leader_disk_full => {
+                self.command_pause.start(now, (self.random)());
+                self.give_up(Category::Commands, &status);
+            }
+            (None, Some(status)) if is_command => {
+                if self.on_failure(&to, status) {
+                    self.command_pause.start(now, (self.random)());
+                }
+            }
+            (_, Some(status)) | (Some(status), None) => {
+                if self.on_failure(&to, status.clone()) {
+                    self.pause.start(now, (self.random)());
+                    if category.is_none() {
+                        self.on_probe_failure(&status);
+                    }
+                }
+            }
+            (None, None) if to == self.route.target => {
+                (self.failures, self.pause.backoff) = (None, Backoff::default());
+                if is_command {
+                    self.command_pause.backoff = Backoff::default();
+                }
+            }
+            (None, None) => {}
+        }
+    }
+
+    /// Completes or requeues the calls of a request. Returns why the member has failed, if it has.
+    fn on_results(
+        &mut self,
+        calls: Vec<PendingCall>,
+        results: Vec<CommandResult>,
+    ) -> Option<Status> {
         let retries = results.iter().filter_map(retry_reason).count();
         // A member that has room for only a part of the batch has not failed.
         let has_progress = retries < results.len();
+        let mut failure = None;
         for (call, result) in calls.into_iter().zip(results) {
             let reason = self.on_result(call, result);
             failure = reason.filter(|it| !(has_progress && it.is(RaftError::EBUSY))).or(failure);
         }
         if retries > 0 || failure.is_some() {
-            self.waiting.make_contiguous().sort_by_key(|call| call.deadline);
-        }
-        match failure {
-            Some(status) => self.on_failure(&to, status),
-            None if to == self.route.target => {
-                (self.failures, self.backoff) = (None, Backoff::default());
+            for waiting in &mut self.waiting {
+                waiting.make_contiguous().sort_by_key(|call| call.deadline);
             }
-            None => {}
+        }
+        failure
+    }
+
+    /// Fails the waiting calls if the error of a probe shows that they cannot succeed.
+    fn on_probe_failure(&mut self, status: &Status) {
+        if status.is(RaftError::EACCES) {
+            for call in self.waiting.iter_mut().flat_map(|waiting| waiting.drain(..)) {
+                call.complete(CommandResult::Rejected(status.clone()));
+            }
+        }
+        // A group that has responded before is probably restarting.
+        let has_never_responded = self.max_bytes.is_none();
+        let has_tried_all =
+            self.failures.as_ref().is_some_and(|(count, _)| *count >= self.route.address_count());
+        if status.is(RaftError::ENOENT) && has_never_responded && has_tried_all {
+            self.give_up(Category::Commands, status);
+            self.give_up(Category::Queries, status);
+        }
+    }
+
+    /// Rejects waiting calls for a reason that is unlikely to end soon. Calls that are younger than
+    /// one attempt remain, because the group may be starting or changing its leader. So do calls
+    /// that may have been applied, because a retry may still find their result.
+    fn give_up(&mut self, category: Category, status: &Status) {
+        let latest_deadline = self.env.clock.now() + (self.timeout - self.min_attempt_timeout());
+        let waiting = &mut self.waiting[category as usize];
+        for call in std::mem::take(waiting) {
+            if call.deadline <= latest_deadline && call.uncertainty.is_none() {
+                call.complete(CommandResult::Rejected(status.clone()));
+            } else {
+                waiting.push_back(call);
+            }
         }
     }
 
@@ -353,6 +485,7 @@ impl Sender {
 
     /// Completes a call, or returns why it must be retried.
     fn on_result(&mut self, mut call: PendingCall, result: CommandResult) -> Option<Status> {
+        let category = call.category() as usize;
         // A member with a database loses its latest replies in a crash, so ask one other member.
         if let CommandResult::ReplyEvicted(index) = result
             && self.route.address_count() > 1
@@ -369,7 +502,8 @@ impl Sender {
                 self.session.take_if(|(current, _)| *current == session);
                 // If no attempt has applied the command, it can move to a new session.
                 if let (CommandResult::Rejected(status), None) = (&result, &call.uncertainty) {
-                    self.waiting.push_front(PendingCall { kind: Kind::NewCommand, ..call });
+                    self.waiting[category]
+                        .push_front(PendingCall { kind: Kind::NewCommand, ..call });
                     return Some(status.clone());
                 }
             }
@@ -380,21 +514,21 @@ impl Sender {
         if call.is_command() && matches!(result, CommandResult::Unknown(_)) {
             call.uncertainty = Some(status.clone());
         }
-        self.waiting.push_back(call);
+        self.waiting[category].push_back(call);
         Some(status)
     }
 
-    fn on_failure(&mut self, failed: &Endpoint, status: Status) {
+    /// Moves to the next address if the current one has failed, and returns whether it did.
+    fn on_failure(&mut self, failed: &Endpoint, status: Status) -> bool {
         if !self.route.on_failure(failed) {
-            return;
+            return false;
         }
         // The error of a member that responds says more than that another address is down.
         self.failures = Some(match self.failures.take() {
             Some((count, last)) if status.is(RaftError::EHOSTDOWN) => (count + 1, last),
             failures => (failures.map_or(1, |(count, _)| count + 1), status),
         });
-        let jitter = 0.5 + ((self.random)() % 512) as f64 / 1024.0;
-        self.retry_at = self.env.clock.now() + self.backoff.next_delay().mul_f64(jitter);
+        true
     }
 
     /// Converts a transport error to the result of each call in the request.

@@ -1,5 +1,6 @@
 //! Serves the requests of remote clients on a member.
 
+use std::any::type_name;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -7,33 +8,42 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::identity::{Access, Identity};
 use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_spi::{LogIndex, RaftError, Status};
+use serde::de::DeserializeOwned;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::api::{Api, Request};
-use super::protocol::{self, Call, GroupInfo};
+use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
 use crate::app::codec::{decode, encode_reply};
 use crate::app::{App, AppHandle};
 use crate::closure::Rejection;
-use crate::forwarding::{CommandResult, RawHandle, ReplyFuture, RequestId};
+use crate::forwarding::{
+    CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
+};
 use crate::node::ProposeError;
 use crate::service::{RaftGroupService, StartError};
 
-/// How long a request waits for this member to learn the leader.
-const MAX_LEADER_WAIT: Duration = Duration::from_millis(100);
+/// The bytes of calls that the event loop decodes before it runs other tasks. A larger request is
+/// decoded in the worker pool.
+const MAX_INLINE_BYTES: usize = 128 << 10;
+/// The encoded size of the queries that may be in memory in decoded form, which can be much larger.
+const MAX_DECODED_QUERY_BYTES: usize = 1 << 20;
 
 impl<A: App> RaftGroupService<AppHandle<A>> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port.
     /// Call it once on every member. Without it, the member serves no client.
     ///
     /// - `allow` is the access check. It receives the sender's identity, which is `None` without
-    ///   TLS, and the decoded request. If it returns `false`, the client gets `EACCES`.
+    ///   TLS: first with [`Request::Connect`], before anything is read or decoded, and then with
+    ///   each decoded call. If it returns `false`, the client gets `EACCES`.
     /// - `query` answers a query from the state. The read is linearizable.
     ///
-    /// Both closures run on the node's event loop, so they must be short and must not block. If one
-    /// panics, only that call fails, with `EINVAL`. Any client that can connect learns the
-    /// addresses of the members and the group time.
+    /// Both closures usually run on the node's event loop, so they must be short and must not
+    /// block. If one panics, only that call fails, with `EINVAL`. A client that may connect learns
+    /// the addresses of the members and the group time. A call may have up to `max_call_bytes`.
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
@@ -84,8 +94,18 @@ fn processor<P: Api, F>(
 where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
-    let name = protocol::request_name(member.node().group());
-    let server = Server::<P, F> { name, member, allow: Box::new(allow), query: Box::new(query) };
+    let node = member.node().inner();
+    let purpose = format!("client IDs of {} at {}", node.id, node.env.clock.now().as_nanos());
+    let server = Server::<P, F> {
+        name: protocol::request_name(member.node().group()),
+        ids: RandomIds::new(node.env.rng.stream(&purpose)),
+        member,
+        allow: Box::new(allow),
+        query: Box::new(query),
+        inline_bytes: Mutex::new(0),
+        pool_permit: Semaphore::new(1),
+        decoded_query_bytes: Semaphore::new(MAX_DECODED_QUERY_BYTES),
+    };
     Arc::new(ClientProcessor(Arc::new(server)))
 }
 
@@ -96,6 +116,12 @@ struct Server<P: Api, F> {
     member: RawHandle,
     allow: AccessCheck<P>,
     query: Box<dyn Fn(P::Query) -> F + Send + Sync>,
+    ids: RandomIds,
+    /// The bytes that were decoded on the event loop since other tasks last had a chance to run.
+    inline_bytes: Mutex<usize>,
+    /// Lets the worker pool decode one request at a time.
+    pool_permit: Semaphore,
+    decoded_query_bytes: Semaphore,
 }
 
 struct ClientProcessor<P: Api, F>(Arc<Server<P, F>>);
@@ -115,9 +141,17 @@ where
         &self.0.name
     }
 
-    /// The application's own check decides for each call.
+    /// The application's own check decides.
     fn access(&self) -> Access {
         Access::Anyone
+    }
+
+    fn authorize(&self, sender: Option<&Identity>) -> Result<(), Status> {
+        self.0.authorize_sender(sender)
+    }
+
+    fn max_body_bytes(&self) -> usize {
+        self.0.max_call_bytes() as usize + 2 * CALL_OVERHEAD
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -131,23 +165,103 @@ impl<P: Api, F> Server<P, F>
 where
     F: Future<Output = Result<P::Answer, Rejection>> + Send + 'static,
 {
-    async fn respond(&self, request: UserRequest) -> Result<UserMessage, Status> {
-        let (cluster_id, calls) = protocol::decode_request(&request.body)
-            .map_err(|error| self.decode_error("request", &error))?;
+    async fn respond(self: &Arc<Self>, request: UserRequest) -> Result<UserMessage, Status> {
+        // A custom transport may not have checked.
+        self.authorize_sender(request.identity.as_deref())?;
+        let (header, calls) = self.decode_request(&request)?;
+        let retry_until = self.env().clock.now() + header.max_wait();
         if !calls.is_empty() {
-            self.wait_for_leader().await?;
+            self.wait_for_leader(header.max_wait()).await?;
         }
-        self.check_cluster_id(cluster_id)?;
+        self.check_cluster_id(header.cluster_id)?;
+        let query_size = |call: &Call<'_>| match call {
+            Call::Query(bytes) => CALL_OVERHEAD + bytes.len(),
+            _ => 0,
+        };
+        let query_bytes = calls.iter().map(query_size).sum::<usize>().min(MAX_DECODED_QUERY_BYTES);
+        let _permits = self.decoded_query_bytes.acquire_many(query_bytes as u32).await;
+        let cost = request.body.len() + CALL_OVERHEAD * calls.len();
+        let started = if cost <= MAX_INLINE_BYTES {
+            self.limit_inline_work(cost).await;
+            self.start_all(calls, request.identity.as_deref(), retry_until)
+        } else {
+            self.start_in_pool(request.clone(), retry_until).await?
+        };
+        let results = self.complete_all(started, retry_until).await;
+        Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
+    }
+
+    fn decode_request<'a>(
+        &self,
+        request: &'a UserRequest,
+    ) -> Result<(RequestHeader, Vec<Call<'a>>), Status> {
+        protocol::decode_request(&request.body).map_err(|error| {
+            let message = format!("{} cannot decode the request: {error}", self.member.node().id());
+            Status::new(RaftError::EINVAL, message)
+        })
+    }
+
+    /// Waits until the event loop has time to decode `bytes` bytes.
+    async fn limit_inline_work(&self, bytes: usize) {
+        let mut inline_bytes = self.inline_bytes.lock().await;
+        *inline_bytes += bytes;
+        if *inline_bytes > MAX_INLINE_BYTES {
+            *inline_bytes = bytes;
+            // The lock stays held, so that other requests wait too.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn start_in_pool(
+        self: &Arc<Self>,
+        request: UserRequest,
+        retry_until: MonoTime,
+    ) -> Result<Vec<Started<P::Query>>, Status> {
+        let _permit = self.pool_permit.acquire().await;
+        let (server, (reply, started)) = (Arc::clone(self), Replier::channel());
+        let task = async move {
+            let start =
+                |(_, calls)| server.start_all(calls, request.identity.as_deref(), retry_until);
+            reply.send(server.decode_request(&request).map(start));
+        };
+        self.env().spawn.spawn("client calls", &SpawnTarget::Pool, Box::pin(task));
+        started.await
+    }
+
+    fn start_all(
+        &self,
+        calls: Vec<Call<'_>>,
+        sender: Option<&Identity>,
+        retry_until: MonoTime,
+    ) -> Vec<Started<P::Query>> {
+        let owner = Owner::of(sender);
+        let disk_full = self.member.node().status().disk_full;
+        // A member with a full disk could forward a command, but would not learn its result.
+        let submit = |key, command: &[u8]| match &disk_full {
+            Some(status) => Started::Done(CommandResult::Rejected(status.clone())),
+            None => Started::Command(self.member.submit_remote(key, owner, command, retry_until)),
+        };
         let start = |call| {
-            let start = AssertUnwindSafe(|| self.start(call, request.identity.as_deref()));
+            let start = AssertUnwindSafe(|| self.start(call, sender, submit));
             let started = catch_unwind(start).unwrap_or_else(|_| Err(self.panic_error()));
             started.unwrap_or_else(|status| Started::Done(CommandResult::Rejected(status)))
         };
-        let started: Vec<_> = calls.into_iter().map(start).collect();
+        calls.into_iter().map(start).collect()
+    }
+
+    /// Waits for the commands, and answers the queries.
+    async fn complete_all(
+        &self,
+        started: Vec<Started<P::Query>>,
+        retry_until: MonoTime,
+    ) -> Vec<CommandResult> {
         let has_queries = started.iter().any(|call| matches!(call, Started::Query(_)));
         // All queries of the request share one barrier.
-        let barrier =
-            if has_queries { self.member.read_barrier().await } else { Ok(LogIndex::ZERO) };
+        let barrier = if has_queries {
+            self.member.read_barrier_until(retry_until).await
+        } else {
+            Ok(LogIndex::ZERO)
+        };
         let mut space = ResponseSpace::new(self.member.node().options().rpc.max_frame_bytes);
         let (mut results, mut queries) = (Vec::with_capacity(started.len()), Vec::new());
         // Commands complete in order, so waiting for the last one first takes only one wake-up.
@@ -179,7 +293,7 @@ where
                 Err(status) => CommandResult::Rejected(status),
             };
         }
-        Ok(UserMessage::new(&*self.name, protocol::encode_response(&self.group_info(), &results)))
+        results
     }
 
     async fn answer(&self, query: P::Query, buffer: &mut BytesMut) -> Result<Bytes, Status> {
@@ -195,11 +309,9 @@ where
         Status::new(RaftError::EINVAL, message)
     }
 
-    /// Waits out a short election. A longer wait would outlast the client's attempt, and turn a
-    /// rejection that names the reason into an unknown outcome.
-    async fn wait_for_leader(&self) -> Result<(), Status> {
+    async fn wait_for_leader(&self, max_wait: Duration) -> Result<(), Status> {
         let node = self.member.node();
-        if node.leader().is_none() && node.wait_for_leader(MAX_LEADER_WAIT).await.is_err() {
+        if node.leader().is_none() && node.wait_for_leader(max_wait).await.is_err() {
             let rejection = node.inner().rejection(Status::new(RaftError::EPERM, "no leader"));
             return Err(rejection_status(&rejection));
         }
@@ -229,7 +341,7 @@ where
 
     /// Returns a new request ID if this member knows the group time.
     fn new_request_id(&self) -> Option<RequestId> {
-        self.member.node().inner().group_time().map(|_| self.member.new_request_id())
+        self.member.node().inner().group_time().map(|time| self.ids.next(time))
     }
 
     /// Decodes and authorizes a call, and submits it if it is a command.
@@ -237,17 +349,18 @@ where
         &self,
         call: Call<'_>,
         sender: Option<&Identity>,
+        submit: impl Fn(RequestKey, &[u8]) -> Started<P::Query>,
     ) -> Result<Started<P::Query>, Status> {
         match call {
             Call::Command(key, bytes) => {
-                let command =
-                    decode(bytes).map_err(|error| self.decode_error("command", &error))?;
-                self.authorize(sender, Request::Command(&command), "command")?;
-                Ok(Started::Command(self.member.submit_remote(key, bytes)))
+                let command = self.decode(bytes, "command")?;
+                self.authorize(sender, Request::Command(&command), "this command")?;
+                drop(command);
+                Ok(submit(key, bytes))
             }
             Call::Query(bytes) => {
-                let query = decode(bytes).map_err(|error| self.decode_error("query", &error))?;
-                self.authorize(sender, Request::Query(&query), "query")?;
+                let query = self.decode(bytes, "query")?;
+                self.authorize(sender, Request::Query(&query), "this query")?;
                 Ok(Started::Query(query))
             }
             Call::NewRequestId => {
@@ -261,6 +374,11 @@ where
         }
     }
 
+    fn authorize_sender(&self, sender: Option<&Identity>) -> Result<(), Status> {
+        let authorize = AssertUnwindSafe(|| self.authorize(sender, Request::Connect, "calls"));
+        catch_unwind(authorize).unwrap_or_else(|_| Err(self.panic_error()))
+    }
+
     fn authorize(
         &self,
         sender: Option<&Identity>,
@@ -271,23 +389,38 @@ where
             return Ok(());
         }
         let sender = sender.map_or_else(|| "a client without TLS".to_owned(), Identity::to_string);
-        let message =
-            format!("{} does not allow this {kind} from {sender}", self.member.node().id());
+        let message = format!("{} does not allow {kind} from {sender}", self.member.node().id());
         Err(Status::new(RaftError::EACCES, message))
     }
 
-    fn decode_error(&self, kind: &str, error: &dyn std::fmt::Display) -> Status {
-        let message = format!("{} cannot decode the {kind}: {error}", self.member.node().id());
-        Status::new(RaftError::EINVAL, message)
+    fn decode<T: DeserializeOwned>(&self, bytes: &[u8], kind: &str) -> Result<T, Status> {
+        let (node, len, limit) = (self.member.node(), bytes.len(), self.max_call_bytes());
+        let invalid = |message| Status::new(RaftError::EINVAL, message);
+        if len > limit as usize {
+            return Err(invalid(protocol::too_large_message(len, limit as usize)));
+        }
+        decode(bytes).map_err(|error| {
+            let (id, group, name) = (node.id(), node.group(), type_name::<T>());
+            invalid(format!("{id} of group {group} cannot decode the {kind} as `{name}`: {error}"))
+        })
+    }
+
+    fn max_call_bytes(&self) -> u32 {
+        let options = &self.member.node().options().rpc;
+        options.max_call_bytes.min(options.max_frame_bytes / 2)
+    }
+
+    fn env(&self) -> &Env {
+        &self.member.node().inner().env
     }
 
     fn group_info(&self) -> GroupInfo {
-        let node = self.member.node();
-        let status = node.status();
+        let status = self.member.node().status();
         GroupInfo {
             cluster_id: status.cluster_id.current,
-            max_bytes: node.options().rpc.max_frame_bytes / 2,
+            max_bytes: self.max_call_bytes(),
             session: status.leader.as_ref().and_then(|_| self.new_request_id()),
+            is_leader_disk_full: status.role.is_leader_like() && status.disk_full.is_some(),
             leader: status.leader.map(|leader| leader.to_string().into()).unwrap_or_default(),
             members: status.conf.to_string().into(),
         }

@@ -10,12 +10,13 @@
 //!
 //! ```text
 //! 01 flags [time u64] [origin u64, number u64] [request ID, 16 bytes]
-//!          [session ID, 16 bytes, sequence u64, first pending u64] body
+//!          [session ID, 16 bytes, sequence u64, first pending u64] [owner u64] body
 //!
 //! flags: 0x01 forwarded: origin and number are present
 //!        0x02 a request ID is present
 //!        0x04 the group time is present
 //!        0x08 a session call is present; excludes 0x02
+//!        0x10 the owner of the request ID or session is present
 //!        0x40 fence: only origin and number follow
 //!        0x80 control entry: the first byte of the body is its kind
 //!
@@ -25,6 +26,7 @@
 use bytes::{BufMut, Bytes};
 use jraft_spi::message::SupportedVersions;
 
+use super::owner::Owner;
 use super::request_id::RequestId;
 use crate::fsm::GroupTime;
 
@@ -34,6 +36,7 @@ const FORWARDED: u8 = 0x01;
 const REQUEST_ID: u8 = 0x02;
 const TIME: u8 = 0x04;
 const SESSION: u8 = 0x08;
+const OWNER: u8 = 0x10;
 const FENCE: u8 = 0x40;
 const CONTROL: u8 = 0x80;
 /// The kind byte of a control entry that only carries the group time.
@@ -88,6 +91,7 @@ pub(super) struct Envelope {
     pub(super) time: Option<GroupTime>,
     pub(super) forward_id: Option<ForwardId>,
     pub(super) key: Option<RequestKey>,
+    pub(super) owner: Owner,
     pub(super) content: Content,
 }
 
@@ -141,7 +145,7 @@ impl Envelope {
             return Ok(Self::without_fields(Content::Fence(forward_id)));
         }
         let has = |flag: u8| flags & flag != 0;
-        if has(!(FORWARDED | REQUEST_ID | TIME | SESSION | CONTROL))
+        if has(!(FORWARDED | REQUEST_ID | TIME | SESSION | OWNER | CONTROL))
             || (has(REQUEST_ID) && has(SESSION))
         {
             return Err(EnvelopeError::Kind(flags));
@@ -151,9 +155,10 @@ impl Envelope {
             let forward_id = if has(FORWARDED) { Some(take_forward_id(&mut rest)?) } else { None };
             let key =
                 if has(REQUEST_ID | SESSION) { Some(take_key(&mut rest, flags)?) } else { None };
-            Some((time, forward_id, key))
+            let owner = if has(OWNER) { Owner(take_u64(&mut rest)?) } else { Owner::NONE };
+            Some((time, forward_id, key, owner))
         };
-        let (time, forward_id, key) = read_fields().ok_or_else(|| length_error.clone())?;
+        let (time, forward_id, key, owner) = read_fields().ok_or_else(|| length_error.clone())?;
         let content = match rest {
             body if !has(CONTROL) => Content::Command(bytes.len() - body.len()),
             [TICK] => Content::Tick,
@@ -170,11 +175,11 @@ impl Envelope {
             [kind, ..] => return Err(EnvelopeError::Kind(*kind)),
             [] => return Err(length_error),
         };
-        Ok(Self { time, forward_id, key, content })
+        Ok(Self { time, forward_id, key, owner, content })
     }
 
     const fn without_fields(content: Content) -> Self {
-        Self { time: None, forward_id: None, key: None, content }
+        Self { time: None, forward_id: None, key: None, owner: Owner::NONE, content }
     }
 }
 
@@ -232,6 +237,17 @@ pub(crate) fn header(key: Option<RequestKey>) -> Vec<u8> {
             bytes.put_u64(sequence);
             bytes.put_u64(first_pending);
         }
+    }
+    bytes
+}
+
+/// Like [`header`], for the command of a remote client.
+#[cfg(any(feature = "app", fuzzing))]
+pub(super) fn header_with_owner(key: Option<RequestKey>, owner: Owner) -> Vec<u8> {
+    let mut bytes = header(key);
+    if owner != Owner::NONE {
+        bytes[1] |= OWNER;
+        bytes.put_u64(owner.0);
     }
     bytes
 }
@@ -384,7 +400,7 @@ mod tests {
     #[test]
     fn rejects_unknown_version_and_kind() {
         assert_eq!(Envelope::decode(&[2, 0]), Err(EnvelopeError::Version(2)));
-        assert_eq!(Envelope::decode(&[1, 0x10]), Err(EnvelopeError::Kind(0x10)));
+        assert_eq!(Envelope::decode(&[1, 0x20]), Err(EnvelopeError::Kind(0x20)));
         assert_eq!(Envelope::decode(&[1, 0x0a]), Err(EnvelopeError::Kind(0x0a)));
         assert_eq!(Envelope::decode(&[1, 0x41]), Err(EnvelopeError::Kind(0x41)));
         assert_eq!(Envelope::decode(&[1, 0x80, 77]), Err(EnvelopeError::Kind(77)));

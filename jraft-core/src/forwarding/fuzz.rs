@@ -17,10 +17,15 @@ pub fn fuzz_forwarding(input: &[u8]) {
         && let Content::Command(command_offset) = decoded.content
         && let (Some(time), Some(forward_id)) = (decoded.time, decoded.forward_id)
     {
-        let command = [&envelope::header(decoded.key)[..], &input[command_offset..]].concat();
+        let header = envelope::header_with_owner(decoded.key, decoded.owner);
+        let command = [&header[..], &input[command_offset..]].concat();
         let mut encoded = Vec::new();
         envelope::put_with_leader_fields(&mut encoded, &command, time, forward_id);
-        assert_eq!(encoded, input);
+        assert_eq!(
+            Envelope::decode(&encoded).map(|it| (it.key, it.owner)),
+            Ok((decoded.key, decoded.owner))
+        );
+        assert!(encoded.ends_with(&input[command_offset..]));
     }
     if let Ok((header, commands)) = batch::decode_request(input) {
         let encoded = batch::encode_request(&header, &commands);

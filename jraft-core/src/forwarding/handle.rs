@@ -6,12 +6,14 @@ use std::fmt;
 use std::sync::Arc;
 
 #[cfg(feature = "app")]
-use jraft_spi::{ApplyTaskMode, RaftError, Status};
+use jraft_spi::{ApplyTaskMode, RaftError, Status, env::MonoTime};
 
 use super::envelope::{self, RequestKey};
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
+#[cfg(feature = "app")]
+use super::owner::Owner;
 use super::proposal::{RawProposal, ReplyFuture};
 use super::request_id::RequestId;
 #[cfg(feature = "app")]
@@ -99,8 +101,8 @@ impl RawHandle {
     /// In addition to the errors of [`propose`](Self::propose):
     /// - [`ReplyEvicted`](crate::ProposeError::ReplyEvicted): the command was applied earlier, but
     ///   its reply is no longer stored.
-    /// - [`RequestIdReused`](crate::ProposeError::RequestIdReused): a different command has used
-    ///   `id`. This one is not applied.
+    /// - [`RequestIdReused`](crate::ProposeError::RequestIdReused): a different command, or a
+    ///   remote client with other certificate names, has used `id`. This one is not applied.
     /// - [`Unknown`](crate::ProposeError::Unknown) with `ESTALE`: `id` is older than every ID that
     ///   the group keeps.
     /// - [`Rejected`](crate::ProposeError::Rejected) with `EINVAL`: `id` is too far ahead of the
@@ -149,18 +151,36 @@ impl RawHandle {
         }
         // Only the simulator needs the ID.
         let _ = id;
-        ReplyFuture::start(&self.member, command, version, self.node().options().apply_task_mode)
+        ReplyFuture::start(
+            &self.member,
+            command,
+            version,
+            self.node().options().apply_task_mode,
+            None,
+        )
     }
 
-    /// Submits the encoded command of a remote client.
+    /// Submits the encoded command of a remote client. It is retried only until `retry_until`.
     #[cfg(feature = "app")]
-    pub(crate) fn submit_remote(&self, key: RequestKey, command: &[u8]) -> ReplyFuture {
+    pub(crate) fn submit_remote(
+        &self,
+        key: RequestKey,
+        owner: Owner,
+        command: &[u8],
+        retry_until: MonoTime,
+    ) -> ReplyFuture {
         match (self.member.forwarding.app_info.required_version)(command) {
             Ok(version) => {
-                let mut bytes = envelope::header(Some(key));
+                let mut bytes = envelope::header_with_owner(Some(key), owner);
                 bytes.extend_from_slice(command);
                 // A client that retries could otherwise add blocked commands without limit.
-                ReplyFuture::start(&self.member, bytes, version, ApplyTaskMode::NonBlocking)
+                ReplyFuture::start(
+                    &self.member,
+                    bytes,
+                    version,
+                    ApplyTaskMode::NonBlocking,
+                    Some(retry_until),
+                )
             }
             Err(error) => {
                 let message = format!("{} cannot decode the command: {error}", self.node().id());

@@ -134,12 +134,14 @@ impl EnvelopeMachine {
             if envelope.time > Some(self.time) {
                 break;
             }
+            let (owner, index) = (envelope.owner, entry.id.index);
+            let fingerprint = || fingerprint(&entry.data[start..]);
             let admission = match envelope.key {
                 None => Ok(()),
-                Some(RequestKey::Id(id)) => {
-                    self.dedup.admit(id, entry.id.index, fingerprint(&entry.data[start..]))
+                Some(RequestKey::Id(id)) => self.dedup.admit(id, index, owner.bind(fingerprint())),
+                Some(RequestKey::Call(call)) => {
+                    self.sessions.admit(call, owner, index, fingerprint())
                 }
-                Some(RequestKey::Call(call)) => self.sessions.admit(call, entry.id.index),
             };
             if let Err(result) = admission {
                 // The result of a later duplicate may depend on a reply of this batch.

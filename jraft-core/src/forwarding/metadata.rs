@@ -15,7 +15,7 @@ use super::sessions::SessionTable;
 use crate::fsm::{ApplyError, GroupTime, SnapshotReader};
 
 /// The first byte of the file.
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 5;
 
 /// The contents of the file.
 pub(super) struct Metadata {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let bytes = [&b"\x04\0\0\0\0\0\0\0\x09\0\0\0\x07\0\0\0\x01"[..], &[0; 20 + 20]].concat();
+        let bytes = [&b"\x05\0\0\0\0\0\0\0\x09\0\0\0\x07\0\0\0\x01"[..], &[0; 24 + 20]].concat();
         let Metadata { time, versions, dedup, sessions } = decode(&bytes).unwrap();
         assert_eq!((time.0, versions), (9, SupportedVersions::from_numbers(1, 7)));
         assert_eq!(encode(time, versions, &dedup, &sessions), bytes);

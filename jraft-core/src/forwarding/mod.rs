@@ -50,6 +50,7 @@ mod leader;
 mod machine;
 mod member;
 mod metadata;
+mod owner;
 mod pending;
 mod proposal;
 mod read;
@@ -81,9 +82,13 @@ pub use self::handle::RawHandle;
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
 #[cfg(feature = "app")]
 pub(crate) use self::member::AppInfo;
+#[cfg(feature = "app")]
+pub(crate) use self::owner::Owner;
 pub use self::proposal::RawProposal;
 #[cfg(feature = "app")]
 pub(crate) use self::proposal::ReplyFuture;
+#[cfg(feature = "app")]
+pub(crate) use self::request_id::RandomIds;
 pub use self::request_id::{ParseRequestIdError, RequestId};
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use jraft_spi::env::MonoTime;
 use jraft_spi::{ApplyTaskMode, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
@@ -70,6 +71,7 @@ impl ReplyFuture {
         envelope: Vec<u8>,
         app_version: u32,
         mode: ApplyTaskMode,
+        retry_until: Option<MonoTime>,
     ) -> Self {
         let node = member.node.inner();
         let reject = |rejection: Rejection| {
@@ -80,7 +82,8 @@ impl ReplyFuture {
             return reject(error);
         }
         let (sender, result) = oneshot::channel();
-        let command = Command::new(envelope, app_version, node.env.clock.now(), sender);
+        let mut command = Command::new(envelope, app_version, node.env.clock.now(), sender);
+        command.retry_until = retry_until;
         match member.forwarding.queue.push(command, mode, node) {
             Pushed::Queued => Self { result, blocked_in: None },
             Pushed::Blocked(number) => {

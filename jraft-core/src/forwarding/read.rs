@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::node_status::NodeStatus;
 use jraft_spi::LogIndex;
+use jraft_spi::env::MonoTime;
 
 use super::backoff::Backoff;
 use super::handle::RawHandle;
@@ -85,24 +86,32 @@ impl RawHandle {
     /// # Cancel safety
     /// Cancel safe: a read has no side effects.
     pub async fn read_barrier(&self) -> Result<LogIndex, Rejection> {
+        let shared = self.node().inner();
+        let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
+        self.read_barrier_until(shared.env.clock.now() + timeout).await
+    }
+
+    /// Like [`read_barrier`](Self::read_barrier), but retries only until `deadline`.
+    pub(crate) async fn read_barrier_until(
+        &self,
+        deadline: MonoTime,
+    ) -> Result<LogIndex, Rejection> {
         match try_read_index(self.node()).await {
             ControlFlow::Break(result) => result,
             ControlFlow::Continue(_) => {
                 let node = self.node().clone();
                 self.node()
                     .inner()
-                    .run_on_event_loop(async move { retry_read_index(&node).await })
+                    .run_on_event_loop(async move { retry_read_index(&node, deadline).await })
                     .await
             }
         }
     }
 }
 
-/// Retries with exponential backoff until `rpc_default_timeout` has passed.
-async fn retry_read_index(node: &Node) -> Result<LogIndex, Rejection> {
+/// Retries with exponential backoff until `deadline`.
+async fn retry_read_index(node: &Node, deadline: MonoTime) -> Result<LogIndex, Rejection> {
     let shared = node.inner();
-    let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-    let deadline = shared.env.clock.now() + timeout;
     let mut backoff = Backoff::default();
     loop {
         shared.env.sleep(backoff.next_delay()).await;

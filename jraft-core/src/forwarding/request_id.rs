@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::fsm::GroupTime;
+#[cfg(feature = "app")]
+use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// The idempotency key of a request: a version 7 UUID, which starts with its creation time.
 ///
@@ -81,6 +83,27 @@ impl RequestId {
     /// before the ID was appended.
     pub(crate) const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
+    }
+}
+
+/// Generates the IDs for remote clients. No ID reveals another one.
+#[cfg(feature = "app")]
+pub(crate) struct RandomIds {
+    secret: [u64; 2],
+    counter: AtomicU64,
+}
+
+#[cfg(feature = "app")]
+impl RandomIds {
+    pub(crate) fn new(mut random: impl FnMut() -> u64) -> Self {
+        Self { secret: [random(), random()], counter: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn next(&self, created_at: GroupTime) -> RequestId {
+        // The outputs of `Env::rng` are not used directly, because they reveal its state.
+        let input = [self.secret[0], self.secret[1], self.counter.fetch_add(1, Ordering::Relaxed)];
+        let random = super::owner::secure_hash(input.map(u64::to_be_bytes).as_flattened());
+        RequestId::new(created_at, (random >> 64) as u64, random as u16)
     }
 }
 

@@ -5,20 +5,26 @@
 //! commands in flight, whereas the [`dedup`](super::dedup) table covers less than a second of
 //! traffic at full load.
 //!
-//! A session starts with its first command. Its ID is a [`RequestId`], and clients switch to a new
-//! one every few seconds. Like the dedup table, this table evicts the lowest ID first and remembers
-//! the greatest evicted ID as its *horizon*. A command of an evicted session is never applied.
+//! A session starts with its first command, and belongs to the [`Owner`] of that command. Its ID is
+//! a [`RequestId`], and clients switch to a new one every few seconds.
+//!
+//! A full table evicts the lowest ID of the owner with the most results. The greatest evicted ID is
+//! that owner's *horizon*, and the greatest expired ID is the horizon of the table. A command whose
+//! session is at or below either horizon is never applied.
 //!
 //! The table is part of the replicated state, so its decisions depend only on the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::command_result::CommandResult;
-use super::dedup::{MAX_REPLY_LEN, StoredReply, expiry, max_reply_bytes, max_requests};
+use super::dedup::{
+    Fingerprint, MAX_REPLY_LEN, StoredReply, expiry, max_reply_bytes, max_requests,
+};
 use super::envelope::SessionCall;
+use super::owner::Owner;
 use super::request_id::RequestId;
 use super::wire::{get_bytes, put_bytes};
 use crate::fsm::GroupTime;
@@ -29,6 +35,8 @@ use crate::fsm::GroupTime;
 pub(super) struct SessionTable {
     horizon: Option<RequestId>,
     sessions: BTreeMap<RequestId, Session>,
+    /// The owners that have a session or a horizon.
+    owners: BTreeMap<Owner, OwnerUsage>,
     /// The number of results in all sessions.
     len: usize,
     /// The total size of the stored replies.
@@ -36,7 +44,16 @@ pub(super) struct SessionTable {
 }
 
 #[derive(Debug, Default, PartialEq)]
+struct OwnerUsage {
+    horizon: Option<RequestId>,
+    sessions: BTreeSet<RequestId>,
+    /// The number of results in these sessions.
+    len: usize,
+}
+
+#[derive(Debug, Default, PartialEq)]
 struct Session {
+    owner: Owner,
     /// Commands with a lower sequence number are not applied.
     first_pending: u64,
     /// The applied commands from `first_pending` on, ordered by sequence number.
@@ -47,6 +64,7 @@ struct Session {
 struct AppliedCall {
     sequence: u64,
     index: LogIndex,
+    fingerprint: Fingerprint,
     reply: Option<StoredReply>,
 }
 
@@ -54,9 +72,22 @@ impl AppliedCall {
     fn reply_len(&self) -> usize {
         self.reply.as_ref().map_or(0, |reply| reply.len())
     }
+
+    /// Returns the result of a command with the sequence number of this one.
+    fn result_for(&self, fingerprint: Fingerprint) -> CommandResult {
+        match &self.reply {
+            _ if fingerprint != self.fingerprint => CommandResult::IdReused(self.index),
+            Some(reply) => CommandResult::Committed(self.index, Bytes::copy_from_slice(reply)),
+            None => CommandResult::ReplyEvicted(self.index),
+        }
+    }
 }
 
 impl Session {
+    fn reply_bytes(&self) -> usize {
+        self.calls.iter().map(AppliedCall::reply_len).sum()
+    }
+
     /// Returns the position of a call, or the position at which it would be inserted.
     fn find(&self, sequence: u64) -> Result<usize, usize> {
         // Sequence numbers normally arrive without gaps.
@@ -78,34 +109,41 @@ impl SessionTable {
     pub(super) fn admit(
         &mut self,
         call: SessionCall,
+        owner: Owner,
         index: LogIndex,
+        fingerprint: Fingerprint,
     ) -> Result<(), CommandResult> {
         let SessionCall { session: id, sequence, first_pending } = call;
-        if self.horizon >= Some(id) {
+        let horizon = self.horizon.max(self.owners.get(&owner).and_then(|usage| usage.horizon));
+        if horizon >= Some(id) {
             return Err(stale(call, "the group no longer stores its session"));
         }
-        let session = self.sessions.entry(id).or_default();
+        let session =
+            self.sessions.entry(id).or_insert_with(|| Session { owner, ..Session::default() });
+        if session.owner != owner {
+            let message = format!("session {id} belongs to a client with other certificate names");
+            return Err(CommandResult::Rejected(Status::new(RaftError::ESTALE, message)));
+        }
         if sequence < session.first_pending {
             return Err(stale(call, "its client no longer waits for it"));
         }
-        match session.find(sequence) {
-            Ok(position) => {
-                let AppliedCall { index, reply, .. } = &session.calls[position];
-                return Err(match reply {
-                    Some(reply) => CommandResult::Committed(*index, Bytes::copy_from_slice(reply)),
-                    None => CommandResult::ReplyEvicted(*index),
-                });
-            }
-            Err(position) => {
-                session.calls.insert(position, AppliedCall { sequence, index, reply: None });
-            }
+        let position = match session.find(sequence) {
+            Ok(position) => return Err(session.calls[position].result_for(fingerprint)),
+            Err(position) => position,
+        };
+        let usage = self.owners.entry(owner).or_default();
+        if session.calls.is_empty() {
+            usage.sessions.insert(id);
         }
+        session.calls.insert(position, AppliedCall { sequence, index, fingerprint, reply: None });
         self.len += 1;
+        usage.len += 1;
         session.first_pending = session.first_pending.max(first_pending.min(sequence));
         while let Some(done) =
             session.calls.pop_front_if(|call| call.sequence < session.first_pending)
         {
             self.len -= 1;
+            usage.len -= 1;
             self.reply_bytes -= done.reply_len();
         }
         // Without this, each session could keep the memory of its largest window.
@@ -113,7 +151,7 @@ impl SessionTable {
             session.calls.shrink_to(2 * session.calls.len());
         }
         if self.len > max_requests() {
-            self.evict_oldest();
+            self.evict_from_largest_owner();
         }
         Ok(())
     }
@@ -141,14 +179,15 @@ impl SessionTable {
     /// Estimates the memory of the table without its replies. Its containers are half full on
     /// average, and a session has room for at least four calls.
     pub(super) fn key_bytes(&self) -> usize {
-        let session_bytes = 2 * size_of::<(RequestId, Session)>() + 2 * size_of::<AppliedCall>();
+        let entry_bytes = size_of::<(RequestId, Session)>() + size_of::<RequestId>();
+        let session_bytes = 2 * entry_bytes + 2 * size_of::<AppliedCall>();
         self.sessions.len() * session_bytes + self.len * 2 * size_of::<AppliedCall>()
     }
 
-    /// Evicts the oldest sessions until at most `len` calls remain.
+    /// Evicts sessions until at most `len` calls remain.
     pub(super) fn trim(&mut self, len: usize) {
         while self.len > len {
-            self.evict_oldest();
+            self.evict_from_largest_owner();
         }
     }
 
@@ -156,28 +195,53 @@ impl SessionTable {
         self.reply_bytes
     }
 
-    /// Evicts the oldest replies until the rest fit into `limit` bytes.
+    /// Evicts the oldest replies until the rest fit into `limit` bytes. Each owner keeps an equal
+    /// share of that limit.
     pub(super) fn evict_replies(&mut self, limit: usize) {
-        for call in self.sessions.values_mut().flat_map(|session| &mut session.calls) {
-            if self.reply_bytes <= limit {
-                return;
+        let mut bytes_by_owner = BTreeMap::<Owner, usize>::new();
+        for session in self.sessions.values() {
+            *bytes_by_owner.entry(session.owner).or_default() += session.reply_bytes();
+        }
+        let share = limit / bytes_by_owner.len().max(1);
+        for session in self.sessions.values_mut() {
+            let owner_bytes = bytes_by_owner.entry(session.owner).or_default();
+            for call in &mut session.calls {
+                if self.reply_bytes <= limit || *owner_bytes <= share {
+                    break;
+                }
+                let len = call.reply.take().map_or(0, |reply| reply.len());
+                self.reply_bytes -= len;
+                *owner_bytes -= len;
             }
-            self.reply_bytes -= call.reply.take().map_or(0, |reply| reply.len());
         }
     }
 
-    fn evict_oldest(&mut self) {
-        let Some((id, session)) = self.sessions.pop_first() else { return };
+    fn evict_from_largest_owner(&mut self) {
+        let Some(usage) = self.owners.values_mut().max_by_key(|usage| usage.len) else { return };
+        let Some(id) = usage.sessions.first().copied() else { return };
+        usage.horizon = Some(id);
+        self.remove(id);
+    }
+
+    fn remove(&mut self, id: RequestId) {
+        let Some(session) = self.sessions.remove(&id) else { return };
         self.len -= session.calls.len();
-        self.reply_bytes -= session.calls.iter().map(AppliedCall::reply_len).sum::<usize>();
-        self.horizon = Some(id);
+        self.reply_bytes -= session.reply_bytes();
+        let usage = self.owners.entry(session.owner).or_default();
+        usage.sessions.remove(&id);
+        usage.len -= session.calls.len();
     }
 
     /// Evicts the sessions that have expired by `time`.
     pub(super) fn evict_expired(&mut self, time: GroupTime) {
-        while self.next_expiry().is_some_and(|expiry| expiry <= time) {
-            self.evict_oldest();
+        while let Some(id) = self.sessions.keys().next().copied().filter(|id| expiry(*id) <= time) {
+            self.remove(id);
+            self.horizon = Some(id);
         }
+        self.owners.retain(|_, usage| {
+            usage.horizon.take_if(|horizon| Some(*horizon) <= self.horizon);
+            *usage != OwnerUsage::default()
+        });
     }
 
     /// Returns the time at which the oldest session expires.
@@ -188,22 +252,33 @@ impl SessionTable {
     /// Appends the encoding:
     ///
     /// ```text
-    /// horizon (16 bytes, zero if none), number of sessions u32
-    /// each session: ID (16 bytes), first pending u64, number of calls u32
-    /// each call:    sequence u64, index u64, then 00, or 01 and the reply as a string
+    /// horizon (16 bytes, zero if none), number of owners with a horizon u32
+    /// each owner:   owner u64, horizon (16 bytes)
+    /// number of sessions u32
+    /// each session: ID (16 bytes), owner u64, first pending u64, number of calls u32
+    /// each call:    sequence u64, index u64, fingerprint u64,
+    ///               then 00, or 01 and the reply as a string
     /// ```
     ///
     /// `with_replies` is `false` when the table is hashed to compare the members' states.
     pub(super) fn encode(&self, bytes: &mut Vec<u8>, with_replies: bool) {
         bytes.put_u128(self.horizon.map_or(0, u128::from));
+        let horizons = self.owners.iter().filter_map(|(owner, it)| Some((owner, it.horizon?)));
+        bytes.put_u32(horizons.clone().count() as u32);
+        for (owner, horizon) in horizons {
+            bytes.put_u64(owner.0);
+            bytes.put_u128(horizon.into());
+        }
         bytes.put_u32(self.sessions.len() as u32);
         for (id, session) in &self.sessions {
             bytes.put_u128((*id).into());
+            bytes.put_u64(session.owner.0);
             bytes.put_u64(session.first_pending);
             bytes.put_u32(session.calls.len() as u32);
-            for AppliedCall { sequence, index, reply } in &session.calls {
+            for AppliedCall { sequence, index, fingerprint, reply } in &session.calls {
                 bytes.put_u64(*sequence);
                 bytes.put_u64(index.0);
+                bytes.put_u64(*fingerprint);
                 let reply = reply.as_ref().filter(|_| with_replies);
                 bytes.put_u8(u8::from(reply.is_some()));
                 reply.into_iter().for_each(|reply| put_bytes(bytes, reply));
@@ -217,12 +292,19 @@ impl SessionTable {
         let horizon = Some(bytes.try_get_u128().ok()?).filter(|number| *number != 0).map(to_id);
         let mut table = Self { horizon, ..Self::default() };
         for _ in 0..bytes.try_get_u32().ok()? {
+            let usage = table.owners.entry(Owner(bytes.try_get_u64().ok()?)).or_default();
+            usage.horizon = Some(to_id(bytes.try_get_u128().ok()?));
+        }
+        for _ in 0..bytes.try_get_u32().ok()? {
             let (id, session) = (to_id(bytes.try_get_u128().ok()?), decode_session(bytes)?);
             if table.sessions.last_key_value().is_some_and(|(last, _)| id <= *last) {
                 return None;
             }
             table.len += session.calls.len();
-            table.reply_bytes += session.calls.iter().map(AppliedCall::reply_len).sum::<usize>();
+            table.reply_bytes += session.reply_bytes();
+            let usage = table.owners.entry(session.owner).or_default();
+            usage.sessions.insert(id);
+            usage.len += session.calls.len();
             table.sessions.insert(id, session);
         }
         Some(table)
@@ -230,17 +312,20 @@ impl SessionTable {
 }
 
 fn decode_session(bytes: &mut &[u8]) -> Option<Session> {
+    let owner = Owner(bytes.try_get_u64().ok()?);
     let (first_pending, mut calls) = (bytes.try_get_u64().ok()?, VecDeque::new());
     for _ in 0..bytes.try_get_u32().ok()? {
         let (sequence, index) = (bytes.try_get_u64().ok()?, LogIndex(bytes.try_get_u64().ok()?));
+        let fingerprint = bytes.try_get_u64().ok()?;
         let has_reply = bytes.try_get_u8().ok()? != 0;
         let reply = if has_reply { Some(get_bytes(bytes).ok()?.into()) } else { None };
-        calls.push_back(AppliedCall { sequence, index, reply });
+        calls.push_back(AppliedCall { sequence, index, fingerprint, reply });
     }
-    calls
-        .iter()
-        .is_sorted_by(|a, b| a.sequence < b.sequence)
-        .then_some(Session { first_pending, calls })
+    calls.iter().is_sorted_by(|a, b| a.sequence < b.sequence).then_some(Session {
+        owner,
+        first_pending,
+        calls,
+    })
 }
 
 fn stale(call: SessionCall, reason: &str) -> CommandResult {
@@ -260,7 +345,35 @@ mod tests {
 
     /// Applies a call at the index of its sequence number, if the table admits it.
     fn apply(table: &mut SessionTable, call: SessionCall, reply: &[u8]) -> Option<CommandResult> {
-        table.admit(call, LogIndex(call.sequence)).map(|()| table.store_reply(call, reply)).err()
+        apply_as(Owner(1), table, call, reply)
+    }
+
+    fn apply_as(
+        owner: Owner,
+        table: &mut SessionTable,
+        call: SessionCall,
+        reply: &[u8],
+    ) -> Option<CommandResult> {
+        let admission = table.admit(call, owner, LogIndex(call.sequence), /* fingerprint */ 7);
+        admission.map(|()| table.store_reply(call, reply)).err()
+    }
+
+    #[test]
+    fn flood_of_one_owner_evicts_only_its_own_sessions_and_replies() {
+        let (mut table, large_reply) = (SessionTable::default(), vec![7; MAX_REPLY_LEN]);
+        apply(&mut table, call(1, 1, 1), b"first");
+        for session in 10..10 + 2 * max_requests() as u64 {
+            assert_eq!(apply_as(Owner(2), &mut table, call(session, 1, 1), &large_reply), None);
+        }
+        let mut bytes = Vec::new();
+        table.encode(&mut bytes, /* with_replies */ true);
+        assert_eq!(SessionTable::decode(&mut &bytes[..]).as_ref(), Some(&table));
+        let original = CommandResult::Committed(LogIndex(1), "first".into());
+        assert_eq!(apply(&mut table, call(1, 1, 1), b""), Some(original));
+        assert_eq!(apply(&mut table, call(2, 1, 1), b""), None);
+        assert!(is_stale(apply_as(Owner(2), &mut table, call(10, 1, 1), b"")));
+        table.evict_expired(GroupTime(660_000));
+        assert!(table.owners.is_empty());
     }
 
     fn is_stale(result: Option<CommandResult>) -> bool {

@@ -114,7 +114,11 @@ impl Group {
     }
 
     pub(super) async fn start_member(&mut self, address: &str, conf: &str) {
-        let service = self.builder(address, conf).start_app(Counter::default()).await.unwrap();
+        self.start_with(address, self.builder(address, conf)).await;
+    }
+
+    pub(super) async fn start_with(&mut self, address: &str, builder: RaftGroupBuilder) {
+        let service = builder.start_app(Counter::default()).await.unwrap();
         let query = |counter: &Counter, query| match query {
             Query::Text(len) => (counter.0, "x".repeat(len)),
             Query::Panic => panic!("injected panic"),
@@ -237,7 +241,7 @@ impl RaftClientService for Transport {
         request: UserMessage,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        let sent = Sent { to: to.to_string(), is_probe: request.body.len() == 9 };
+        let sent = Sent { to: to.to_string(), is_probe: request.body.len() == 10 };
         let fault = (self.faults.lock().unwrap())(&sent);
         let mut history = self.sent.lock().unwrap();
         history.push(sent);

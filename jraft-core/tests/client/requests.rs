@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use jraft_core::client::Api;
+use jraft_core::client::{Api, Client, Request};
+use jraft_core::memory::Network;
 use jraft_core::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
-use jraft_core::{ProposeError, RaftError, Rejection, StartError, Status};
+use jraft_core::{
+    ProposeError, RaftError, RaftGroupService, Rejection, Runtime, StartError, Status,
+};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total};
-use crate::support::in_virtual_time;
+use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time};
 
 #[track_caller]
 fn assert_error(error: impl Into<Status>, code: RaftError, text: &str) {
@@ -45,14 +48,12 @@ fn error_names_group_that_is_not_served() {
         for (address, name) in [("a:1", "other"), ("b:1", "g")] {
             let client = group.connect(&format!("{address},down:1")).group(name).unwrap();
             let text = format!("{address} serves no clients of group {name}");
+            let started = Instant::now();
             let error = add(&client, 1).await.unwrap_err();
             assert!(error.is_rejected(), "{error}");
-            assert_error(error, RaftError::ETIMEDOUT, &text);
-            assert_error(
-                client.query(Query::Text(0)).await.unwrap_err(),
-                RaftError::ETIMEDOUT,
-                &text,
-            );
+            assert_error(error, RaftError::ENOENT, &text);
+            assert_error(client.query(Query::Text(0)).await.unwrap_err(), RaftError::ENOENT, &text);
+            assert!(started.elapsed() < Duration::from_secs(4), "{:?}", started.elapsed());
         }
         let result = group.members["a:1"].serve::<Counter>(|_, _| true, |_, _| (0, String::new()));
         assert!(matches!(result, Err(StartError::Duplicate { .. })), "{result:?}");
@@ -64,8 +65,9 @@ fn malformed_request_is_rejected_as_a_whole() {
     in_virtual_time(async {
         let group = Group::start("a:1").await;
         let id = u128::from(group.members["a:1"].handle().new_request_id()).to_be_bytes();
-        // The encoding version, no cluster ID, and the command `Add(5)` with a request ID.
-        let valid = [&b"\x01\0\0\0\0\0\0\0\0\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
+        // The encoding version, no cluster ID, no wait, and the command `Add(5)` with an ID.
+        let valid =
+            [&b"\x01\0\0\0\0\0\0\0\0\0\x01"[..], &id, b"\0\0\0\x06\x81\xa3Add\x05"].concat();
         let send = |body: Vec<u8>| {
             let request = UserMessage::new("jraft.Client/g", body);
             group.transport.invoke(&"a:1".parse().unwrap(), request, Duration::from_secs(1))
@@ -104,10 +106,48 @@ fn call_of_wrong_type_is_rejected_without_retry() {
         let client = group.connect("a:1").group::<Numbers>("g").unwrap();
         let error = client.propose(100).await.unwrap_err();
         assert!(error.is_rejected(), "{error}");
-        assert_error(error, RaftError::EINVAL, "cannot decode the command");
-        assert_error(client.query(100).await.unwrap_err(), RaftError::EINVAL, "decode the query");
+        assert_error(error, RaftError::EINVAL, "command as `all::client::fixture::Command`");
+        let error = client.query(100).await.unwrap_err();
+        assert_error(error, RaftError::EINVAL, "query as `all::client::fixture::Query`");
         assert_eq!(group.transport.take_targets().len(), 2);
         assert_eq!(add(&group.client("a:1"), 1).await.unwrap(), 1);
+    });
+}
+
+#[test]
+fn large_call_is_decoded_outside_the_event_loop() {
+    // Only a runtime with threads has a pool.
+    in_real_time(async {
+        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
+        let service = builder.in_memory(&network).start_app(Counter::default()).await.unwrap();
+        let served = service.serve::<Counter>(
+            |_, request| {
+                let is_on_loop = std::thread::current().name().unwrap().starts_with("jraft-loop");
+                !(is_on_loop && matches!(request, Request::Command(_)))
+            },
+            |_, _| (0, String::new()),
+        );
+        served.unwrap();
+        let client = Client::in_memory(&runtime, &network, "a:1").unwrap().timeout(TEST_TIMEOUT);
+        let client = client.group::<Counter>("g").unwrap();
+        client.propose(Command::Ignore("x".repeat(1_000_000))).await.unwrap();
+        let error = client.propose(Command::Ignore("x".repeat(1 << 20))).await.unwrap_err();
+        assert_error(error, RaftError::EINVAL, "limit 1048576 (option `max_call_bytes`)");
+        assert_error(add(&client, 1).await.unwrap_err(), RaftError::EACCES, "does not allow");
+        runtime.shutdown().await;
+    });
+}
+
+#[test]
+fn ids_do_not_reveal_other_ids() {
+    in_virtual_time(async {
+        let group = Group::start("a:1").await;
+        let client = group.client("a:1");
+        let ids = join_all((0..100).map(|_| client.new_request_id())).await;
+        let ids = Vec::from_iter(ids.into_iter().map(|id| u128::from(id.unwrap())));
+        let varying = ids.iter().fold(0, |bits, id| bits | (id ^ ids[0]));
+        assert_eq!(varying.count_ones(), 74, "all bits except the time, version and variant");
     });
 }
 
@@ -169,7 +209,7 @@ fn panic_in_closure_fails_only_its_call() {
             client.query(Query::Panic),
             add(&client, 10),
         );
-        assert_eq!(group.transport.take_targets().len(), 1, "the calls must share one request");
+        assert_eq!(group.transport.take_targets().len(), 2, "the commands must share a request");
         assert_eq!((before.unwrap(), after.unwrap()), (1, 11));
         assert!(command.as_ref().is_err_and(ProposeError::is_rejected));
         assert_error(command.unwrap_err(), RaftError::EINVAL, "panicked");

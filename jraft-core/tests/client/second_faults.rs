@@ -7,9 +7,10 @@ use futures_util::future::join_all;
 use jraft_core::Runtime;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
 use jraft_core::rpc::{RaftClientService, UserMessage};
+use jraft_storage::sim_disk::SimDisk;
 use tokio::time::Instant;
 
-use super::fixture::{Command, Counter, Fault, Group, add};
+use super::fixture::{Command, Counter, Fault, Group, add, total};
 use crate::support::{in_virtual_time, runtime, sleep_ms};
 
 /// Makes calls at a fixed rate, and returns how many of those that start after an outage fail.
@@ -50,6 +51,100 @@ fn call_without_quorum_names_the_reason() {
         sleep_ms(3000).await;
         let error = add(&client, 1).await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("leader"), "{error}");
+    });
+}
+
+#[test]
+fn full_disks_reject_commands_promptly_while_queries_continue() {
+    in_virtual_time(async {
+        let (mut group, disks) = (Group::start("").await, [1, 2, 3].map(SimDisk::new));
+        for (address, disk) in ["a:1", "b:1", "c:1"].into_iter().zip(&disks) {
+            let host = Runtime::builder().env(runtime().env()).disk(Arc::new(disk.clone()));
+            let builder = group.builder(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
+            group.start_with(address, builder.data_dir("/data")).await;
+        }
+        let client = group.client("a:1,b:1,c:1");
+        add(&client, 1).await.unwrap();
+        for disk in &disks {
+            disk.set_capacity(Some(disk.files().iter().map(|(_, len)| len).sum()));
+        }
+        // This command needs a new segment file.
+        let leader = group.members[&group.leader()].handle();
+        drop(leader.propose(Command::Ignore("x".repeat(200_000))));
+        sleep_ms(100).await;
+
+        let started = Instant::now();
+        let write = async |_| {
+            let error = add(&client, 1).await.unwrap_err();
+            assert!(error.is_rejected() && error.to_string().contains("space"), "{error}");
+            assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+        };
+        let read = async {
+            for _ in 0..100 {
+                assert_eq!(total(&client).await, 1);
+                sleep_ms(10).await;
+            }
+            assert!(started.elapsed() < Duration::from_millis(1500), "{:?}", started.elapsed());
+        };
+        tokio::join!(join_all((0..16).map(write)), read);
+        // A follower must stop retrying before its client stops waiting.
+        let impatient = group.connect(&group.follower()).timeout(Duration::from_millis(300));
+        let error = add(&impatient.discovery(false).group("g").unwrap(), 1).await.unwrap_err();
+        assert!(error.is_rejected() && error.to_string().contains("space"), "{error}");
+
+        disks.iter().for_each(|disk| disk.set_capacity(None));
+        assert_eq!(add(&client, 1).await.unwrap(), 2);
+    });
+}
+
+#[test]
+fn queries_do_not_wait_for_commands() {
+    in_virtual_time(async {
+        let group = Group::start("a:1").await;
+        let client = group.client("a:1");
+        add(&client, 1).await.unwrap();
+        let started = Instant::now();
+        group.transport.set_faults(move |_| match started.elapsed().as_millis() {
+            ..100 => Fault::DelayResponseMs(1000),
+            _ => Fault::None,
+        });
+        // These fill the requests in flight and the queue.
+        let writes = join_all((0..10_000).map(|_| add(&client, 0)));
+        tokio::join!(writes, async {
+            sleep_ms(200).await;
+            assert_eq!(total(&client).await, 1);
+            assert!(started.elapsed() < Duration::from_millis(300), "{:?}", started.elapsed());
+        });
+    });
+}
+
+#[test]
+fn client_ignores_initial_list_of_member_without_cluster() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        for address in ["d:1", "e:1"] {
+            group.start_member(address, "d:1,e:1,c:1").await;
+        }
+        assert!(add(&group.client("d:1,e:1"), 1000).await.unwrap_err().is_rejected());
+        assert_eq!(group.total().await, 0);
+    });
+}
+
+#[test]
+fn removed_member_does_not_lead_client_to_other_cluster() {
+    in_virtual_time(async {
+        let mut group = Group::start_three().await;
+        let (leader, removed) = (group.leader(), group.follower());
+        group.members[&leader].node().remove_peer(removed.parse().unwrap()).await.unwrap();
+        let others = Vec::from_iter(group.members.keys().filter(|it| **it != removed).cloned());
+        for address in &others {
+            group.stop(address).await;
+            std::fs::remove_dir_all(group.dirs.path().join(address)).unwrap();
+        }
+        group.start_member(&leader, &leader).await;
+        sleep_ms(5000).await;
+        assert!(add(&group.client(&removed), 1000).await.unwrap_err().is_rejected());
+        assert_eq!(group.total().await, 0);
     });
 }
 
@@ -162,8 +257,8 @@ fn member_without_cluster_id_rejects_client_that_has_one() {
     in_virtual_time(async {
         let mut group = Group::start("a:1").await;
         group.start_member("b:1", "").await;
-        // The encoding version and a cluster ID, without calls.
-        let probe = UserMessage::new("jraft.Client/g", &b"\x01\0\0\0\0\0\0\0\x07"[..]);
+        // The encoding version, a cluster ID and no wait, without calls.
+        let probe = UserMessage::new("jraft.Client/g", &b"\x01\0\0\0\0\0\0\0\x07\0"[..]);
         let response =
             group.transport.invoke(&"b:1".parse().unwrap(), probe, Duration::from_secs(1));
         assert!(response.await.unwrap_err().to_string().contains("has not received the log"));

@@ -28,9 +28,13 @@ options! {
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the
         /// connection (bytes; not in SOFAJRaft).
         max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=JAVA_INT_MAX;
+        /// The maximum encoded size of a command or query of a remote client. Half of
+        /// `max_frame_bytes` applies if that is less (bytes; not in SOFAJRaft).
+        max_call_bytes: u32 = 1024 * 1024, 1024..=JAVA_INT_MAX;
         /// The maximum number of client connections. At the limit, a new connection replaces the
-        /// one that has been idle longest. Connections from members and unauthenticated connections
-        /// do not count (not in SOFAJRaft).
+        /// one that has been idle longest, or else one of the certificate with the most
+        /// connections. Connections from members and unauthenticated connections do not count (not
+        /// in SOFAJRaft).
         max_connections: u32 = 1024, 1..=JAVA_INT_MAX;
         /// The maximum number of requests in flight on one connection. At the limit, the server
         /// stops reading from it until a response is sent. Above three quarters of this limit, or

@@ -120,7 +120,8 @@ fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Res
         Refusal::Final(Status::new(RaftError::EINVAL, message))
     };
     let envelope = Envelope::decode(command.envelope).map_err(|error| invalid(&error))?;
-    let Envelope { content: Content::Command(start), time: None, forward_id: None, key } = envelope
+    let Envelope { content: Content::Command(start), time: None, forward_id: None, key, .. } =
+        envelope
     else {
         return Err(invalid(&"only the leader may write timestamps and control entries"));
     };

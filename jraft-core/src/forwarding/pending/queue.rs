@@ -32,6 +32,8 @@ pub(in crate::forwarding) struct Command {
     pub(in crate::forwarding) envelope: Vec<u8>,
     pub(in crate::forwarding) app_version: u32,
     pub(in crate::forwarding) queued_at: MonoTime,
+    /// When retries end for the command of a remote client, which then retries by itself.
+    pub(in crate::forwarding) retry_until: Option<MonoTime>,
     pub(in crate::forwarding) was_sent: bool,
     /// Whether this member loaded a snapshot that may include the command.
     pub(in crate::forwarding) may_be_applied: bool,
@@ -45,8 +47,17 @@ impl Command {
         queued_at: MonoTime,
         result: oneshot::Sender<ProposeResult>,
     ) -> Self {
-        let (was_sent, may_be_applied) = (false, false);
-        Self { number: 0, envelope, app_version, queued_at, was_sent, may_be_applied, result }
+        let (retry_until, was_sent, may_be_applied) = (None, false, false);
+        Self {
+            number: 0,
+            envelope,
+            app_version,
+            queued_at,
+            retry_until,
+            was_sent,
+            may_be_applied,
+            result,
+        }
     }
 
     const fn bytes(&self) -> usize {

@@ -43,6 +43,8 @@ struct Sender {
     progress: Progress,
     /// The commands that are not in flight, ordered by number.
     unsent: VecDeque<Command>,
+    /// At most the earliest `retry_until` in `unsent`.
+    first_retry_until: Option<MonoTime>,
     /// Empty between steps, and kept only to reuse the allocation.
     taken: Vec<Command>,
     batching: Batching,
@@ -71,6 +73,7 @@ impl Sender {
             status: member.node.status(),
             progress: Progress::default(),
             unsent: VecDeque::new(),
+            first_retry_until: None,
             taken: Vec::new(),
             batching: Batching::default(),
             has_concurrent_callers: false,
@@ -152,9 +155,10 @@ impl Sender {
         } else {
             !self.is_stream_open() && self.status.leader.is_some() && self.retry_at <= self.now()
         };
-        // While older commands wait, new ones need not wake this task.
+        // While older commands wait for room in the stream, new ones need not wake this task.
+        let needs_commands = self.unsent.is_empty() || !self.is_stream_open();
         forwarding.tracker.poll_changed(context, until_empty).is_ready()
-            || (self.unsent.is_empty() && forwarding.queue.poll_ready(context).is_ready())
+            || (needs_commands && forwarding.queue.poll_ready(context).is_ready())
     }
 
     fn step(&mut self) {
@@ -176,7 +180,8 @@ impl Sender {
         {
             stream.send_batch(&self.member, &mut self.unsent);
         }
-        self.set_timer(next_deadline, now);
+        let retry_deadline = if self.is_stream_open() { None } else { self.end_retries(now) };
+        self.set_timer(next_deadline.into_iter().chain(retry_deadline).min(), now);
         if self.drain_guard.is_some() && (self.status.leader.is_none() || self.is_idle()) {
             self.drain_guard = None;
         }
@@ -195,6 +200,7 @@ impl Sender {
         forwarding.queue.take(&mut self.taken);
         if !self.taken.is_empty() {
             self.has_concurrent_callers = self.taken.len() > 1 || !forwarding.tracker.is_empty();
+            self.first_retry_until = earliest_retry_until(self.first_retry_until, &self.taken);
             self.unsent.extend(self.taken.drain(..));
         }
     }
@@ -322,6 +328,18 @@ impl Sender {
         deadline.into_iter().chain(self.unsent.front().map(send_deadline)).min()
     }
 
+    /// Rejects the commands whose `retry_until` has passed, and returns the next such time.
+    fn end_retries(&mut self, now: MonoTime) -> Option<MonoTime> {
+        if self.first_retry_until? <= now {
+            let has_ended = |command: &Command| command.retry_until.is_some_and(|at| at <= now);
+            let (ended, rest): (Vec<_>, Vec<_>) = self.unsent.drain(..).partition(has_ended);
+            self.first_retry_until = earliest_retry_until(None, &rest);
+            self.unsent = rest.into();
+            self.reject(ended, &self.member.node.inner().rejection(self.timeout_reason()));
+        }
+        self.first_retry_until
+    }
+
     /// Returns why commands could not be sent before their deadline.
     fn timeout_reason(&self) -> Status {
         match (&self.status.leader, &self.last_error) {
@@ -369,6 +387,7 @@ impl Sender {
     /// Returns commands that are certain not to be appended to `unsent`.
     fn requeue(&mut self, commands: Vec<Command>) {
         if !commands.is_empty() {
+            self.first_retry_until = earliest_retry_until(self.first_retry_until, &commands);
             self.unsent.extend(commands);
             // Rejected and dropped batches can alternate. This sort merges sorted runs in linear
             // time.
@@ -415,6 +434,10 @@ impl Sender {
     fn now(&self) -> MonoTime {
         self.member.node.inner().env.clock.now()
     }
+}
+
+fn earliest_retry_until(earliest: Option<MonoTime>, commands: &[Command]) -> Option<MonoTime> {
+    commands.iter().filter_map(|command| command.retry_until).chain(earliest).min()
 }
 
 impl Drop for Sender {
