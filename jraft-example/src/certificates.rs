@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jraft_core::option::PlaintextPolicy;
+use jraft_core::rpc::Identity;
 use jraft_core::{Runtime, RuntimeBuilder, TlsFiles};
 
 /// TLS arguments shared by servers and clients.
@@ -33,6 +34,10 @@ pub struct AccessArgs {
     /// Certificate name that may run admin commands; may be repeated [default: any member]
     #[arg(long = "admin", value_name = "NAME", requires = "cert")]
     pub admins: Vec<String>,
+    /// Certificate name that may read and change the counter; may be repeated [default: any
+    /// certificate signed by the CA]
+    #[arg(long = "client", value_name = "NAME", requires = "cert")]
+    pub clients: Vec<String>,
     /// Also accept plaintext connections (for the first two of the three rolling restarts that
     /// enable TLS)
     #[arg(long, requires = "cert")]
@@ -41,6 +46,14 @@ pub struct AccessArgs {
     /// TLS)
     #[arg(long, requires = "cert")]
     pub connect_plain: bool,
+}
+
+impl AccessArgs {
+    /// Returns whether a client may call the counter. `identity` is `None` without TLS.
+    pub fn allows_client(&self, identity: Option<&Identity>) -> bool {
+        let is_listed = |it: &Identity| it.names.iter().any(|name| self.clients.contains(name));
+        self.clients.is_empty() || identity.is_none_or(is_listed)
+    }
 }
 
 impl Certificates {

@@ -128,12 +128,12 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     });
     // Groups that start concurrently share their fsyncs.
     let Some(database) = args.database.open(&args.data_dir)? else {
-        let starts = builders.map(|(builder, group)| start(builder, group));
+        let starts = builders.map(|(builder, group)| start(builder, group, args.access.clone()));
         return run_until_exit(try_join_all(starts).await?, &args, signal).await;
     };
     let starts = builders.map(|(builder, group)| {
         let ledger = Ledger::new(Arc::clone(&database), group.clone(), &args.database);
-        start_on_disk(builder, group, ledger)
+        start_on_disk(builder, group, ledger, args.access.clone())
     });
     run_until_exit(try_join_all(starts).await?, &args, signal).await
 }
@@ -164,6 +164,7 @@ async fn run_until_exit<H>(
 async fn start(
     builder: RaftGroupBuilder,
     group: GroupId,
+    access: AccessArgs,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
     // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
     // between waits until the handle is set.
@@ -181,7 +182,10 @@ async fn start(
     let service = builder.start_app(Counter::default()).await?;
     handle_slot.set(service.handle().clone()).expect("the handle is set only once");
     // With TLS, only clients with a certificate from a trusted CA reach this access check.
-    service.serve::<Counter>(|_identity, _request| true, |counter, ()| counter.value)?;
+    service.serve::<Counter>(
+        move |identity, _| access.allows_client(identity),
+        |counter, ()| counter.value,
+    )?;
     Ok(service)
 }
 
@@ -190,6 +194,7 @@ async fn start_on_disk(
     builder: RaftGroupBuilder,
     group: GroupId,
     ledger: Ledger,
+    access: AccessArgs,
 ) -> Result<RaftGroupService<RawHandle>, StartError> {
     let read_error = |error| Status::new(RaftError::EIO, format!("cannot read a row: {error}"));
     let reader = ledger.clone();
@@ -208,7 +213,7 @@ async fn start_on_disk(
             value.map_err(|error| Rejection::Failed(read_error(error)))
         }
     };
-    service.serve::<Counter, _>(|_identity, _request| true, query)?;
+    service.serve::<Counter, _>(move |identity, _| access.allows_client(identity), query)?;
     Ok(service)
 }
 

@@ -97,7 +97,7 @@ class Group:
         self.addresses = [f"{HOST}:{port}" for port in self.raft_ports]
         self.servers = {}
         self.issue_certificate("ca")
-        for name in NODES + ["client"]:
+        for name in NODES + ["client", "guest"]:
             self.issue_certificate(name, "-CA", "ca.pem", "-CAkey", "ca.key",
                        "-addext", "basicConstraints=critical,CA:FALSE",
                        "-addext", f"subjectAltName=DNS:{name},IP:{HOST}")
@@ -113,19 +113,24 @@ class Group:
     def start(self, index):
         command = [self.programs / "counter-server", f"data{index}", "counter", self.addresses[index],
                    ",".join(self.addresses), "--status", f"{HOST}:{self.status_ports[index]}",
-                   *tls_arguments(NODES[index]), *(f"--member={name}" for name in NODES)]
-        self.servers[index] = subprocess.Popen(command, cwd=self.directory,
-                                            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+                   *tls_arguments(NODES[index]), *(f"--member={name}" for name in NODES),
+                   "--client=client"]
+        with open(f"{self.directory}/{index}.log", "ab") as log:
+            self.servers[index] = subprocess.Popen(command, cwd=self.directory,
+                                                   stdout=subprocess.DEVNULL, stderr=log)
 
     def kill(self, index):
         server = self.servers.pop(index)
         server.kill()
         server.wait()
 
+    def client_command(self, program, *arguments):
+        return [self.programs / program, "counter", ",".join(self.addresses),
+                *tls_arguments("client"), *arguments]
+
     def client(self, program, *arguments):
         """Runs a new client until it succeeds, for at most 30 s. Returns its output."""
-        command = [self.programs / program, "counter", ",".join(self.addresses),
-                   *tls_arguments("client"), *arguments]
+        command = self.client_command(program, *arguments)
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             result = subprocess.run(command, cwd=self.directory, capture_output=True, text=True)
