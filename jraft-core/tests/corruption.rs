@@ -109,6 +109,23 @@ impl Cluster {
         self.segments(i).pop().unwrap()
     }
 
+    /// Corrupts entry 30 in each segment of member `i`. `FORMAT.md` specifies the header.
+    fn flip_bit_in_entry_30(&self, i: usize) {
+        let has_entry = |header: &[u8]| {
+            let count = u64::from(header[12]);
+            let first = u64::from_le_bytes(header[16..24].try_into().unwrap());
+            matches!(header[4..12], [1 | 2, 0, 0, 0, 1, 0, 0, 0])
+                && 30_u64.checked_sub(first).is_some_and(|position| position < count)
+        };
+        for segment in self.segments(i) {
+            edit(segment, |bytes| {
+                if let Some(offset) = bytes.windows(40).rposition(has_entry) {
+                    bytes[offset + 40] ^= 1;
+                }
+            });
+        }
+    }
+
     /// Asserts that all members count `expected`, and that each is a voter with all its data.
     async fn assert_repaired(&self, expected: i64) {
         for i in [A, B, C] {
@@ -298,7 +315,9 @@ fn leader_sends_snapshot_in_place_of_corrupt_entry() {
             cluster.start(&[A]).await;
             cluster.make_leader(A).await;
             assert_eq!(cluster.handle(A).read(|sum| sum.0).await.unwrap(), 60);
-            flip_bit_near_end(cluster.segments(A).remove(0));
+            // The log may have an intact copy of the entry in its write buffer.
+            sleep_ms(3000).await;
+            cluster.flip_bit_in_entry_30(A);
             if is_wiped {
                 fs::remove_dir_all(cluster.path(C, "")).unwrap();
             }
@@ -307,7 +326,8 @@ fn leader_sends_snapshot_in_place_of_corrupt_entry() {
             cluster.assert_repaired(60).await;
             let status = cluster.node(A).status();
             assert_eq!((status.role, status.term), (Role::Leader, term));
-            assert!(cluster.node(C).report().log.snapshot > 60);
+            let log = cluster.node(C).report().log;
+            assert!(log.snapshot > 60, "{is_wiped} {is_covered}: {log:?}");
             // The corrupt entry does no harm at the next start either.
             cluster.stop(&[A]).await;
             cluster.start(&[A]).await;
@@ -323,7 +343,7 @@ fn restart_repairs_corrupt_entry_that_is_not_applied() {
         let mut cluster = cluster_with_lagging_c().await;
         cluster.stop(&[B, A]).await;
         cluster.start(&[B]).await;
-        flip_bit_near_end(cluster.segments(B).remove(0));
+        cluster.flip_bit_in_entry_30(B);
         cluster.start(&[A, C]).await;
         wait_until(|| cluster.node(B).status().role == Role::Error).await;
         let error = cluster.node(B).status().error.unwrap().to_string();
@@ -363,7 +383,7 @@ fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
         cluster.add(A, 1).await;
         cluster.stop(&[B, A]).await;
         for i in [A, B] {
-            flip_bit_near_end(cluster.segments(i).remove(0));
+            cluster.flip_bit_in_entry_30(i);
         }
         cluster.start(&[A, B]).await;
         cluster.node(A).wait_for_leader(TEST_TIMEOUT).await.unwrap();

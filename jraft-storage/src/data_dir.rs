@@ -21,6 +21,7 @@ use open::{Engine, OpenDir};
 /// LOCK                        locked by the process that has the directory open
 /// FORMAT                      layout version and directory ID
 /// END                         how far the log is durable
+/// GROUPS                      a copy of the names of the groups
 /// log/                        write-ahead log
 /// snapshot/<number>-<group>/  state machine snapshots of one group
 /// recorder/                   dumps of recent protocol events, for diagnosis
@@ -35,9 +36,10 @@ use open::{Engine, OpenDir};
 /// newest segment. A corrupt entry in an older one fails the read that finds it, and is repaired
 /// when its group is next opened.
 ///
-/// After a failed write or fsync, every later operation of every group fails.
-/// [`StorageError::Full`] is the exception: the operation can be retried once space is available.
-/// Compaction and removal use a reserve, so that they normally succeed on a full disk.
+/// After a failed write or fsync of the newest segment, every later operation of every group fails.
+/// A full disk and any other failed file operation give [`StorageError::Full`], and can be retried.
+/// Compaction, removal and the copying that frees their space use a reserve, so that they normally
+/// succeed on a full disk.
 pub struct DataDirEngine(Arc<Engine>);
 
 /// A handle to the directory of a [`DataDirEngine`], for use on any thread. Cheap to clone.

@@ -121,7 +121,8 @@ pub trait DiskFile: Send + Sync {
     ///
     /// # Errors
     ///
-    /// Returns any I/O error except [`io::ErrorKind::Interrupted`], which is retried.
+    /// Returns any I/O error except [`io::ErrorKind::Interrupted`], which is retried. `EIO` and
+    /// [`io::ErrorKind::InvalidData`] mean that the bytes may be lost.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at byte `offset`.
     ///
@@ -393,6 +394,60 @@ impl<T> Context<T> for io::Result<T> {
         }
     }
 }
+
+/// Converts an I/O error in `dir` to the retryable [`StorageError::Full`]. Use it only if the
+/// operation can be repeated, whether or not it has taken effect.
+pub(crate) fn into_retryable(error: StorageError, dir: &Path) -> StorageError {
+    let StorageError::Io { source, .. } = &error else { return error };
+    let source = Arc::new(io::Error::new(source.kind(), error.to_string()));
+    StorageError::Full { dir: dir.to_owned(), source, appended: 0 }
+}
+
+/// Reads like [`DiskFile::read_at`], but fills each page that the disk cannot read with `0xff`. The
+/// caller's checksums then report such a page like any other corruption.
+pub(crate) fn read_or_fill(
+    file: &dyn DiskFile,
+    offset: u64,
+    buffer: &mut [u8],
+) -> io::Result<usize> {
+    match file.read_at(offset, buffer) {
+        Err(error) if is_bad_sector(&error) => {}
+        result => return result,
+    }
+    let mut total = 0;
+    while total < buffer.len() {
+        let position = offset + total as u64;
+        let end = buffer.len().min(total + (PAGE_BYTES - position % PAGE_BYTES) as usize);
+        total += read_or_fill_page(file, position, &mut buffer[total..end])?;
+        if total < end {
+            break;
+        }
+    }
+    Ok(total)
+}
+
+fn read_or_fill_page(file: &dyn DiskFile, offset: u64, page: &mut [u8]) -> io::Result<usize> {
+    for _ in 0..PAGE_READ_ATTEMPTS {
+        match file.read_at(offset, page) {
+            Err(error) if is_bad_sector(&error) => {}
+            result => return result,
+        }
+    }
+    // Recovery overwrites nonzero bytes after the end of the log, which makes them readable again.
+    page.fill(0xff);
+    Ok(page.len())
+}
+
+/// Returns whether a read may have failed on a bad sector or on a checksum of the file system.
+fn is_bad_sector(error: &io::Error) -> bool {
+    const EIO: i32 = 5;
+    error.raw_os_error() == Some(EIO) || error.kind() == io::ErrorKind::InvalidData
+}
+
+/// The unit in which the operating system reports unreadable data.
+const PAGE_BYTES: u64 = 4096;
+/// The number of failed reads after which a page counts as unreadable.
+const PAGE_READ_ATTEMPTS: usize = 3;
 
 /// Returns whether the disk is full or the user's quota is exceeded.
 fn is_full(error: &io::Error) -> bool {

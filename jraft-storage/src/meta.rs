@@ -7,7 +7,9 @@ use std::sync::Arc;
 use jraft_spi::entity::Term;
 use jraft_spi::storage::{DecodeMetaError, RaftMeta, RaftMetaStorage, StorageError, SyncCallback};
 
-use crate::disk::{Context, Disk, create_dir_durable, read_small_file, replace_atomically};
+use crate::disk::{
+    Context, Disk, create_dir_durable, into_retryable, read_small_file, replace_atomically,
+};
 use crate::proto_file;
 
 /// A [`RaftMetaStorage`] that persists [`RaftMeta`] in `<dir>/raft_meta`, in SOFAJRaft's format.
@@ -15,14 +17,13 @@ use crate::proto_file;
 /// Use it with a custom log engine. [`DataDirEngine`](crate::DataDirEngine) stores the metadata in
 /// its log.
 ///
-/// Each save replaces the file atomically and fsyncs both the file and its directory. After any
-/// error except [`StorageError::Full`] and [`StorageError::Corrupt`], all later loads and saves
-/// fail with the same error. A save replaces a corrupt file.
+/// Each save replaces the file atomically and fsyncs both the file and its directory. A failed save
+/// leaves the old or the new content, and returns [`StorageError::Full`]: a retry repeats every
+/// step with a new file. A save replaces a corrupt file.
 pub struct FileMetaStorage {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     path: PathBuf,
-    failure: Option<StorageError>,
 }
 
 impl FileMetaStorage {
@@ -30,10 +31,10 @@ impl FileMetaStorage {
     pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
         let path = dir.join(FILE_NAME);
-        Self { disk, dir, path, failure: None }
+        Self { disk, dir, path }
     }
 
-    fn try_load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
+    fn try_load(&self) -> Result<Option<RaftMeta>, StorageError> {
         create_dir_durable(&*self.disk, &self.dir)?;
         if !self.disk.exists(&self.path).context("stat", &self.path)? {
             return Ok(None);
@@ -53,6 +54,7 @@ impl FileMetaStorage {
             return Err(StorageError::Other(DecodeMetaError::TermTooLarge(meta.term).to_string()));
         }
         replace_atomically(&*self.disk, &self.path, &encode(meta))
+            .map_err(|error| into_retryable(error, &self.dir))
     }
 
     fn corruption_error(&self, reason: String) -> StorageError {
@@ -62,33 +64,15 @@ impl FileMetaStorage {
         let index = 0.into();
         StorageError::Corrupt { file, offset: 0, group, index, reason }
     }
-
-    /// Runs `call` unless an earlier call failed. An error is permanent if it leaves the state of
-    /// the disk unknown.
-    fn run_unless_failed<T>(
-        &mut self,
-        call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
-    ) -> Result<T, StorageError> {
-        if let Some(error) = &self.failure {
-            return Err(error.clone());
-        }
-        let result = call(self);
-        self.failure = match &result {
-            Ok(_) | Err(StorageError::Full { .. } | StorageError::Corrupt { .. }) => None,
-            Err(error) => Some(error.clone()),
-        };
-        result
-    }
 }
 
 impl RaftMetaStorage for FileMetaStorage {
     fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        self.run_unless_failed(Self::try_load)
+        self.try_load()
     }
 
     fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
-        let result = self.run_unless_failed(|this| this.try_save(meta));
-        done.finish(result);
+        done.finish(self.try_save(meta));
     }
 }
 

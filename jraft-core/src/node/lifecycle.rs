@@ -342,6 +342,10 @@ impl FsmHost for NodeImpl {
         deadline > 0 && self.env.clock.now().as_nanos() >= deadline
     }
 
+    fn sleep(&self, duration: Duration) -> jraft_spi::env::BoxFuture<'static, ()> {
+        self.env.sleep(duration)
+    }
+
     fn warn(&self, text: &str) {
         slog::warn!(self.env.log, "{}", text);
     }

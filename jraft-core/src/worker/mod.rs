@@ -14,6 +14,8 @@ pub(crate) mod log;
 pub(crate) mod snapshot;
 pub(crate) mod thread;
 
+use std::time::Duration;
+
 use jraft_spi::storage::StorageError;
 use jraft_spi::{RaftError, Status};
 
@@ -24,6 +26,9 @@ use crate::sync::WorkQueue;
 /// because its sources are already limited: each event is either the result of work that the node
 /// started, or a request, and each connection limits its requests in flight.
 pub(crate) type Inbox = WorkQueue<Event>;
+
+/// The time after which a log read that returned [`StorageError::Full`] is retried.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Converts a storage error to an `EIO` status.
 pub(crate) fn storage_error_status(error: &StorageError) -> Status {

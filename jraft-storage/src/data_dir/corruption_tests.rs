@@ -170,10 +170,11 @@ fn rejects_log_that_has_lost_all_groups() {
     for path in all_segments.paths().iter().filter(|path| path.starts_with("/data/log")) {
         all_segments.truncate(path, 10);
     }
-    // The first batch, which has no groups, ends at this offset.
+    // The first batch, which has no groups, ends at this offset. `GROUPS` is lost too.
     let creation = new_disk();
     open(&creation).unwrap().engine.close().unwrap();
     creation.edit(Path::new("/data/log/00000000000000000001.wal"), |bytes| bytes[4184..].fill(0));
+    creation.remove_file(Path::new("/data/GROUPS"));
     for (disk, expected) in [(all_segments, "no usable log"), (creation, "names of its groups")] {
         for _ in 0..2 {
             let error = open(&disk).err().expect("open must fail").to_string();

@@ -61,7 +61,7 @@ impl OpenDir {
         let lock = disk.lock(&path.join(LOCK))?;
         let format = path.join(FORMAT);
         if !disk.exists(&format).context("stat", &format)? {
-            create(disk, path, options)?;
+            create(engine)?;
         }
         let id = read_id(&**disk, path)?;
         // This or an earlier process may have renamed `FORMAT` into place without an fsync.
@@ -99,7 +99,12 @@ impl OpenDir {
     ) -> Result<(), StorageError> {
         let dirs = std::mem::take(&mut *self.removed_snapshots.lock());
         persist(&self.wal)?;
-        dirs.iter().try_for_each(|dir| self.snapshots.remove(dir))
+        let result = dirs.iter().try_for_each(|dir| self.snapshots.remove(dir));
+        if result.is_err() {
+            // The next call tries again.
+            self.removed_snapshots.lock().extend(dirs);
+        }
+        result
     }
 }
 
@@ -123,14 +128,14 @@ pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
 ///
 /// `FORMAT` has a temporary name until the log is durable. A directory with `FORMAT` therefore must
 /// have a log, and a log without either name is not the remains of an interrupted call.
-fn create(disk: &Arc<dyn Disk>, path: &Path, options: &WalOptions) -> Result<(), StorageError> {
+fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), StorageError> {
     let (format, temporary) = (path.join(FORMAT), path.join(INCOMPLETE_FORMAT));
     let file = if disk.exists(&temporary).context("stat", &temporary)? {
         disk.open(&temporary).context("open", &temporary)?
     } else if Wal::exists(&**disk, path)? {
         return Err(StorageError::Other(format!(
-            "{} is missing, but a log exists: this is not a jraft data directory, or it has lost \
-             files. In the latter case, {DATA_LOSS_REMEDY}",
+            "{} is missing, but other files exist: this is not a jraft data directory, or it has \
+             lost files. In the latter case, {DATA_LOSS_REMEDY}",
             format.display()
         )));
     } else {
@@ -141,7 +146,7 @@ fn create(disk: &Arc<dyn Disk>, path: &Path, options: &WalOptions) -> Result<(),
     file.write_at(0, text.as_bytes()).context_or_disk_full("write", &temporary)?;
     file.sync_data().context_or_disk_full("fsync", &temporary)?;
     disk.sync_dir(path).context("fsync", path)?;
-    Wal::create(disk, (path, id), options)?;
+    Wal::create(disk, (path, id), options, logger)?;
     disk.rename(&temporary, &format).context_or_disk_full("rename", &temporary)
 }
 
@@ -151,13 +156,6 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
     let file = path.join(FORMAT);
     let bytes = read_small_file(disk, &file, 4096)?;
     let text = String::from_utf8_lossy(&bytes);
-    if text.starts_with(FORMAT_1_PREFIX) {
-        return Err(StorageError::Other(format!(
-            "{} has format 1; this version reads format 2. Move it away and start with an empty \
-             directory, one member at a time: the leader restores the member.",
-            path.display()
-        )));
-    }
     let id = text.strip_prefix(FORMAT_PREFIX).and_then(|rest| rest.strip_suffix('\n'));
     let id = id.filter(|hex| hex.len() == 16);
     id.and_then(|hex| u64::from_str_radix(hex, 16).ok()).ok_or_else(|| {
@@ -174,5 +172,4 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<u64, StorageError> {
 const LOCK: &str = "LOCK";
 const FORMAT: &str = "FORMAT";
 const INCOMPLETE_FORMAT: &str = "FORMAT.new";
-const FORMAT_PREFIX: &str = "jraft data directory, format 2, number ";
-const FORMAT_1_PREFIX: &str = "jraft data directory, format 1,";
+const FORMAT_PREFIX: &str = "jraft data directory, format 3, number ";

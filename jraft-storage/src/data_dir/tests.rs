@@ -31,7 +31,7 @@ fn reopen_preserves_incarnation_log_and_metadata() {
     assert_eq!(log.all_entries(), entries(1..=9, 3));
     let mut snapshots = log.engine.dir().snapshots(&group("g"), 1, null_logger());
     assert!(snapshots.open().unwrap().newest.is_none());
-    assert_eq!(RealDisk::new().list(&path).unwrap(), ["END", "FORMAT", "LOCK", "log"]);
+    assert_eq!(RealDisk::new().list(&path).unwrap(), ["END", "FORMAT", "GROUPS", "LOCK", "log"]);
 }
 
 #[test]
@@ -46,6 +46,8 @@ fn emptied_directory_gets_new_incarnation() {
     assert_eq!(incarnation(), old);
     std::fs::remove_dir_all(dir.path().join("log")).unwrap();
     std::fs::remove_file(dir.path().join("FORMAT")).unwrap();
+    assert!(open_real(dir.path()).is_err(), "the remaining files show that groups were lost");
+    std::fs::remove_dir_all(dir.path()).unwrap();
     assert_ne!(incarnation(), old);
 }
 
@@ -212,18 +214,13 @@ fn rejects_invalid_format_file_without_changing_anything() {
         assert!(disk.ops()[op_count..].iter().all(|op| matches!(op, Op::SyncDir(_))));
     };
     assert_rejected("", "unsupported format");
-    assert_rejected(
-        "jraft data directory, format 1, number 0000000000000001\n",
-        "/data has format 1; this version reads format 2. Move it away and start with an empty \
-         directory, one member at a time: the leader restores the member.",
-    );
-    assert_rejected("jraft data directory, format 3, number 0000000000000001\n", "format 3");
+    assert_rejected("jraft data directory, format 9, number 0000000000000001\n", "format 9");
     // The ID must have exactly 16 digits. The next two cases have 15 and 17.
-    assert_rejected("jraft data directory, format 2, number 000000000000001\n", "unsupported");
-    assert_rejected("jraft data directory, format 2, number 00000000000000001\n", "unsupported");
+    assert_rejected("jraft data directory, format 3, number 000000000000001\n", "unsupported");
+    assert_rejected("jraft data directory, format 3, number 00000000000000001\n", "unsupported");
     // This file is well-formed, but its ID is not that of this directory.
     assert_rejected(
-        "jraft data directory, format 2, number 0000000000000001\n",
+        "jraft data directory, format 3, number 0000000000000001\n",
         "another data directory",
     );
     let disk = new_disk();

@@ -101,30 +101,7 @@ fn save_is_atomic_under_crashes() {
 }
 
 #[test]
-fn failed_save_makes_all_later_operations_fail() {
-    for filter in [
-        (|op| matches!(op, Op::Create(_))) as fn(&Op) -> bool,
-        |op| matches!(op, Op::Write(..)),
-        |op| matches!(op, Op::Sync(_)),
-        |op| matches!(op, Op::Rename(..)),
-        |op| matches!(op, Op::SyncDir(_)),
-    ] {
-        let disk = new_disk();
-        let mut storage = storage(&disk);
-        save(&mut storage, &meta(1, "a:1")).unwrap();
-        disk.fail_after(/* successful operations */ 0, filter);
-        save(&mut storage, &meta(2, "a:1")).unwrap_err();
-        let op_count = disk.ops().len();
-        save(&mut storage, &meta(3, "a:1")).unwrap_err();
-        storage.load().unwrap_err();
-        assert_eq!(disk.ops().len(), op_count);
-    }
-}
-
-/// If the disk is full at any step before the directory fsync, the old file stays intact and the
-/// save can be retried.
-#[test]
-fn save_can_be_retried_after_full_disk() {
+fn failed_save_can_be_retried() {
     // A save has five operations: create, write, fsync, rename and directory fsync.
     for op_index in 0..5 {
         let disk = new_disk();
@@ -135,23 +112,16 @@ fn save_can_be_retried_after_full_disk() {
             let should_fail =
                 phase == HookPhase::Before && count.fetch_add(1, Ordering::Relaxed) == op_index;
             if should_fail {
-                HookAction::Fail(std::io::ErrorKind::StorageFull)
+                HookAction::Fail(std::io::ErrorKind::Other)
             } else {
                 HookAction::Proceed
             }
         })));
         let error = save(&mut storage, &meta(2, "a:1")).unwrap_err();
-        assert_eq!(error.is_full(), op_index < 4, "call {op_index}: {error}");
-        if error.is_full() {
-            assert!(error.to_string().contains("no space left for /data/raft_meta"), "{error}");
-            // Load from a copy of the disk, which has no hook.
-            assert_eq!(self::storage(&disk.fork()).load().unwrap(), Some(meta(1, "a:1")));
-            save(&mut storage, &meta(3, "b:1")).unwrap();
-            let disk = disk.crash(Crash::LoseUnsynced);
-            assert_eq!(self::storage(&disk).load().unwrap(), Some(meta(3, "b:1")));
-        } else {
-            save(&mut storage, &meta(3, "b:1")).unwrap_err();
-        }
+        assert!(error.is_full() && error.to_string().contains("/data/raft_meta"), "{error}");
+        save(&mut storage, &meta(3, "b:1")).unwrap();
+        let disk = disk.crash(Crash::LoseUnsynced);
+        assert_eq!(self::storage(&disk).load().unwrap(), Some(meta(3, "b:1")));
     }
 }
 

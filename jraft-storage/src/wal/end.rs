@@ -12,9 +12,10 @@ use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
+use slog::{Logger, warn};
 
 use super::format::{END_MAGIC, Position, get_u32, get_u64, put_u32, put_u64};
-use crate::disk::{Context, Disk, DiskFile, replace_atomically};
+use crate::disk::{Context, Disk, DiskFile, read_or_fill, replace_atomically};
 
 /// The content of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +43,7 @@ pub(super) struct EndFile {
     pending: Mutex<Pending>,
     /// Locked while a slot is written.
     slots: Mutex<Slots>,
+    log: Logger,
 }
 
 /// The record that the slots should contain.
@@ -68,12 +70,13 @@ impl EndFile {
         disk: Arc<dyn Disk>,
         path: PathBuf,
         directory_id: u64,
+        log: Logger,
     ) -> Result<(Self, EndState), StorageError> {
         let (mut slots, mut state) = (Slots::default(), EndState::Missing);
         if disk.exists(&path).context("stat", &path)? {
             let file = disk.open(&path).context("open", &path)?;
             let mut bytes = vec![0; FILE_BYTES];
-            let length = file.read_at(0, &mut bytes).context("read", &path)?;
+            let length = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?;
             let valid_slots = bytes.chunks(SLOT_DISTANCE).filter_map(|s| decode(s, directory_id));
             state = EndState::Corrupt;
             if let Some((sequence, record)) = valid_slots.max_by_key(|(sequence, _)| *sequence) {
@@ -83,7 +86,7 @@ impl EndFile {
             }
         }
         let slots = Mutex::new(slots);
-        Ok((Self { disk, path, directory_id, pending: Mutex::default(), slots }, state))
+        Ok((Self { disk, path, directory_id, pending: Mutex::default(), slots, log }, state))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -109,19 +112,23 @@ impl EndFile {
         self.pending.lock().outdated_slots > 0
     }
 
-    /// Persists the latest record in both slots, unless the disk is full.
-    pub(super) fn write_both_slots_unless_full(&self) -> Result<(), StorageError> {
-        self.write_slot_unless_full()?;
-        self.write_slot_unless_full().map(drop)
+    /// Calls [`Self::try_write_slot`] for both slots.
+    pub(super) fn try_write_both_slots(&self) {
+        if self.try_write_slot() {
+            self.try_write_slot();
+        }
     }
 
-    /// Like [`Self::write_slot`], but returns `false` instead of an error if the disk is full. That
-    /// can happen on a copy-on-write file system, and only delays the detection of corruption.
-    pub(super) fn write_slot_unless_full(&self) -> Result<bool, StorageError> {
-        match self.write_slot() {
-            Err(error) if error.is_full() => Ok(false),
-            result => result.map(|()| true),
+    /// Like [`Self::write_slot`], but returns `false` instead of an error. A failure only delays
+    /// the detection of corruption, until a later call succeeds.
+    pub(super) fn try_write_slot(&self) -> bool {
+        let Err(error) = self.write_slot() else { return true };
+        // A full disk is reported elsewhere. It affects `END` on a copy-on-write file system.
+        // After any other error the file may be unusable, so the next call replaces it.
+        if !error.is_full() && self.slots.lock().file.take().is_some() {
+            warn!(self.log, "cannot record the end of the log, retrying"; "error" => %error);
         }
+        false
     }
 
     /// Persists the latest record in the older slot, unless both slots contain it.
@@ -140,7 +147,9 @@ impl EndFile {
             file.sync_data().context_or_disk_full("fsync", path)?;
         } else {
             let mut bytes = vec![0; FILE_BYTES];
-            bytes[offset..][..SLOT_BYTES].copy_from_slice(&slot);
+            bytes
+                .chunks_mut(SLOT_DISTANCE)
+                .for_each(|page| page[..SLOT_BYTES].copy_from_slice(&slot));
             replace_atomically(&*self.disk, path, &bytes)?;
             slots.file = Some(self.disk.open(path).context("open", path)?);
         }

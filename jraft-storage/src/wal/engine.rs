@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use jraft_spi::conf::ConfigurationEntry;
 use jraft_spi::entity::{GroupId, LogEntry, LogIndex, Term};
@@ -20,6 +20,7 @@ use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::groups::Groups;
 use super::maintenance::Maintenance;
+use super::names::{GROUPS, Names, NamesFile};
 use super::pool::Pool;
 use super::reader::GroupReader;
 use super::record::{Header, Kind};
@@ -34,8 +35,8 @@ use crate::snapshot::SnapshotDirs;
 
 /// The write-ahead log of a data directory.
 ///
-/// After a failed write or fsync, every later operation fails. [`StorageError::Full`] is the
-/// exception: the operation can be retried once space is available.
+/// After a failed write or fsync of the active segment, every later operation fails. An operation
+/// that returns [`StorageError::Full`] can be retried.
 pub(crate) struct Wal {
     disk: Arc<dyn Disk>,
     writer: Arc<Mutex<Writer>>,
@@ -59,6 +60,12 @@ struct GroupWriter {
     group: u32,
 }
 
+/// The reader of an open group.
+struct PersistingReader {
+    reader: GroupReader,
+    writer: Weak<Mutex<Writer>>,
+}
+
 impl Wal {
     /// Creates a log without groups in the data directory `dir`. Removes the files of an earlier,
     /// interrupted call.
@@ -66,13 +73,15 @@ impl Wal {
         disk: &Arc<dyn Disk>,
         (dir, directory_id): (&Path, u64),
         options: &WalOptions,
+        log: &Logger,
     ) -> Result<(), StorageError> {
         let log_dir = dir.join(LOG);
         create_dir_durable(&**disk, &log_dir)?;
         let files = Arc::new(FileCache::new(Arc::clone(disk)));
         let options = validate_options(options.clone())?;
         // The new files replace those of an earlier call, which have the same names.
-        let pool = Pool::new(files, (log_dir, directory_id), options, &VecDeque::new(), Vec::new());
+        let pool_dir = (log_dir, directory_id);
+        let pool = Pool::new(files, pool_dir, options, &VecDeque::new(), Vec::new(), log.clone());
         let segment = pool.take_next_segment(/* min_bytes */ 0)?;
         let mut tail = Tail::new(Arc::clone(&segment), DATA_START, segment.checksum_seed);
         for (header, body) in Groups::new().checkpoint(/* previous_segment */ 0) {
@@ -83,12 +92,17 @@ impl Wal {
         file.write_at(offset, &bytes).context_or_disk_full("write", &segment.path)?;
         file.sync_data().context_or_disk_full("fsync", &segment.path)?;
         let durable = Position::new(segment.sequence(), offset + bytes.len() as u64);
-        let (end_file, _) = EndFile::open(Arc::clone(disk), dir.join(END), directory_id)?;
+        NamesFile::new(Arc::clone(disk), dir, directory_id).write(&Names::new())?;
+        let (end_file, _) =
+            EndFile::open(Arc::clone(disk), dir.join(END), directory_id, log.clone())?;
         end_file.store(EndRecord { durable, data_loss: None })
     }
 
-    /// Returns whether the data directory `dir` contains a segment, even an empty one.
+    /// Returns whether the data directory `dir` contains `GROUPS` or a segment, even an empty one.
     pub(crate) fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
+        if disk.exists(&dir.join(GROUPS)).context("stat", dir)? {
+            return Ok(true);
+        }
         let dir = dir.join(LOG);
         if !disk.exists(&dir).context("stat", &dir)? {
             return Ok(false);
@@ -122,14 +136,22 @@ impl Wal {
         let options = validate_options(options)?;
         let log_dir = dir.join(LOG);
         // `END` is outside of `log/`, so that it also reveals an old copy of that directory.
-        let (end_file, end_state) = EndFile::open(Arc::clone(&disk), dir.join(END), directory_id)?;
+        let (end_file, end_state) =
+            EndFile::open(Arc::clone(&disk), dir.join(END), directory_id, log.clone())?;
         let end_file = Arc::new(end_file);
+        let names_file = NamesFile::new(Arc::clone(&disk), dir, directory_id);
+        let names = names_file.read()?;
         let files = Arc::new(FileCache::new(Arc::clone(&disk)));
-        let Recovery { replay, segments, spares, data_loss } =
-            recover(&files, (&log_dir, directory_id, &options), (&end_file, end_state), &log)?;
+        let Recovery { replay, segments, spares, data_loss } = recover(
+            &files,
+            (&log_dir, directory_id, &options),
+            (&end_file, end_state),
+            names.as_ref(),
+            &log,
+        )?;
         let end = replay.end();
         end_file.advance(end);
-        end_file.write_both_slots_unless_full()?;
+        end_file.try_write_both_slots();
         let Replay { mut groups, listed_segments, segment, chain, salvaged_removals, .. } = replay;
         let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
         let name_of = |number| groups.by_number.get(&number).map(|group| &group.state.name);
@@ -140,16 +162,23 @@ impl Wal {
             groups.mark_all_lost(reason);
         }
         groups.verify_all_if_any_is_suspect();
-        let pool = Pool::new(files, (log_dir.clone(), directory_id), options, &segments, spares);
-        let pool = Arc::new(pool);
-        pool.record_write_progress(end.offset, /* new_bytes */ 0, groups.live.total);
+        groups.have_names_changed = names != Some(groups.names());
+        let pool_dir = (log_dir.clone(), directory_id);
+        let pool = Arc::new(Pool::new(files, pool_dir, options, &segments, spares, log.clone()));
+        pool.record_write_progress(end.offset, /* new_bytes */ 0, &groups);
         let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
         let tail = Tail::new(segment, end.offset, chain);
         let shared =
             Arc::new(Shared::new(log_dir, State { groups, segments, tail, failure: None }));
         let end = (end, Arc::clone(&end_file));
-        let mut writer =
-            Writer::new(Arc::clone(&pool), Arc::clone(&shared), listed_segments, end, log.clone());
+        let mut writer = Writer::new(
+            Arc::clone(&pool),
+            Arc::clone(&shared),
+            listed_segments,
+            end,
+            names_file,
+            log.clone(),
+        );
         if data_loss.is_some() {
             writer.sync_with_changed_groups()?;
             salvaged_removals.into_iter().try_for_each(|number| writer.remove_group(number))?;
@@ -172,7 +201,7 @@ impl Wal {
     /// Manages segment files on a worker thread of `env`, and updates `END` once a second.
     pub(crate) fn preallocate_on(&mut self, env: Env) {
         let end_file = Arc::clone(&self.end_file);
-        self.end_timer = Some(EndTimer::new(env.clone(), end_file, self.failure_handler()));
+        self.end_timer = Some(EndTimer::new(env.clone(), end_file));
         self.worker = Some(FileWorker::new(env));
         self.schedule_file_work();
     }
@@ -209,6 +238,7 @@ impl Wal {
             self.maintenance.lock().repair(writer, &reader)?;
             recovered = summarize(&reader);
         }
+        let reader = PersistingReader { reader, writer: Arc::downgrade(&self.writer) };
         let (writer, shared) = (Arc::clone(&self.writer), Arc::clone(&self.shared));
         let storage = Box::new(GroupWriter { writer, shared, group });
         let mut opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
@@ -273,6 +303,7 @@ impl Wal {
         let state = self.shared.lock();
         let has_records = state.tail.pending_bytes() > 0
             || state.groups.live.has_emptied_segment
+            || state.groups.have_names_changed
             || !state.groups.changed.is_empty();
         drop(state);
         if has_records {
@@ -318,7 +349,9 @@ impl Wal {
         }
         match result {
             Ok(()) => self.schedule_file_work(),
-            Err(error) => self.failure_handler()(error),
+            // The writer has recorded the failure, so the next operation returns it.
+            Err(error) => error!(self.log, "WAL maintenance failed";
+                "dir" => %self.shared.dir.display(), "error" => %error),
         }
     }
 
@@ -328,26 +361,12 @@ impl Wal {
             return;
         }
         if let Some(worker) = &self.worker {
-            return worker.start(&self.pool, self.failure_handler());
+            return worker.start(&self.pool);
         }
         for _ in 0..MAX_INLINE_STEPS {
-            // `run_step` returns `false` if there is no work left, or if the disk is full.
-            match self.pool.run_step() {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.failure_handler()(error),
+            if !self.pool.run_step() {
+                return;
             }
-        }
-    }
-
-    /// Returns a handler for background errors. It marks the log as failed, so that the next
-    /// operation on the log returns the error.
-    fn failure_handler(&self) -> impl Fn(StorageError) + Send + Sync + use<> {
-        let shared = Arc::clone(&self.shared);
-        let log = self.log.clone();
-        move |error| {
-            error!(log, "WAL maintenance failed"; "dir" => %shared.dir.display(), "error" => %error);
-            shared.lock().failure.get_or_insert(error);
         }
     }
 }
@@ -380,6 +399,26 @@ fn summarize(reader: &GroupReader) -> Result<Recovered, StorageError> {
     }
     recovered.configurations = entries.iter().filter_map(ConfigurationEntry::from_entry).collect();
     Ok(recovered)
+}
+
+impl LogReader for PersistingReader {
+    /// Persists that the group is suspect before it reports corruption. The caller may exit at
+    /// once, and relies on the next start to repair the group.
+    fn read(
+        &self,
+        from: LogIndex,
+        limit: ReadLimit,
+        out: &mut Vec<LogEntry>,
+    ) -> Result<(), StorageError> {
+        let result = self.reader.read(from, limit, out);
+        if matches!(result, Err(StorageError::Corrupt { .. }))
+            && let Some(writer) = self.writer.upgrade()
+        {
+            // If the log has failed, its next operation reports that.
+            drop(writer.lock().sync_with_changed_groups());
+        }
+        result
+    }
 }
 
 impl LogStorage for GroupWriter {

@@ -17,7 +17,7 @@ pub(super) const BATCH_MAGIC: [u8; 8] = *b"JRAFTBAT";
 /// Starts each slot of `END`.
 pub(super) const END_MAGIC: [u8; 8] = *b"JRAFTEND";
 /// The only format version that this code reads and writes.
-pub(super) const VERSION: u32 = 2;
+pub(super) const VERSION: u32 = 3;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"JRAFTWAL";
 
@@ -111,14 +111,12 @@ pub(super) struct BatchHeader {
     pub(super) offset: u64,
     /// Total size of the records in bytes, excluding padding.
     pub(super) length: u32,
-    /// Number of records.
-    pub(super) record_count: u32,
     /// The durable watermark: the log was durable up to this position when this batch was written.
     pub(super) durable: Position,
-    /// Checksum of the last record before this batch. Checksums are chained: each record's checksum
-    /// continues from the previous record's, which is stored in the four bytes just before it. This
-    /// field comes last in the header so that the same holds for the first record of a batch.
-    pub(super) previous_checksum: u32,
+    /// The checksum chain before the first record. See [`extend_chain`].
+    pub(super) chain_before: u32,
+    /// The checksum chain after the last record.
+    pub(super) chain_after: u32,
 }
 
 impl BatchHeader {
@@ -129,8 +127,8 @@ impl BatchHeader {
         put_u64(&mut out, 16, self.offset);
         put_u64(&mut out, 24, self.durable.segment);
         put_u64(&mut out, 32, self.durable.offset);
-        put_u32(&mut out, 40, self.record_count);
-        put_u32(&mut out, 44, self.previous_checksum);
+        put_u32(&mut out, 40, self.chain_before);
+        put_u32(&mut out, 44, self.chain_after);
         let crc = crc32(seed, &out[12..]);
         put_u32(&mut out, 8, crc);
         out
@@ -146,9 +144,9 @@ impl BatchHeader {
         is_valid.then(|| Self {
             offset,
             length: get_u32(bytes, 12),
-            record_count: get_u32(bytes, 40),
             durable: Position::new(get_u64(bytes, 24), get_u64(bytes, 32)),
-            previous_checksum: get_u32(bytes, 44),
+            chain_before: get_u32(bytes, 40),
+            chain_after: get_u32(bytes, 44),
         })
     }
 
@@ -161,6 +159,12 @@ impl BatchHeader {
     pub(super) fn end(&self) -> u64 {
         self.records_end().next_multiple_of(ALIGN)
     }
+}
+
+/// Adds a record's header checksum to the *checksum chain* of a segment, which starts with the
+/// segment's seed. The chain exposes an intact record that an earlier, torn write has left behind.
+pub(super) const fn extend_chain(chain: u32, checksum: u32) -> u32 {
+    chain.wrapping_mul(31).wrapping_add(checksum)
 }
 
 /// Computes a CRC-32 with `seed` as the initial value.
@@ -215,13 +219,8 @@ mod tests {
     #[test]
     fn batch_header_is_bound_to_offset_and_seed() {
         let durable = Position::new(6, 4096);
-        let header = BatchHeader {
-            offset: 4104,
-            length: 99,
-            record_count: 2,
-            durable,
-            previous_checksum: 5,
-        };
+        let header =
+            BatchHeader { offset: 4104, length: 99, durable, chain_before: 2, chain_after: 5 };
         let bytes = header.encode(3);
         assert_eq!(BatchHeader::decode(&bytes, 4104, 3), Some(header));
         assert_eq!(BatchHeader::decode(&bytes, 4112, 3), None);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogIndex};
 
 use super::index::{GroupIndex, LiveBytes};
+use super::names::Names;
 use super::record::{Fields, Header, Kind, MALFORMED, RecordError, push_bytes, to_u32};
 
 /// The groups of a log.
@@ -22,6 +23,8 @@ pub(super) struct Groups {
     pub(super) changed: BTreeSet<u32>,
     /// The groups whose suspect index has risen since [`Self::take_corrupt_entries`] was called.
     newly_suspect: BTreeSet<u32>,
+    /// Whether a group was added or removed since the file `GROUPS` was written.
+    pub(super) have_names_changed: bool,
 }
 
 pub(super) struct Group {
@@ -54,6 +57,10 @@ impl Group {
 }
 
 impl GroupState {
+    pub(super) const fn new(name: GroupId, incarnation: u64) -> Self {
+        Self { name, incarnation, meta: Bytes::new(), data_loss: None, suspect_index: 0 }
+    }
+
     /// Returns the header and the body of a state record.
     pub(super) fn encode(&self, number: u32, index: &GroupIndex) -> (Header, Vec<u8>) {
         let mut body = Vec::new();
@@ -97,7 +104,12 @@ impl Groups {
             live: LiveBytes::default(),
             changed: BTreeSet::new(),
             newly_suspect: BTreeSet::new(),
+            have_names_changed: false,
         }
+    }
+
+    pub(super) fn names(&self) -> Names {
+        self.by_number.iter().map(|(&number, group)| (number, group.state.name.clone())).collect()
     }
 
     /// Applies a record that changes a group, other than a record with entries.
@@ -122,16 +134,25 @@ impl Groups {
 
     fn apply_state(&mut self, header: &Header, body: &[u8]) -> Result<(), RecordError> {
         let (state, index) = GroupState::decode(header, body)?;
-        match self.by_number.get_mut(&header.group) {
-            Some(group)
-                if group.state.name != state.name || group.index.range() != index.range() =>
-            {
-                return Err("group state contradicts the earlier records".into());
-            }
-            Some(group) => group.state = state,
-            None => self.insert(header.group, state, index),
+        let Some(group) = self.by_number.get_mut(&header.group) else {
+            self.insert(header.group, state, index);
+            return Ok(());
+        };
+        if group.index.range() != index.range() {
+            return Err("group state contradicts the earlier records".into());
         }
+        // The names differ if the record that created the group is corrupt.
+        self.numbers.remove(&group.state.name);
+        self.numbers.insert(state.name.clone(), header.group);
+        group.state = state;
         Ok(())
+    }
+
+    /// Replaces the name of an existing group.
+    pub(super) fn rename(&mut self, number: u32, name: GroupId) {
+        let group = self.by_number.get_mut(&number).expect("the group exists");
+        self.numbers.remove(&std::mem::replace(&mut group.state.name, name.clone()));
+        self.numbers.insert(name, number);
     }
 
     /// Adds a group. It replaces a group of the same name, which exists only if the record of that
@@ -144,6 +165,7 @@ impl Groups {
         self.numbers.insert(state.name.clone(), number);
         let group = Group { state, index, is_open: false, needs_verification: false };
         self.by_number.insert(number, group);
+        self.have_names_changed = true;
     }
 
     fn remove(&mut self, number: u32) {
@@ -151,6 +173,7 @@ impl Groups {
         group.index.reset(1, &mut self.live);
         self.numbers.remove(&group.state.name);
         self.changed.remove(&number);
+        self.have_names_changed = true;
     }
 
     /// Notes that entry `index` of a group may be corrupt.
@@ -182,12 +205,17 @@ impl Groups {
             .collect()
     }
 
-    /// Records a data loss in every group that has not recorded an earlier one.
-    pub(super) fn mark_all_lost(&mut self, reason: &str) {
-        for (&number, group) in &mut self.by_number {
+    /// Records a data loss in a group, unless it has recorded an earlier one.
+    pub(super) fn mark_lost(&mut self, number: u32, reason: &str) {
+        if let Some(group) = self.by_number.get_mut(&number) {
             group.state.data_loss.get_or_insert_with(|| reason.to_owned());
             self.changed.insert(number);
         }
+    }
+
+    pub(super) fn mark_all_lost(&mut self, reason: &str) {
+        let numbers: Vec<u32> = self.by_number.keys().copied().collect();
+        numbers.into_iter().for_each(|number| self.mark_lost(number, reason));
     }
 
     /// Returns the records of the first batch of the segment that follows `previous_segment`.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use super::format::{BATCH_HEADER_BYTES, DATA_START, Position};
-use super::record::{Fields, Header, MALFORMED, RecordError, to_u32};
+use super::record::{Fields, Header, Kind, MALFORMED, RecordError, to_u32};
 
 /// A record gets a mark if it starts at least this many bytes after the previous mark.
 pub(super) const MARK_DISTANCE: u64 = 16 << 10;
@@ -148,7 +148,6 @@ impl GroupIndex {
     pub(super) fn append(
         &mut self,
         (header, at, bytes): (&Header, Position, u64),
-        is_configuration: bool,
         live: &mut LiveBytes,
     ) {
         if self.first == self.next {
@@ -158,7 +157,7 @@ impl GroupIndex {
         if self.terms.last().is_none_or(|&(_, term)| term != header.b) {
             self.terms.push((header.a, header.b));
         }
-        if is_configuration {
+        if header.kind == Kind::Configuration {
             self.configurations.push(header.a);
         }
         let needs_mark = std::mem::take(&mut self.needs_mark);

@@ -8,7 +8,7 @@ use jraft_spi::storage::StorageError;
 
 use super::WalOptions;
 use super::file_cache::FileCache;
-use super::pool::SPARE_SUFFIX;
+use super::pool::{SPARE_SUFFIX, check_spare};
 use super::segment::{CORRUPT_SUFFIX, Segment};
 use crate::disk::Context;
 
@@ -52,14 +52,7 @@ impl Listing {
             } else if name == PARTIAL_COPY_NAME {
                 disk.remove(&path).context("remove", &path)?;
             } else if name.ends_with(SPARE_SUFFIX) {
-                let size = disk.open(&path).and_then(|file| file.size()).context("open", &path)?;
-                // A spare of another size was only partially filled, or was created before the
-                // segment size option changed.
-                if size == options.segment_bytes {
-                    listing.spares.push(path);
-                } else {
-                    disk.remove(&path).context("remove", &path)?;
-                }
+                listing.spares.extend(check_spare(disk, path, options.segment_bytes)?);
             } else if name != LOST_AND_FOUND {
                 return Err(StorageError::Other(format!(
                     "unexpected file in log directory: {}",

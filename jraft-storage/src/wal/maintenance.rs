@@ -80,7 +80,9 @@ impl Maintenance {
         if self.source_groups.is_empty() {
             self.source = 0;
         }
-        self.copy_forward(writer, PERIODIC_COPY_BYTES, MIN_READ_COST)
+        let bytes =
+            if writer.is_short_of_space() { FULL_DISK_COPY_BYTES } else { PERIODIC_COPY_BYTES };
+        self.copy_forward(writer, bytes, MIN_READ_COST)
     }
 
     /// Buffers about `bytes` of copies from the oldest segments if the log is fragmented, so that a
@@ -107,7 +109,7 @@ impl Maintenance {
             self.copy_budget -= step.cost;
             self.unwritten_copy_bytes +=
                 step.entries.iter().map(entry_length).sum::<usize>() as u64;
-            if let Err(error) = writer.copy(number, &step.entries) {
+            if let Err(error) = writer.copy(self.source, number, &step.entries) {
                 return ignore_full(Err(error));
             }
             if let Some(error) = step.error
@@ -309,5 +311,7 @@ const STEP: ReadLimit = ReadLimit { entries: 512, bytes: 64 << 10 };
 const MIN_READ_COST: usize = 4 << 10;
 /// Bytes that one call of [`Maintenance::copy_periodically`] copies.
 const PERIODIC_COPY_BYTES: u64 = 256 << 10;
+/// The same while the disk is full. No write is then delayed, and all wait for the copies.
+const FULL_DISK_COPY_BYTES: u64 = 32 << 20;
 /// The number of calls of [`Maintenance::scrub`] in which all entries are verified once.
 const SCRUB_CALLS: u64 = 24 * 60 * 60;

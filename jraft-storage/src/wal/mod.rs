@@ -5,8 +5,7 @@
 //!
 //! A *record* holds either a run of entries or a control operation, such as a truncation or a vote.
 //! Appending encodes records into a buffer. Syncing writes the buffer as one *batch*, with one
-//! write and one fsync for all groups. Each record's checksum also depends on the checksum of the
-//! previous record.
+//! write and one fsync for all groups.
 //!
 //! Batches are written to *segments*: fixed-size files that are zero-filled in advance, so that an
 //! fsync need not update file system metadata. The first batch of a segment holds the state of all
@@ -18,12 +17,19 @@
 //! Recovery replays the newest segment until a batch fails verification, and reads only the first
 //! batch of the others. Each batch header carries a *durable watermark*: the position up to which
 //! the log had been fsynced when the batch was written. A separate file, `END`, records such a
-//! position about once a second. If a watermark or `END` is beyond the failed position, the damaged
-//! data had been fsynced: recovery keeps the intact prefix and reports a data loss to all groups.
-//! Otherwise, it treats the rest of the log as an incomplete write from a crash, and discards it.
+//! position about once a second. Damage after both is an incomplete write from a crash, and is
+//! discarded. Damage before either is corruption:
 //!
-//! Entries in older segments are verified when they are read. A corrupt one affects only its group,
-//! which is repaired when it is next opened.
+//! - A corrupt entry affects only its group, which is repaired when it is next opened. Recovery
+//!   finds it in the newest segment, and a read finds it in an older one.
+//! - A corrupt header in the newest segment may hide anything. Recovery keeps the log up to that
+//!   batch, and reports a data loss to all groups, whose names it takes from the file `GROUPS`.
+//!
+//! # Failures
+//!
+//! A failed write or fsync of the active segment leaves its content unknown, and fails the log for
+//! good. Every other file operation is retried: by the caller, who receives
+//! [`StorageError::Full`](jraft_spi::storage::StorageError::Full), or in the background.
 //!
 //! `FORMAT.md` specifies the byte layout and the recovery rules.
 
@@ -35,6 +41,7 @@ mod groups;
 mod index;
 mod listing;
 mod maintenance;
+mod names;
 mod pool;
 mod reader;
 mod record;

@@ -9,6 +9,9 @@
 //! [`Pool::run_step`] does this work in small steps, usually on a background thread (the *file
 //! worker*), so the writer normally finds a prepared segment. If there is none, the writer prepares
 //! one itself.
+//!
+//! None of this work touches a file that the log needs, so any failure can be retried. A failed
+//! operation may have taken effect, so the pool then finds its spares by listing the directory.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -16,12 +19,14 @@ use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
 use parking_lot::Mutex;
+use slog::{Logger, warn};
 
 use super::WalOptions;
 use super::file_cache::FileCache;
 use super::format::SegmentHeader;
+use super::groups::Groups;
 use super::segment::{CORRUPT_SUFFIX, Segment, set_aside_path};
-use crate::disk::{Context, Disk, DiskFile};
+use crate::disk::{Context, Disk, DiskFile, into_retryable};
 
 /// Supplies one log with segments.
 pub(super) struct Pool {
@@ -35,6 +40,7 @@ pub(super) struct Pool {
     /// Locked while files are created, renamed or removed. The writer locks it only if no segment
     /// is prepared.
     spare_files: Mutex<SpareFiles>,
+    log: Logger,
 }
 
 /// State exchanged with the writer.
@@ -57,9 +63,11 @@ struct ReadySegments {
     peak_live_bytes: [u64; 2],
     /// Number of calls of [`Pool::tick`].
     seconds: u64,
-    /// Set when the disk was full. Suspends the zero-filling of new files until the writer takes
-    /// another segment.
-    disk_full: bool,
+    /// See [`min_unused_files`].
+    min_unused_files: usize,
+    /// Set when a step has failed, for example on a full disk. Suspends the zero-filling of new
+    /// files until the writer takes another segment.
+    has_failed: bool,
 }
 
 /// Files that are not part of the log.
@@ -69,6 +77,8 @@ struct SpareFiles {
     partial: Option<PartialFile>,
     /// Number for the name of the next spare.
     next_number: u64,
+    /// Set after a failure, until the directory has been listed again.
+    is_outdated: bool,
     /// Set when the engine is dropped. Another engine may then own the directory.
     closed: bool,
 }
@@ -94,6 +104,7 @@ impl Pool {
         options: WalOptions,
         segments: &VecDeque<Arc<Segment>>,
         spares: Vec<PathBuf>,
+        log: Logger,
     ) -> Self {
         let ready = ReadySegments {
             next: None,
@@ -105,11 +116,13 @@ impl Pool {
             spare_bytes: spares.len() as u64 * options.segment_bytes,
             peak_live_bytes: [0; 2],
             seconds: 0,
-            disk_full: false,
+            min_unused_files: 1,
+            has_failed: false,
         };
         let next_number = next_spare_number(&spares);
         let spares = spares.into_iter().map(|path| Spare { path, zeroed: false }).collect();
-        let spare_files = SpareFiles { spares, partial: None, next_number, closed: false };
+        let spare_files =
+            SpareFiles { spares, partial: None, next_number, is_outdated: false, closed: false };
         let disk = Arc::clone(&file_cache.disk);
         Self {
             disk,
@@ -119,6 +132,7 @@ impl Pool {
             options,
             ready: Mutex::new(ready),
             spare_files: Mutex::new(spare_files),
+            log,
         }
     }
 
@@ -132,16 +146,92 @@ impl Pool {
         if let Some(next) = self.take_prepared(min_bytes) {
             return Ok(next);
         }
-        let too_small = self.ready.lock().next.clone();
-        if let Some(too_small) = too_small {
-            self.retire(spare_files, &too_small)?;
-            self.ready.lock().next = None;
-        }
-        // Recycling is faster than filling a new file, and needs no free space.
+        self.change_files(spare_files, |spare_files| {
+            let too_small = self.ready.lock().next.take();
+            if let Some(too_small) = too_small {
+                // After a failure, `find_spares` removes it from the log.
+                let result = self.retire(spare_files, &too_small);
+                self.forget(&too_small);
+                result?;
+            }
+            self.recycle_if_no_spare(spare_files)?;
+            self.prepare_next(spare_files, min_bytes)
+        })?;
+        Ok(self.take_prepared(min_bytes).expect("next segment was just prepared"))
+    }
+
+    /// Returns whether a file for the next segment exists.
+    pub(super) fn has_unused_file(&self) -> bool {
+        let ready = self.ready.lock();
+        ready.next.is_some() || ready.spare_bytes >= self.options.segment_bytes
+    }
+
+    /// Recycles or creates a file for the next segment, unless one exists.
+    pub(super) fn ensure_unused_file(&self) -> Result<(), StorageError> {
+        self.change_files(&mut self.spare_files.lock(), |spare_files| {
+            self.recycle_if_no_spare(spare_files)?;
+            if self.available_files(spare_files) == 0 {
+                self.fill_spare(spare_files, self.options.segment_bytes)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Recycling is faster than filling a new file, and needs no free space.
+    fn recycle_if_no_spare(&self, spare_files: &mut SpareFiles) -> Result<(), StorageError> {
         while spare_files.spares.is_empty() && self.retire_oldest_released(spare_files)? {}
-        let result = self.prepare_next(spare_files, min_bytes);
+        Ok(())
+    }
+
+    fn available_files(&self, spare_files: &SpareFiles) -> usize {
+        self.ready.lock().available_files(spare_files)
+    }
+
+    /// Runs `change`, and makes any failure retryable.
+    fn change_files<T>(
+        &self,
+        spare_files: &mut SpareFiles,
+        change: impl FnOnce(&mut SpareFiles) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let result = self.find_spares(spare_files).and_then(|()| change(spare_files));
+        if result.is_err() {
+            // Snapshots may need its space. If these calls fail too, the next change catches up.
+            if let Some(PartialFile { path, .. }) = spare_files.partial.take() {
+                drop(self.disk.remove(&path));
+            }
+            spare_files.is_outdated = true;
+            drop(self.find_spares(spare_files));
+        }
         self.update_spare_bytes(spare_files);
-        result.map(|()| self.take_prepared(min_bytes).expect("next segment was just prepared"))
+        result.map_err(|error| into_retryable(error, &self.dir))
+    }
+
+    /// Rebuilds the list of spares if it is outdated. A segment whose activation has failed becomes
+    /// a spare again, so that a retry repeats every step, and does not rely on a failed fsync.
+    fn find_spares(&self, spare_files: &mut SpareFiles) -> Result<(), StorageError> {
+        if !spare_files.is_outdated {
+            return Ok(());
+        }
+        let last_segment = {
+            let ready = self.ready.lock();
+            ready.active_sequence + u64::from(ready.next.is_some())
+        };
+        spare_files.spares.clear();
+        for name in self.disk.list(&self.dir).context("list", &self.dir)? {
+            let mut path = self.dir.join(&name);
+            let name = name.to_string_lossy();
+            if Segment::parse_name(&name).is_some_and(|sequence| sequence > last_segment) {
+                let segment = std::mem::replace(&mut path, self.new_spare_path(spare_files));
+                self.disk.rename(&segment, &path).context_or_disk_full("rename", &segment)?;
+            } else if !name.ends_with(SPARE_SUFFIX) {
+                continue;
+            }
+            let spare = check_spare(&*self.disk, path, self.options.segment_bytes)?;
+            spare_files.spares.extend(spare.map(|path| Spare { path, zeroed: false }));
+        }
+        self.disk.sync_dir(&self.dir).context("fsync", &self.dir)?;
+        spare_files.is_outdated = false;
+        Ok(())
     }
 
     fn take_prepared(&self, min_bytes: u64) -> Option<Arc<Segment>> {
@@ -161,12 +251,13 @@ impl Pool {
     }
 
     /// Records the write offset in the active segment, the bytes written since the last call, and
-    /// the size of the live entries.
-    pub(super) fn record_write_progress(&self, offset: u64, new_bytes: u64, live_bytes: u64) {
+    /// the size of the groups.
+    pub(super) fn record_write_progress(&self, offset: u64, new_bytes: u64, groups: &Groups) {
         let mut ready = self.ready.lock();
         ready.active_offset = offset;
         ready.written_bytes += new_bytes;
-        ready.peak_live_bytes[0] = ready.peak_live_bytes[0].max(live_bytes);
+        ready.peak_live_bytes[0] = ready.peak_live_bytes[0].max(groups.live.total);
+        ready.min_unused_files = min_unused_files(groups.by_number.len());
     }
 
     /// Expires old peaks of the live entries. Must be called about once a second.
@@ -187,7 +278,7 @@ impl Pool {
         2 * current.max(previous) + 4 * self.options.segment_bytes
     }
 
-    /// Returns the total size of files above which only the file for the next segment is kept.
+    /// Returns the total size of files above which only [`min_unused_files`] are kept.
     fn max_total_bytes(&self, ready: &ReadySegments) -> u64 {
         self.justified_bytes(ready).min(self.options.max_total_bytes())
     }
@@ -204,20 +295,20 @@ impl Pool {
         self.ready.lock().released_segments.push_back(segment);
     }
 
-    /// Runs one step of background work. Returns `false` if there is none, or if the disk is full.
-    pub(super) fn run_step(&self) -> Result<bool, StorageError> {
+    /// Runs one step of background work. Returns `false` if there is none, or if it has failed. A
+    /// job that activates or retires a segment then stays pending, so a later call retries it.
+    pub(super) fn run_step(&self) -> bool {
         let spare_files = &mut *self.spare_files.lock();
         if spare_files.closed {
-            return Ok(false);
+            return false;
         }
-        let result = self.run_next_job(spare_files);
-        self.update_spare_bytes(spare_files);
-        if result.as_ref().is_err_and(StorageError::is_full) {
-            // A job that activates or retires a segment stays pending, so a later call retries it.
-            self.ready.lock().disk_full = true;
-            return Ok(false);
+        let result = self.change_files(spare_files, |spare_files| self.run_next_job(spare_files));
+        if let Err(error) = &result
+            && !std::mem::replace(&mut self.ready.lock().has_failed, true)
+        {
+            warn!(self.log, "cannot prepare or recycle a log segment"; "error" => %error);
         }
-        result
+        result.unwrap_or(false)
     }
 
     /// Returns whether [`Self::run_step`] has anything to do.
@@ -246,7 +337,7 @@ impl Pool {
         let ready = self.ready.lock();
         let size = self.options.segment_bytes;
         let remaining_bytes = size.saturating_sub(ready.active_offset);
-        let has_next = ready.next.is_some() || !spare_files.spares.is_empty();
+        let has_next = ready.available_files(spare_files) >= ready.min_unused_files;
         let urgency = if is_filling && has_next {
             Urgency::SegmentReady
         } else if is_filling && size - filled_bytes > FILL_RATIO * remaining_bytes {
@@ -274,21 +365,28 @@ impl Pool {
                 let is_late = self.compute_progress(spare_files, /* is_filling */ true).urgency
                     == Urgency::Late;
                 let chunk = if is_late { LATE_FILL_CHUNK_BYTES } else { FILL_CHUNK_BYTES };
-                self.fill(spare_files, (filled_bytes + chunk).min(self.options.segment_bytes))?;
-                let is_complete =
-                    |partial: &mut PartialFile| partial.filled_bytes == self.options.segment_bytes;
-                if let Some(PartialFile { path, .. }) = spare_files.partial.take_if(is_complete) {
-                    spare_files.spares.push(Spare { path, zeroed: true });
-                }
+                self.fill_spare(
+                    spare_files,
+                    (filled_bytes + chunk).min(self.options.segment_bytes),
+                )?;
             }
         }
         Ok(true)
     }
 
+    /// Like [`Self::fill`], but turns a complete file into a spare.
+    fn fill_spare(&self, spare_files: &mut SpareFiles, end: u64) -> Result<(), StorageError> {
+        self.fill(spare_files, end)?;
+        if let Some(partial) = spare_files.partial.take_if(|_| end == self.options.segment_bytes) {
+            spare_files.spares.push(Spare { path: partial.path, zeroed: true });
+        }
+        Ok(())
+    }
+
     /// Returns the most urgent job.
     fn next_job(&self, spare_files: &SpareFiles) -> Option<Job> {
         let ready = self.ready.lock();
-        let available_files = spare_files.spares.len() + usize::from(ready.next.is_some());
+        let available_files = ready.available_files(spare_files);
         let size = self.options.segment_bytes;
         let wanted_files =
             (ready.written_bytes / (size / PREALLOCATION_FACTOR)).min(MAX_PREALLOCATED) as usize;
@@ -301,17 +399,17 @@ impl Pool {
             return Some(Job::Retire);
         }
         let unused_files = available_files + usize::from(spare_files.partial.is_some());
-        if unused_files > 1 && self.exceeds_limit(&ready, spare_files) {
+        if unused_files > ready.min_unused_files && self.exceeds_limit(&ready, spare_files) {
             return Some(Job::Delete);
         }
         let new_total = ready.segment_file_bytes + (spare_files.spares.len() as u64 + 1) * size;
-        let is_wanted = if available_files == 0 {
+        let is_wanted = if available_files < ready.min_unused_files {
             // Until the active segment is half full, copying forward may still free a file.
             is_half_full || wanted_files > 0 && new_total <= self.justified_bytes(&ready)
         } else {
             available_files < wanted_files && new_total <= self.max_total_bytes(&ready)
         };
-        (is_wanted && !ready.disk_full).then_some(Job::Fill)
+        (is_wanted && !ready.has_failed).then_some(Job::Fill)
     }
 
     /// Activates a spare as the next segment. Fills a new file instead if there is no spare, or if
@@ -333,8 +431,7 @@ impl Pool {
         self.fill(spare_files, min_bytes.max(segment_bytes))?;
         let partial = spare_files.partial.as_mut().expect("fill created the file");
         let zeroed = true;
-        let result = self.activate(&partial.file, &partial.path, partial.filled_bytes, zeroed);
-        partial.truncate_if_full(result)?;
+        self.activate(&partial.file, &partial.path, partial.filled_bytes, zeroed)?;
         spare_files.partial = None;
         Ok(())
     }
@@ -349,8 +446,7 @@ impl Pool {
         let partial = spare_files.partial.as_mut().expect("partial file exists");
         let result = write_zeros(&*partial.file, partial.filled_bytes, end)
             .map_err(|error| with_segment_size(error, end));
-        let result = result.context_or_disk_full("preallocate", &partial.path);
-        partial.truncate_if_full(result)?;
+        result.context_or_disk_full("preallocate", &partial.path)?;
         partial.filled_bytes = end;
         Ok(())
     }
@@ -385,19 +481,28 @@ impl Pool {
     fn retire_oldest_released(&self, spare_files: &mut SpareFiles) -> Result<bool, StorageError> {
         let oldest = self.ready.lock().released_segments.front().cloned();
         let Some(segment) = oldest else { return Ok(false) };
-        self.retire(spare_files, &segment)?;
+        // An earlier attempt may have failed only after it had renamed or deleted the file.
+        if self.disk.exists(&segment.path).context("stat", &segment.path)? {
+            self.retire(spare_files, &segment)?;
+        }
+        self.forget(&segment);
         self.ready.lock().released_segments.pop_front();
         Ok(true)
     }
 
+    fn forget(&self, segment: &Segment) {
+        segment.mark_retired();
+        self.ready.lock().segment_file_bytes -= segment.header.file_size;
+    }
+
     /// Recycles `segment` as a spare, unless it is preserved. Deletes it instead if its size
-    /// differs from the configured segment size, or if the files exceed their limit and another one
-    /// is available for the next segment.
+    /// differs from the configured segment size, or if the files exceed their limit and enough
+    /// others are available.
     fn retire(&self, spare_files: &mut SpareFiles, segment: &Segment) -> Result<(), StorageError> {
         let size = segment.header.file_size;
         let is_wanted = {
             let ready = self.ready.lock();
-            ready.next.is_none() && spare_files.spares.is_empty()
+            ready.available_files(spare_files) < ready.min_unused_files
                 || !self.exceeds_limit(&ready, spare_files)
         };
         if segment.is_preserved() && self.set_aside_count()? < MAX_SET_ASIDE {
@@ -410,7 +515,6 @@ impl Pool {
         } else {
             retire_segment(&self.file_cache, &self.dir, segment, /* spare */ None)?;
         }
-        self.ready.lock().segment_file_bytes -= size;
         Ok(())
     }
 
@@ -457,25 +561,38 @@ enum Job {
 }
 
 impl ReadySegments {
+    /// Counts the complete files that are not in use.
+    fn available_files(&self, spare_files: &SpareFiles) -> usize {
+        spare_files.spares.len() + usize::from(self.next.is_some())
+    }
+
     /// Takes the prepared segment, if it has at least `min_bytes`, and makes it the active one.
     fn take(&mut self, min_bytes: u64) -> Option<Arc<Segment>> {
         let next = self.next.take_if(|next| next.header.file_size >= min_bytes)?;
         self.active_sequence = next.sequence();
         self.active_offset = 0;
-        self.disk_full = false;
+        self.has_failed = false;
         Some(next)
     }
 }
 
-impl PartialFile {
-    /// Truncates the file if `result` reports a full disk, to leave space for snapshots.
-    fn truncate_if_full<T>(&mut self, result: Result<T, StorageError>) -> Result<T, StorageError> {
-        if result.as_ref().is_err_and(StorageError::is_full) {
-            self.file.set_len(0).context("truncate", &self.path)?;
-            self.filled_bytes = 0;
-        }
-        result
+/// Returns how many unused files a log with `groups` groups keeps: one for the next segment, and
+/// with several groups another one, to which entries are copied once the disk is full.
+pub(super) fn min_unused_files(groups: usize) -> usize {
+    groups.clamp(1, 2)
+}
+
+/// Returns the spare at `path` if it has the size of a segment. Otherwise removes it: it was only
+/// partially filled, or was created before the segment size option changed.
+pub(super) fn check_spare(
+    disk: &dyn Disk,
+    path: PathBuf,
+    segment_bytes: u64,
+) -> Result<Option<PathBuf>, StorageError> {
+    if disk.open(&path).and_then(|file| file.size()).context("open", &path)? == segment_bytes {
+        return Ok(Some(path));
     }
+    disk.remove(&path).context("remove", &path).map(|()| None)
 }
 
 /// Writes and fsyncs zeros, which allocates the file's blocks in advance. With a sparse file, each

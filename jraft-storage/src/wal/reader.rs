@@ -1,22 +1,18 @@
 //! Reads a group's entries from segment files or from the write buffer. Safe to use from any
 //! thread.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::storage::{LogReader, ReadLimit, StorageError};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, get_u32};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader};
 use super::index::{Location, MARK_DISTANCE};
-use super::record::{
-    CHECKSUM_BYTES, EncodedEntry, Fields, Header, RECORD_HEADER_BYTES, Record, RecordError,
-    record_length,
-};
+use super::record::{EncodedEntry, Fields, RECORD_HEADER_BYTES, Record, RecordError};
 use super::segment::{Segment, record_error};
 use super::shared::Shared;
-use crate::disk::Context;
+use crate::disk::into_retryable;
 
 /// Reads one group's log. An entry that fails verification marks the group as suspect, so that it
 /// is repaired when it is next opened.
@@ -104,7 +100,7 @@ impl GroupReader {
                 if matches!(error, StorageError::Corrupt { .. }) {
                     groups.mark_suspect(self.group, output.next);
                 }
-                return Err(error);
+                return Err(into_retryable(error, &self.shared.dir));
             }
         }
         Ok(())
@@ -129,67 +125,34 @@ impl GroupReader {
         let (shared, read_ahead) = (&*self.shared, location.expected_bytes);
         let mut window = Window { shared, segment, start: 0, bytes: Bytes::new(), read_ahead };
         let mut offset = location.mark.offset;
-        loop {
-            let result = self.read_records(&mut window, offset, location, output);
-            if !matches!(result, Err(StorageError::Corrupt { .. })) {
-                return result;
-            }
-            // The corrupt bytes may belong to another group, and only hide the next record.
-            let offsets = offset + 1..location.mark.offset + MARK_DISTANCE;
-            match window.search(offsets, (self.group, output.next))? {
-                Some(found) => offset = found,
-                None => return result,
-            }
-        }
-    }
-
-    /// Reads records from `offset` on. Skips those of other groups by their unverified lengths.
-    fn read_records(
-        &self,
-        window: &mut Window<'_>,
-        mut offset: u64,
-        location: &Location,
-        output: &mut Output<'_>,
-    ) -> Result<(), StorageError> {
-        let segment = window.segment;
         while output.next < location.end_index && !output.is_complete {
-            let (record_offset, index) = (offset, output.next);
-            let to_error = |error: RecordError| {
-                record_error(&segment.path, record_offset, (self.name.as_str(), index), error)
+            let (name, index) = (self.name.as_str(), output.next);
+            let to_error = |at, error| record_error(&segment.path, at, (name, index), error);
+            let Some(record) = window.find_record(offset, location.mark.offset + MARK_DISTANCE)?
+            else {
+                let reason = "the entry's record is missing or has a corrupt header";
+                return Err(to_error(location.mark.offset, reason.into()));
             };
-            let head = window.get(offset, RECORD_HEADER_BYTES)?;
-            if head.len() < RECORD_HEADER_BYTES || offset >= location.mark.offset + MARK_DISTANCE {
-                return Err(to_error("the entry's record is missing".into()));
+            if record.header.has_entry(self.group, index) {
+                let bytes = window.take(record.offset, record.length)?;
+                let result = Self::decode(&record, &bytes, location, output);
+                result.map_err(|error| to_error(record.offset, error))?;
             }
-            // The magic cannot be part of a record header, in which byte 7 is zero.
-            let next_batch = offset.next_multiple_of(ALIGN);
-            if head[(next_batch - offset) as usize..].starts_with(&BATCH_MAGIC) {
-                offset = next_batch + BATCH_HEADER_BYTES as u64;
-                continue;
-            }
-            let length = record_length(head).map_err(to_error)?;
-            if Header::decode(head).is_some_and(|header| header.has_entry(self.group, index)) {
-                // The four bytes before a record are the initial value of its checksum.
-                let bytes = window.take(offset - CHECKSUM_BYTES as u64, CHECKSUM_BYTES + length)?;
-                self.decode(&bytes, location, output).map_err(to_error)?;
-            }
-            offset += length as u64;
+            offset = record.offset + record.length as u64;
         }
         Ok(())
     }
 
-    /// Verifies the record that follows the checksum at the start of `bytes`, and outputs its
-    /// entries from `output.next` on.
+    /// Verifies the `bytes` of `record`, and outputs its entries from `output.next` on.
     fn decode(
-        &self,
+        record: &Record,
         bytes: &Bytes,
         location: &Location,
         output: &mut Output<'_>,
     ) -> Result<(), RecordError> {
-        let record = bytes.get(CHECKSUM_BYTES..).ok_or("truncated record")?;
-        let Record { header, body, .. } = Record::parse(record, get_u32(bytes, 0))?;
-        if !header.has_entry(self.group, output.next) || header.b != location.term {
-            return Err("record has an unexpected group, index or term".into());
+        let (header, body) = (record.header, record.body(bytes)?);
+        if header.b != location.term {
+            return Err("record has an unexpected term".into());
         }
         let mut fields = Fields(body);
         for index in (header.a..location.end_index).take(header.count as usize) {
@@ -217,54 +180,36 @@ impl Output<'_> {
 }
 
 impl Window<'_> {
-    /// Returns the first of `offsets` at which an intact record has the entry `index` of `group`.
-    fn search(
-        &mut self,
-        offsets: Range<u64>,
-        (group, index): (u32, u64),
-    ) -> Result<Option<u64>, StorageError> {
-        self.read_ahead = MARK_DISTANCE;
-        for offset in offsets {
-            let head = self.get(offset, RECORD_HEADER_BYTES)?;
-            if head.len() < RECORD_HEADER_BYTES {
+    /// Returns the first record with an intact header that starts in `offset..end`. Skips batch
+    /// headers and corrupt bytes, which may belong to another group.
+    fn find_record(&mut self, mut offset: u64, end: u64) -> Result<Option<Record>, StorageError> {
+        let seed = self.segment.checksum_seed;
+        while offset < end {
+            let bytes = self.get(offset, RECORD_HEADER_BYTES)?;
+            if bytes.len() < RECORD_HEADER_BYTES {
                 break;
             }
-            if Header::decode(head).is_some_and(|header| header.has_entry(group, index))
-                && self.is_chained_to_next_batch(offset)?
-            {
-                return Ok(Some(offset));
+            if let Ok(record) = Record::parse(bytes, offset, seed) {
+                return Ok(Some(record));
+            }
+            let batch = offset.next_multiple_of(ALIGN);
+            let bytes = self.get(offset, (batch - offset) as usize + BATCH_HEADER_BYTES)?;
+            let bytes = bytes.get((batch - offset) as usize..).unwrap_or_default();
+            if BatchHeader::decode(bytes, batch, seed).is_some() {
+                offset = batch + BATCH_HEADER_BYTES as u64;
+            } else {
+                self.read_ahead = MARK_DISTANCE;
+                offset += 1;
             }
         }
         Ok(None)
-    }
-
-    /// Returns whether the checksum chain leads from the record at `offset` to a batch header. The
-    /// record's own checksum is not enough, because the data of an entry can imitate a record.
-    fn is_chained_to_next_batch(&mut self, mut offset: u64) -> Result<bool, StorageError> {
-        let seed = self.segment.checksum_seed;
-        loop {
-            let Ok(length) = record_length(self.get(offset, RECORD_HEADER_BYTES)?) else {
-                return Ok(false);
-            };
-            let bytes = self.get(offset - CHECKSUM_BYTES as u64, CHECKSUM_BYTES + length)?;
-            let record = (bytes.get(CHECKSUM_BYTES..))
-                .and_then(|record| Record::parse(record, get_u32(bytes, 0)).ok());
-            let Some(Record { checksum, .. }) = record else { return Ok(false) };
-            offset += length as u64;
-            let batch = offset.next_multiple_of(ALIGN);
-            let bytes = self.get(batch, BATCH_HEADER_BYTES)?;
-            if let Some(header) = BatchHeader::decode(bytes, batch, seed) {
-                return Ok(header.previous_checksum == checksum);
-            }
-        }
     }
 
     /// Returns `length` bytes at `offset`, or fewer at the end of the segment or of the log.
     fn get(&mut self, offset: u64, length: usize) -> Result<&[u8], StorageError> {
         let end = offset + length as u64;
         if offset < self.start || end > self.start + self.bytes.len() as u64 {
-            // Include the preceding checksum, in case the record at `offset` is needed.
-            self.start = offset - CHECKSUM_BYTES as u64;
+            self.start = offset;
             self.bytes = self.fetch(self.start, end.max(offset + self.read_ahead))?.into();
             self.read_ahead = self.read_ahead.min(MARK_DISTANCE);
         }
@@ -289,7 +234,7 @@ impl Window<'_> {
             return Ok(unwritten);
         }
         let mut bytes = vec![0; (file_end - start) as usize];
-        let length = segment.file()?.read_at(start, &mut bytes).context("read", &segment.path)?;
+        let length = segment.read_at(start, &mut bytes)?;
         if length == bytes.len() {
             bytes.extend_from_slice(&unwritten);
         } else {

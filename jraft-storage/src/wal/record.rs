@@ -1,7 +1,8 @@
 //! Encodes and decodes records, and the log entries in them.
 //!
-//! A record consists of a header, a body and a checksum. One record holds a run of consecutive
-//! entries of one group and term, so that small entries share a header and a checksum.
+//! A record consists of a header and a body. The header verifies on its own, so a corrupt body
+//! affects only the group and the indexes that the header names. One record holds a run of
+//! consecutive entries of one group and term, so that small entries share a header.
 
 use std::sync::Arc;
 
@@ -12,11 +13,7 @@ use jraft_spi::storage::StorageError;
 use super::format::{crc32, get_u32, get_u64, put_u32, put_u64};
 
 /// Size of the record header in bytes.
-pub(super) const RECORD_HEADER_BYTES: usize = 32;
-/// Size of the trailing checksum in bytes.
-pub(super) const CHECKSUM_BYTES: usize = 4;
-/// Size of a record without a body.
-pub(super) const MIN_RECORD_BYTES: usize = RECORD_HEADER_BYTES + CHECKSUM_BYTES;
+pub(super) const RECORD_HEADER_BYTES: usize = 40;
 /// Maximum size of a record, for both writing and reading.
 pub(super) const MAX_RECORD_BYTES: usize = 1 << 30;
 
@@ -39,6 +36,8 @@ pub(super) enum Kind {
     State = 7,
     /// Removes the group.
     Remove = 8,
+    /// Like `Append`, for one entry that has a configuration.
+    Configuration = 9,
     /// The first record of a segment. Lists the `count` earlier segments that have live entries.
     /// `a` is the next unused group number.
     Start = 16,
@@ -51,6 +50,10 @@ pub(super) enum Kind {
 }
 
 impl Kind {
+    pub(super) const fn has_entries(self) -> bool {
+        matches!(self, Self::Append | Self::Copy | Self::Configuration)
+    }
+
     fn from_code(code: u8) -> Option<Self> {
         Some(match code {
             1 => Self::Append,
@@ -61,6 +64,7 @@ impl Kind {
             6 => Self::Meta,
             7 => Self::State,
             8 => Self::Remove,
+            9 => Self::Configuration,
             16 => Self::Start,
             17 => Self::Index,
             18 => Self::Release,
@@ -87,7 +91,7 @@ impl Header {
     }
 
     /// Decodes a header without verifying it. Returns `None` if its kind or flags are unknown.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    fn decode(bytes: &[u8]) -> Option<Self> {
         let kind = Kind::from_code(bytes[4])?;
         (bytes[5..8] == [0; 3] || kind == Kind::Optional).then(|| Self {
             kind,
@@ -100,19 +104,23 @@ impl Header {
 
     /// Returns whether the record holds the entry `index` of `group`.
     pub(super) fn has_entry(&self, group: u32, index: u64) -> bool {
-        matches!(self.kind, Kind::Append | Kind::Copy)
+        self.kind.has_entries()
             && self.group == group
             && index.checked_sub(self.a).is_some_and(|position| position < u64::from(self.count))
     }
 }
 
-/// A verified record.
+/// A record whose header is verified.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Record<'a> {
+pub(super) struct Record {
     pub(super) header: Header,
-    pub(super) body: &'a [u8],
-    /// The checksum, which is also the initial value for the next record's checksum.
+    /// The offset in the segment.
+    pub(super) offset: u64,
+    /// The size in bytes, including the header.
+    pub(super) length: usize,
+    /// The checksum of the header.
     pub(super) checksum: u32,
+    body_checksum: u32,
 }
 
 /// The reason why a record could not be parsed.
@@ -130,55 +138,61 @@ impl From<&'static str> for RecordError {
     }
 }
 
-impl<'a> Record<'a> {
-    /// Parses the record at the start of `bytes`, and verifies its checksum using
-    /// `previous_checksum` as the initial value.
-    pub(super) fn parse(bytes: &'a [u8], previous_checksum: u32) -> Result<Self, RecordError> {
-        let record = bytes.get(..record_length(bytes)?).ok_or("truncated record")?;
-        let (content, checksum) = record.split_at(record.len() - CHECKSUM_BYTES);
-        let checksum = get_u32(checksum, 0);
-        if crc32(previous_checksum, content) != checksum {
-            return Err(RecordError::Corrupt("record checksum mismatch"));
+impl Record {
+    /// Verifies the header at the start of `bytes`. It must have been written at `offset` of the
+    /// segment with this `seed`.
+    pub(super) fn parse(bytes: &[u8], offset: u64, seed: u32) -> Result<Self, RecordError> {
+        let bytes = bytes.first_chunk::<RECORD_HEADER_BYTES>().ok_or("truncated record")?;
+        let (length, checksum) = (get_u32(bytes, 0) as usize, get_u32(bytes, 36));
+        if !(RECORD_HEADER_BYTES..=MAX_RECORD_BYTES).contains(&length)
+            || header_checksum(bytes, offset, seed) != checksum
+        {
+            return Err(RecordError::Corrupt("record header checksum mismatch"));
         }
         let unknown_kind = RecordError::Unsupported("unknown record kind or flag");
-        let header = Header::decode(content).ok_or(unknown_kind)?;
-        Ok(Self { header, body: &content[RECORD_HEADER_BYTES..], checksum })
+        let header = Header::decode(bytes).ok_or(unknown_kind)?;
+        Ok(Self { header, offset, length, checksum, body_checksum: get_u32(bytes, 32) })
     }
 
-    /// Returns the size of the entire record in bytes.
-    pub(super) fn length(&self) -> usize {
-        MIN_RECORD_BYTES + self.body.len()
+    /// Returns the verified body. `bytes` must start with the record's header.
+    pub(super) fn body<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8], RecordError> {
+        let body = bytes.get(RECORD_HEADER_BYTES..self.length).ok_or("truncated record")?;
+        if crc32fast::hash(body) != self.body_checksum {
+            return Err(RecordError::Corrupt(CORRUPT_BODY));
+        }
+        Ok(body)
     }
 }
 
-/// Returns the unverified size of the record at the start of `bytes`.
-pub(super) fn record_length(bytes: &[u8]) -> Result<usize, RecordError> {
-    let length = Fields(bytes).u32()? as usize;
-    let is_valid = (MIN_RECORD_BYTES..=MAX_RECORD_BYTES).contains(&length);
-    if is_valid { Ok(length) } else { Err(RecordError::Corrupt("invalid record length")) }
+/// Returns the checksum of the header at the start of `bytes`. Clients do not know `seed`, so the
+/// data of an entry cannot imitate a record.
+fn header_checksum(bytes: &[u8], offset: u64, seed: u32) -> u32 {
+    crc32(seed ^ offset as u32, &bytes[..36])
 }
 
-/// Appends a record to `out`, with the body that `encode_body` appends. Returns its checksum.
+/// Appends a record to `out`, with the body that `encode_body` appends. It will be written at
+/// `offset` of the segment with this `seed`. Returns the checksum of its header.
 #[inline]
 pub(super) fn encode(
     out: &mut Vec<u8>,
-    previous_checksum: u32,
+    offset: u64,
+    seed: u32,
     header: &Header,
     encode_body: impl FnOnce(&mut Vec<u8>),
 ) -> u32 {
     let start = out.len();
-    let mut bytes = [0; RECORD_HEADER_BYTES];
-    bytes[4] = header.kind as u8;
-    put_u32(&mut bytes, 8, header.group);
-    put_u32(&mut bytes, 12, header.count);
-    put_u64(&mut bytes, 16, header.a);
-    put_u64(&mut bytes, 24, header.b);
-    out.extend_from_slice(&bytes);
+    out.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
     encode_body(out);
-    let length = to_u32(out.len() - start + CHECKSUM_BYTES);
-    put_u32(out, start, length);
-    let checksum = crc32(previous_checksum, &out[start..]);
-    out.extend_from_slice(&checksum.to_le_bytes());
+    let record = &mut out[start..];
+    put_u32(record, 0, to_u32(record.len()));
+    record[4] = header.kind as u8;
+    put_u32(record, 8, header.group);
+    put_u32(record, 12, header.count);
+    put_u64(record, 16, header.a);
+    put_u64(record, 24, header.b);
+    put_u32(record, 32, crc32fast::hash(&record[RECORD_HEADER_BYTES..]));
+    let checksum = header_checksum(record, offset, seed);
+    put_u32(record, 36, checksum);
     checksum
 }
 
@@ -276,7 +290,7 @@ pub(super) fn entry_length(entry: &LogEntry) -> usize {
 /// Fails if `entry` does not fit in a record.
 #[inline]
 pub(super) fn check_entry_size(entry: &LogEntry) -> Result<(), StorageError> {
-    if MIN_RECORD_BYTES + entry_length(entry) <= MAX_RECORD_BYTES {
+    if RECORD_HEADER_BYTES + entry_length(entry) <= MAX_RECORD_BYTES {
         return Ok(());
     }
     let (index, bytes) = (entry.id.index, entry.data.len());
@@ -287,7 +301,7 @@ pub(super) fn check_entry_size(entry: &LogEntry) -> Result<(), StorageError> {
 /// entry with a configuration, or one that exceeds [`MAX_RUN_BYTES`], gets a record of its own.
 #[inline]
 pub(super) fn run_length(entries: &[LogEntry], room: usize) -> usize {
-    let mut length = MIN_RECORD_BYTES;
+    let mut length = RECORD_HEADER_BYTES;
     for (count, entry) in entries.iter().enumerate() {
         length += entry_length(entry);
         let continues_run = entry.id.term == entries[0].id.term
@@ -357,6 +371,8 @@ fn decode_peers(bytes: &[u8]) -> Result<EntryPeers, RecordError> {
 
 /// The reason given for a body that does not have the layout of its kind.
 pub(super) const MALFORMED: &str = "malformed record";
+/// The reason given for a body that differs from what was written, or cannot be read.
+pub(super) const CORRUPT_BODY: &str = "record checksum mismatch";
 const ENTRY_HEADER_BYTES: usize = 8;
 // The flags of an entry.
 const HAS_CHECKSUM: u32 = 1;

@@ -15,7 +15,8 @@ use super::end::{EndFile, EndRecord, EndState};
 use super::file_cache::FileCache;
 use super::format::{DATA_START, Position};
 use super::listing::{Listing, PARTIAL_COPY_NAME};
-use super::pool::{ZEROS, new_spare_path, retire_segment, write_zeros};
+use super::names::{GROUPS, Names};
+use super::pool::{ZEROS, min_unused_files, new_spare_path, retire_segment, write_zeros};
 use super::replay::Replay;
 use super::scan::{SegmentReader, TailScan};
 use super::segment::{Segment, set_aside_path};
@@ -49,6 +50,7 @@ pub(super) fn recover(
     files: &Arc<FileCache>,
     (dir, directory_id, options): (&Path, u64, &WalOptions),
     (end, end_state): (&EndFile, EndState),
+    names: Option<&Names>,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
     let listing = Listing::read(files, (dir, directory_id), options)?;
@@ -62,16 +64,12 @@ pub(super) fn recover(
     };
     let EndRecord { durable, data_loss: earlier_loss } = recorded;
     let Verdict { replay, tail, last_used_segment, data_loss: new_loss } =
-        verify(&listing, durable)?;
+        verify(&listing, durable, names)?;
     let (is_corrupt, is_resumed) = (new_loss.is_some(), earlier_loss.is_some());
     let data_loss = earlier_loss.or(new_loss).or(end_loss);
+    check_names(&replay, data_loss.as_deref().filter(|_| names.is_none()))?;
     let mut repair = Repair { disk: &*files.disk, files, listing, kept: &replay, log };
     if let Some(reason) = &data_loss {
-        if replay.groups.by_number.is_empty() {
-            return Err(StorageError::Other(format!(
-                "the log has lost the names of its groups ({reason}): {DATA_LOSS_REMEDY}"
-            )));
-        }
         error!(log, "the log may have lost durable entries"; "reason" => reason);
         if is_corrupt && !is_resumed {
             repair.remove_files_of_earlier_repair()?;
@@ -91,6 +89,19 @@ pub(super) fn recover(
     info!(log, "log recovered"; "segments" => segments.len(), "end" => %replay.end(),
         "groups" => replay.groups.by_number.len());
     Ok(Recovery { replay, segments: segments.into(), spares, data_loss })
+}
+
+/// Fails if a stored group could be mistaken for a new one. `unbounded_loss` is a data loss for all
+/// groups while `GROUPS` is lost too.
+fn check_names(replay: &Replay, unbounded_loss: Option<&str>) -> Result<(), StorageError> {
+    let mut groups = replay.groups.by_number.iter();
+    let unnamed = groups.find(|(number, g)| g.state.name == replay.placeholder_name(**number));
+    let own_loss = unnamed.and_then(|(_, group)| group.state.data_loss.as_deref());
+    let Some(reason) = unbounded_loss.or(own_loss) else { return Ok(()) };
+    Err(StorageError::Other(format!(
+        "the log may have lost the names of its groups ({reason}), and {GROUPS} is missing, \
+         corrupt or outdated: {DATA_LOSS_REMEDY}"
+    )))
 }
 
 impl Repair<'_> {
@@ -231,13 +242,14 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Removes the spares that exceed the total size limit, except one for the next segment.
+    /// Removes the spares that exceed the total size limit, except those that are always kept.
     fn remove_excess_spares(&mut self, options: &WalOptions) -> Result<(), StorageError> {
         let Listing { segments, spares, .. } = &mut self.listing;
         let used_bytes: u64 = segments.iter().map(|segment| segment.header.file_size).sum();
         let max_spares =
             options.max_total_bytes().saturating_sub(used_bytes) / options.segment_bytes;
-        for spare in spares.drain(spares.len().min(max_spares.max(1) as usize)..) {
+        let kept = min_unused_files(self.kept.groups.by_number.len()).max(max_spares as usize);
+        for spare in spares.drain(spares.len().min(kept)..) {
             self.disk.remove(&spare).context("remove", &spare)?;
         }
         Ok(())
@@ -251,12 +263,12 @@ impl Repair<'_> {
         let segment = &kept.segment;
         let file = segment.file()?;
         let segment_start = Position::new(segment.sequence(), DATA_START);
-        let mut offset = kept.watermark.max(segment_start).offset;
-        let mut reader = SegmentReader::new(Arc::clone(segment));
-        while offset < kept.offset {
-            let bytes = reader.slice(offset, (kept.offset - offset).min(ZEROS.len() as u64))?;
-            file.write_at(offset, bytes).context("write", &segment.path)?;
-            offset += bytes.len() as u64;
+        let start = kept.watermark.clamp(segment_start, kept.end()).offset;
+        for offset in (start..kept.offset).step_by(ZEROS.len()) {
+            // `Segment::read_at` would replace a page that has become unreadable since the replay.
+            let mut bytes = vec![0; ZEROS.len().min((kept.offset - offset) as usize)];
+            file.read_at(offset, &mut bytes).context("read", &segment.path)?;
+            file.write_at(offset, &bytes).context("write", &segment.path)?;
         }
         self.sync_dir()?;
         file.sync_data().context("fsync", &segment.path)

@@ -1,15 +1,18 @@
 //! Rebuilds the state of all groups from the records of one segment.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jraft_spi::entity::GroupId;
 use jraft_spi::storage::StorageError;
 
 use super::format::{ALIGN, DATA_START, Position};
 use super::groups::{GroupState, Groups, UNKNOWN_GROUP};
 use super::index::{GroupIndex, Stretch};
-use super::record::{EncodedEntry, Fields, Header, Kind, MALFORMED, Record, RecordError};
+use super::record::{
+    CORRUPT_BODY, EncodedEntry, Fields, Header, Kind, MALFORMED, Record, RecordError,
+};
 use super::scan::{Batch, NO_BATCH, SegmentReader};
 use super::segment::{Segment, record_error};
 
@@ -21,16 +24,18 @@ pub(super) struct Replay {
     pub(super) segment: Arc<Segment>,
     /// The offset at which the valid batches end.
     pub(super) offset: u64,
-    /// The initial value for the checksum of the next record.
+    /// The checksum chain at `offset`.
     pub(super) chain: u32,
-    /// The highest *durable watermark* in the replayed batches. A batch's watermark is the position
-    /// up to which the log was durable when the batch was written.
+    /// The log is known to have been durable up to here, from the watermarks of the replayed
+    /// batches and from [`Self::resume`].
     pub(super) watermark: Position,
     /// Why there is no valid batch at `offset`.
     pub(super) reason: &'static str,
     /// The groups that a record after the corruption removes. They are still in `groups`, because
     /// the repair discards that record, and must write it again.
     pub(super) salvaged_removals: Vec<u32>,
+    /// The groups whose latest metadata is corrupt, with the offset of its record.
+    corrupt_meta: BTreeMap<u32, u64>,
 }
 
 impl Replay {
@@ -47,15 +52,32 @@ impl Replay {
             watermark: Position::default(),
             reason: NO_BATCH,
             salvaged_removals: Vec::new(),
+            corrupt_meta: BTreeMap::new(),
         };
-        let mut reader = SegmentReader::new(Arc::clone(segment));
-        this.reason = loop {
-            match reader.read_batch(this.offset, this.chain)? {
-                Ok(batch) => this.apply_batch(&batch)?,
-                Err(reason) => break reason,
-            }
-        };
+        this.resume(Position::default())?;
         Ok((this.offset > DATA_START).then_some(this))
+    }
+
+    /// Continues the replay, given that the log was durable up to `durable`. A corrupt body before
+    /// that position is not a torn write, and affects only its group.
+    pub(super) fn resume(&mut self, durable: Position) -> Result<(), StorageError> {
+        self.watermark = self.watermark.max(durable);
+        let mut reader = SegmentReader::new(Arc::clone(&self.segment));
+        self.reason = loop {
+            let batch = match reader.read_batch(self.offset, self.chain)? {
+                Ok(batch) => batch,
+                Err(reason) => break reason,
+            };
+            let is_intact = batch.records.iter().all(|(_, body)| body.is_some());
+            if !is_intact && Position::new(self.segment.sequence(), batch.header.end()) > durable {
+                break CORRUPT_BODY;
+            }
+            self.apply_batch(&batch)?;
+        };
+        for (number, offset) in std::mem::take(&mut self.corrupt_meta) {
+            self.groups.mark_lost(number, &self.describe_corrupt_body(offset));
+        }
+        Ok(())
     }
 
     /// Returns the position at which the valid batches end.
@@ -64,28 +86,37 @@ impl Replay {
     }
 
     fn apply_batch(&mut self, batch: &Batch<'_>) -> Result<(), StorageError> {
-        for (offset, record) in &batch.records {
-            let at = Position::new(self.segment.sequence(), *offset);
-            self.apply(record, at).map_err(|error| {
+        for (record, body) in &batch.records {
+            let result = match body {
+                Some(body) => self.apply(record, body),
+                None => self.apply_corrupt(record),
+            };
+            result.map_err(|error| {
                 let group = self.groups.by_number.get(&record.header.group);
                 let name = group.map_or("", |group| group.state.name.as_str());
-                record_error(&self.segment.path, *offset, (name, /* index */ 0), error)
+                record_error(&self.segment.path, record.offset, (name, /* index */ 0), error)
             })?;
         }
         self.offset = batch.header.end();
-        self.chain = batch.chain;
+        self.chain = batch.header.chain_after;
         self.watermark = self.watermark.max(batch.header.durable);
         Ok(())
     }
 
-    fn apply(&mut self, record: &Record<'_>, at: Position) -> Result<(), RecordError> {
-        let Record { header, body, .. } = record;
+    fn apply(&mut self, record: &Record, body: &[u8]) -> Result<(), RecordError> {
+        let (header, sequence) = (&record.header, self.segment.sequence());
+        if matches!(header.kind, Kind::Meta | Kind::State) {
+            self.corrupt_meta.remove(&header.group);
+        }
         match header.kind {
-            Kind::Append | Kind::Copy => return self.apply_entries(record, at),
+            kind if kind.has_entries() => {
+                check_entries(header, body)?;
+                self.index_entries(record)?;
+            }
             Kind::Start => {
                 let mut fields = Fields(body);
                 for _ in 0..header.count {
-                    let segment = Some(fields.u64()?).filter(|s| (1..at.segment).contains(s));
+                    let segment = Some(fields.u64()?).filter(|s| (1..sequence).contains(s));
                     self.listed_segments.insert(segment.ok_or(MALFORMED)?);
                 }
                 fields.finish()?;
@@ -100,31 +131,64 @@ impl Replay {
         Ok(())
     }
 
-    fn apply_entries(&mut self, record: &Record<'_>, at: Position) -> Result<(), RecordError> {
+    /// Applies what the header of a record with a corrupt body shows.
+    fn apply_corrupt(&mut self, record: &Record) -> Result<(), RecordError> {
+        let Header { kind, group, count, a, .. } = record.header;
+        match kind {
+            // The group is repaired when it is opened, as for an entry in an older segment.
+            kind if kind.has_entries() => {
+                self.index_entries(record)?;
+                self.groups.mark_suspect(group, a + u64::from(count) - 1);
+            }
+            Kind::Meta => drop(self.corrupt_meta.insert(group, record.offset)),
+            Kind::State if !matches!(group, 0 | u32::MAX) => {
+                if !self.groups.by_number.contains_key(&group) {
+                    self.insert_lost_group(group, self.placeholder_name(group));
+                }
+                self.groups.mark_lost(group, &self.describe_corrupt_body(record.offset));
+            }
+            Kind::Optional => {}
+            _ => return Err(MALFORMED.into()),
+        }
+        Ok(())
+    }
+
+    fn describe_corrupt_body(&self, offset: u64) -> String {
+        format!("{} is corrupt at byte {offset}: {CORRUPT_BODY}", self.segment.path.display())
+    }
+
+    /// Returns the name of a group whose own name is lost. No other group can have it.
+    pub(super) fn placeholder_name(&self, number: u32) -> GroupId {
+        let name = format!("unnamed-{number}-{:016x}", self.segment.header.salt);
+        name.parse().expect("the name is valid")
+    }
+
+    /// Adds a group in place of the record that created it.
+    pub(super) fn insert_lost_group(&mut self, number: u32, name: GroupId) {
+        let state = GroupState::new(name, /* incarnation */ self.segment.header.salt.max(1));
+        self.groups.insert(number, state, GroupIndex::new(1));
+    }
+
+    fn index_entries(&mut self, record: &Record) -> Result<(), RecordError> {
         let header = &record.header;
-        let (mut fields, mut has_peers) = (Fields(record.body), false);
-        for _ in 0..header.count {
-            has_peers |= EncodedEntry::parse(&mut fields)?.peers.is_some();
-        }
-        fields.finish()?;
-        let next = header.a.checked_add(header.count.into()).ok_or(MALFORMED)?;
-        if header.count == 0 || has_peers && header.count > 1 {
-            return Err(MALFORMED.into());
-        }
+        let next = header.a.checked_add(header.count.into()).filter(|_| header.count > 0);
+        let next = next.ok_or(MALFORMED)?;
         let Groups { by_number, live, .. } = &mut self.groups;
         let index = &mut by_number.get_mut(&header.group).ok_or(UNKNOWN_GROUP)?.index;
-        let location = (header, at, record.length() as u64);
+        let at = Position::new(self.segment.sequence(), record.offset);
+        let location = (header, at, record.length as u64);
         match header.kind {
-            Kind::Append if index.accepts(header.a) => index.append(location, has_peers, live),
             Kind::Copy if index.is_unlocated(&(header.a..next)) => index.relocate(location, live),
+            Kind::Append | Kind::Configuration if index.accepts(header.a) => {
+                index.append(location, live);
+            }
             _ => return Err("entries do not match the group's log".into()),
         }
         Ok(())
     }
 
-    /// After a data loss, recovers group names, removals and metadata from the valid batches in
-    /// `segment` from `offset` on. A group then reports the loss even if it was created after the
-    /// corruption, and its node usually knows its term and its cluster ID.
+    /// After a data loss, recovers removals and metadata from the intact records in `segment` from
+    /// `offset` on. A node then usually knows its term and its cluster ID.
     pub(super) fn salvage(
         &mut self,
         segment: &Arc<Segment>,
@@ -133,46 +197,58 @@ impl Replay {
         let mut reader = SegmentReader::new(Arc::clone(segment));
         while let Some(header) = reader.find_header(offset)? {
             offset = header.offset + ALIGN;
-            if let Ok(batch) = reader.read_batch(header.offset, header.previous_checksum)? {
-                batch.records.iter().for_each(|(_, record)| self.salvage_record(record));
+            if let Ok(batch) = reader.read_batch(header.offset, header.chain_before)? {
+                for (record, body) in batch.records {
+                    let Some(body) = body else { continue };
+                    self.salvage_record(&record.header, body);
+                }
                 offset = header.end();
             }
         }
         Ok(())
     }
 
-    fn salvage_record(&mut self, Record { header, body, .. }: &Record<'_>) {
-        let state = (header.kind == Kind::State).then(|| GroupState::decode(header, body));
-        match (self.groups.by_number.get_mut(&header.group), state) {
-            (None, Some(Ok((state, _)))) => {
-                self.groups.insert(header.group, state, GroupIndex::new(1))
-            }
-            (Some(group), Some(Ok((state, _)))) => group.state.meta = state.meta,
-            (Some(group), None) if header.kind == Kind::Meta => {
-                group.state.meta = Bytes::copy_from_slice(body);
-            }
-            (Some(_), None) if header.kind == Kind::Remove => {
-                self.salvaged_removals.push(header.group);
+    fn salvage_record(&mut self, header: &Header, body: &[u8]) {
+        let Some(group) = self.groups.by_number.get_mut(&header.group) else { return };
+        match header.kind {
+            Kind::Meta => group.state.meta = Bytes::copy_from_slice(body),
+            Kind::Remove => self.salvaged_removals.push(header.group),
+            Kind::State => {
+                if let Ok((state, _)) = GroupState::decode(header, body) {
+                    group.state.meta = state.meta;
+                }
             }
             _ => {}
         }
     }
 }
 
+/// Checks that `body` holds the entries that `header` announces.
+fn check_entries(header: &Header, body: &[u8]) -> Result<(), RecordError> {
+    let (mut fields, mut has_peers) = (Fields(body), false);
+    for _ in 0..header.count {
+        has_peers |= EncodedEntry::parse(&mut fields)?.peers.is_some();
+    }
+    if has_peers && (header.count > 1 || header.kind == Kind::Append) {
+        return Err(MALFORMED.into());
+    }
+    fields.finish()
+}
+
 /// Returns the stretches of the segment before `segment`, each with its group number. Returns
-/// `None` if the first batch of `segment`, which holds them, is corrupt.
+/// `None` if their records in the first batch of `segment` are corrupt.
 pub(super) fn read_index(
     segment: &Arc<Segment>,
 ) -> Result<Option<Vec<(u32, Stretch)>>, StorageError> {
     let mut reader = SegmentReader::unbuffered(Arc::clone(segment));
     let Ok(batch) = reader.read_batch(DATA_START, segment.checksum_seed)? else { return Ok(None) };
     let mut stretches = Vec::new();
-    for (offset, record) in &batch.records {
+    for (record, body) in batch.records {
         let Header { kind: Kind::Index, group, count, .. } = record.header else { continue };
-        let mut fields = Fields(record.body);
+        let Some(mut fields) = body.map(Fields) else { return Ok(None) };
         for _ in 0..count {
             let stretch = Stretch::decode(segment.sequence() - 1, &mut fields);
-            let to_error = |error| record_error(&segment.path, *offset, ("", 0), error);
+            let to_error = |error| record_error(&segment.path, record.offset, ("", 0), error);
             stretches.push((group, stretch.map_err(to_error)?));
         }
     }

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use jraft_spi::storage::StorageError;
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, Position};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, Position, extend_chain};
 use super::pool::ZEROS;
 use super::record::{Record, RecordError};
 use super::segment::{Segment, record_error};
-use crate::disk::Context;
 
 /// A sliding read buffer over a segment.
 pub(super) struct SegmentReader {
@@ -20,13 +19,11 @@ pub(super) struct SegmentReader {
     read_ahead: u64,
 }
 
-/// A verified batch.
+/// A batch in which all headers are verified.
 pub(super) struct Batch<'a> {
     pub(super) header: BatchHeader,
-    /// The records and their offsets in the segment.
-    pub(super) records: Vec<(u64, Record<'a>)>,
-    /// The checksum of the last record, which the header of the next batch must repeat.
-    pub(super) chain: u32,
+    /// The records with their bodies. A corrupt body is `None`.
+    pub(super) records: Vec<(Record, Option<&'a [u8]>)>,
 }
 
 /// The result of scanning the rest of a segment.
@@ -66,9 +63,7 @@ impl SegmentReader {
                 self.bytes = vec![0; read_len];
             }
             self.bytes.truncate(read_len);
-            let path = &self.segment.path;
-            let len =
-                self.segment.file()?.read_at(offset, &mut self.bytes).context("read", path)?;
+            let len = self.segment.read_at(offset, &mut self.bytes)?;
             self.bytes.truncate(len);
             self.start = offset;
         }
@@ -76,8 +71,7 @@ impl SegmentReader {
         Ok(&self.bytes[to_index(offset)..to_index(end.max(offset))])
     }
 
-    /// Reads and verifies the batch at `offset`. Its header must contain `chain`, the checksum of
-    /// the preceding record.
+    /// Reads and verifies the batch at `offset`. It must continue the checksum chain `chain`.
     ///
     /// The inner error is a failed verification, which may just be the end of the log. The outer
     /// error is fatal.
@@ -94,7 +88,7 @@ impl SegmentReader {
         if header.end() > self.segment.header.file_size {
             return Ok(Err("batch extends past the end of the segment"));
         }
-        if header.previous_checksum != chain {
+        if header.chain_before != chain {
             return Ok(Err("batch does not continue the checksum chain"));
         }
         let segment = Arc::clone(&self.segment);
@@ -102,7 +96,7 @@ impl SegmentReader {
             offset + BATCH_HEADER_BYTES as u64,
             header.end() - offset - BATCH_HEADER_BYTES as u64,
         )?;
-        match verify(&header, body) {
+        match verify(&header, body, checksum_seed) {
             Ok(batch) => Ok(Ok(batch)),
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
             // Fail instead of discarding the batch as a torn write: the record is intact, and may
@@ -171,25 +165,20 @@ impl TailScan {
     }
 }
 
-fn verify<'a>(header: &BatchHeader, body: &'a [u8]) -> Result<Batch<'a>, RecordError> {
-    let length = header.length as usize;
-    let (mut rest, padding) = body.split_at_checked(length).ok_or("truncated batch")?;
-    if padding.iter().any(|&byte| byte != 0) {
-        return Err(RecordError::Corrupt("non-zero batch padding"));
-    }
-    let mut chain = header.previous_checksum;
+fn verify<'a>(header: &BatchHeader, bytes: &'a [u8], seed: u32) -> Result<Batch<'a>, RecordError> {
+    let mut rest = bytes.get(..header.length as usize).ok_or("truncated batch")?;
+    let mut chain = header.chain_before;
     let mut records = Vec::new();
     while !rest.is_empty() {
-        let record = Record::parse(rest, chain)?;
-        let offset = header.records_end() - rest.len() as u64;
-        chain = record.checksum;
-        rest = &rest[record.length()..];
-        records.push((offset, record));
+        let record = Record::parse(rest, header.records_end() - rest.len() as u64, seed)?;
+        let bytes = rest.split_off(..record.length).ok_or("truncated record")?;
+        chain = extend_chain(chain, record.checksum);
+        records.push((record, record.body(bytes).ok()));
     }
-    if records.len() as u64 != u64::from(header.record_count) {
-        return Err(RecordError::Corrupt("record count does not match the batch header"));
+    if chain != header.chain_after {
+        return Err(RecordError::Corrupt("the records do not belong to their batch"));
     }
-    Ok(Batch { header: *header, records, chain })
+    Ok(Batch { header: *header, records })
 }
 
 /// The reason that [`SegmentReader::read_batch`] gives at the end of a segment's batches.

@@ -12,7 +12,7 @@ use super::format::{
     BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
 };
 use super::record::RecordError;
-use crate::disk::{Context, DiskFile, check_exists};
+use crate::disk::{Context, DiskFile, check_exists, read_or_fill};
 
 /// An open segment file.
 pub(super) struct Segment {
@@ -63,12 +63,14 @@ impl Segment {
         let path = dir.join(Self::file_name(sequence));
         let file = file_cache.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
-        if file.read_at(0, &mut bytes).context("read", &path)? < SEGMENT_HEADER_BYTES {
+        if read_or_fill(&*file, 0, &mut bytes).context("read", &path)? < SEGMENT_HEADER_BYTES {
             return Ok(Err("file is shorter than the segment header".to_owned()));
         }
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            Err(HeaderError::Magic) => return Ok(Err("not a log segment".to_owned())),
+            Err(HeaderError::Magic) => {
+                return Ok(Err("not a log segment, or unreadable".to_owned()));
+            }
             Err(HeaderError::Checksum) => return Ok(Err("header checksum mismatch".to_owned())),
             Err(HeaderError::Version(version)) => {
                 return Err(StorageError::Other(format!(
@@ -119,6 +121,11 @@ impl Segment {
             Some(file) => Ok(file),
             None => self.file_cache.reopen(self.sequence(), &self.path, &self.is_retired),
         }
+    }
+
+    /// Reads like [`read_or_fill`].
+    pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
+        read_or_fill(&*self.file()?, offset, buffer).context("read", &self.path)
     }
 
     /// Fails if the file was removed.

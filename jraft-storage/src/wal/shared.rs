@@ -8,9 +8,9 @@ use jraft_spi::entity::LogEntry;
 use jraft_spi::storage::StorageError;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::format::{ALIGN, BATCH_HEADER_BYTES, BATCH_MAGIC, BatchHeader, Position};
+use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader, Position, extend_chain};
 use super::groups::Groups;
-use super::record::{self, Header, Kind, MIN_RECORD_BYTES, to_u32};
+use super::record::{self, Header, Kind, RECORD_HEADER_BYTES, to_u32};
 use super::segment::Segment;
 
 /// Number of pending bytes from which a batch is written without waiting for a sync.
@@ -35,10 +35,12 @@ pub(super) struct State {
 
 /// How much of a segment a record may use. The end of each segment is reserved, so that records
 /// that free space can be written although a full disk prevents the next segment.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
-    /// Leaves the whole reserve unused.
+    /// Like `Copy`, but has no room while [`Tail::is_reserved`] is set.
     Normal,
+    /// For copies. Leaves the whole reserve unused.
+    Copy,
     /// For compaction, removal and repair. Leaves a quarter of the reserve for `Release`.
     High,
     /// For the record that allows a segment to be recycled.
@@ -53,11 +55,13 @@ pub(super) struct Tail {
     offset: u64,
     /// The pending batch, including space for its header. Empty if nothing is pending.
     bytes: Vec<u8>,
-    record_count: u32,
-    /// Checksum of the last record before the pending batch.
-    checksum_before_batch: u32,
-    /// Checksum of the last record. The checksums form a chain: each depends on the previous one.
-    last_checksum: u32,
+    /// The checksum chain before the pending batch.
+    chain_before: u32,
+    /// The checksum chain after the last record.
+    chain: u32,
+    /// Set until the writer has checked that it has another file to copy entries to. If it has
+    /// none, the rest of this segment is reserved for copies, which free older segments.
+    pub(super) is_reserved: bool,
     /// Offset and bytes of the batch that is being written to the file.
     in_flight: Option<(u64, Arc<Vec<u8>>)>,
 }
@@ -78,20 +82,31 @@ impl State {
         self.failure.as_ref().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    /// Encodes entries into the pending batch, as records of kind `Append` or `Copy`, until the
-    /// segment is full or [`MAX_PENDING_BYTES`] are pending. Returns how many were encoded.
+    /// Encodes entries into the pending batch until the segment is full or [`MAX_PENDING_BYTES`]
+    /// are pending. Returns how many were encoded. They are new entries if `priority` is `Normal`,
+    /// and otherwise copies.
     #[inline]
-    pub(super) fn buffer_entries(&mut self, kind: Kind, group: u32, entries: &[LogEntry]) -> usize {
+    pub(super) fn buffer_entries(
+        &mut self,
+        priority: Priority,
+        group: u32,
+        entries: &[LogEntry],
+    ) -> usize {
         let Groups { by_number, live, .. } = &mut self.groups;
         let group_count = by_number.len();
         let index = &mut by_number.get_mut(&group).expect("the writer's group exists").index;
         let mut rest = entries;
         while self.tail.pending_bytes() < MAX_PENDING_BYTES {
-            let room = self.tail.room(Priority::Normal, group_count);
+            let room = self.tail.room(priority, group_count);
             let run;
             (run, rest) = rest.split_at(record::run_length(rest, room));
             let Some(first) = run.first() else { break };
             let (count, a, b) = (to_u32(run.len()), first.id.index.0, first.id.term.0);
+            let kind = match priority {
+                Priority::Normal if first.conf.is_some() => Kind::Configuration,
+                Priority::Normal => Kind::Append,
+                _ => Kind::Copy,
+            };
             let header = Header { kind, group, count, a, b };
             let at = Position::new(self.tail.segment.sequence(), self.tail.end());
             self.tail.push_with(&header, |out| {
@@ -101,16 +116,24 @@ impl State {
             if kind == Kind::Copy {
                 index.relocate(record, live);
             } else {
-                index.append(record, first.conf.is_some(), live);
+                index.append(record, live);
             }
         }
         entries.len() - rest.len()
     }
 
+    /// Returns whether `segment` is the oldest one with live entries, and they take at most half of
+    /// what is left of the reserve. Copying them there frees that segment.
+    pub(super) fn can_free_with_reserve(&self, segment: u64) -> bool {
+        let room = self.tail.room(Priority::High, self.groups.by_number.len()) as u64;
+        let oldest = self.groups.live.by_segment.first_key_value();
+        oldest.is_some_and(|(&oldest, &bytes)| oldest == segment && bytes <= room / 2)
+    }
+
     /// Appends a record to the pending batch if it fits in the segment. Returns whether it did.
     pub(super) fn try_push(&mut self, header: &Header, body: &[u8], priority: Priority) -> bool {
         let room = self.tail.room(priority, self.groups.by_number.len());
-        let fits = MIN_RECORD_BYTES + body.len() <= room;
+        let fits = RECORD_HEADER_BYTES + body.len() <= room;
         if fits {
             self.tail.push(header, body);
         }
@@ -119,19 +142,10 @@ impl State {
 }
 
 impl Tail {
-    /// Creates an empty tail at `offset` of `segment`. The first record's checksum is chained to
-    /// `last_checksum`.
-    pub(super) fn new(segment: Arc<Segment>, offset: u64, last_checksum: u32) -> Self {
-        let bytes = Vec::new();
-        Self {
-            segment,
-            offset,
-            bytes,
-            record_count: 0,
-            checksum_before_batch: last_checksum,
-            last_checksum,
-            in_flight: None,
-        }
+    /// Creates an empty tail at `offset` of `segment`, where the checksum chain is `chain`.
+    pub(super) fn new(segment: Arc<Segment>, offset: u64, chain: u32) -> Self {
+        let (bytes, chain_before) = (Vec::new(), chain);
+        Self { segment, offset, bytes, chain_before, chain, is_reserved: true, in_flight: None }
     }
 
     /// Returns the offset of the next record.
@@ -149,7 +163,8 @@ impl Tail {
     fn room(&self, priority: Priority, group_count: usize) -> usize {
         let size = self.segment.header.file_size;
         let reserved_bytes = match priority {
-            Priority::Normal => Segment::reserved_bytes(size, group_count),
+            Priority::Normal if self.is_reserved => size,
+            Priority::Normal | Priority::Copy => Segment::reserved_bytes(size, group_count),
             Priority::High => Segment::reserved_bytes(size, group_count) / 4,
             Priority::Release => 0,
         };
@@ -164,22 +179,19 @@ impl Tail {
     #[inline]
     fn push_with(&mut self, header: &Header, encode_body: impl FnOnce(&mut Vec<u8>)) {
         if self.bytes.is_empty() {
-            // `seal` completes the header. Readers need two fields before that: the magic to skip
-            // the header, and the preceding checksum to verify the batch's first record.
-            self.bytes.extend_from_slice(&BATCH_MAGIC);
-            self.bytes.resize(BATCH_HEADER_BYTES - 4, 0);
-            self.bytes.extend_from_slice(&self.last_checksum.to_le_bytes());
-            (self.checksum_before_batch, self.record_count) = (self.last_checksum, 0);
+            // `seal` writes the header.
+            self.bytes.resize(BATCH_HEADER_BYTES, 0);
+            self.chain_before = self.chain;
         }
-        self.last_checksum =
-            record::encode(&mut self.bytes, self.last_checksum, header, encode_body);
-        self.record_count += 1;
+        let (offset, seed) = (self.end(), self.segment.checksum_seed);
+        let checksum = record::encode(&mut self.bytes, offset, seed, header, encode_body);
+        self.chain = extend_chain(self.chain, checksum);
     }
 
     /// Moves the tail to `offset` of an empty segment.
     pub(super) fn switch_segment(&mut self, segment: Arc<Segment>, offset: u64) {
         assert!(self.bytes.is_empty(), "pending batch must be written before switching segments");
-        (self.offset, self.last_checksum) = (offset, segment.checksum_seed);
+        (self.offset, self.chain, self.is_reserved) = (offset, segment.checksum_seed, true);
         self.segment = segment;
     }
 
@@ -193,13 +205,8 @@ impl Tail {
         let offset = self.offset;
         let length =
             u32::try_from(self.bytes.len() - BATCH_HEADER_BYTES).expect("batch fits in a segment");
-        let header = BatchHeader {
-            offset,
-            length,
-            record_count: self.record_count,
-            durable,
-            previous_checksum: self.checksum_before_batch,
-        };
+        let (chain_before, chain_after) = (self.chain_before, self.chain);
+        let header = BatchHeader { offset, length, durable, chain_before, chain_after };
         self.bytes[..BATCH_HEADER_BYTES]
             .copy_from_slice(&header.encode(self.segment.checksum_seed));
         self.bytes.resize(self.bytes.len().next_multiple_of(ALIGN as usize), 0);

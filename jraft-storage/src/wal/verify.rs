@@ -9,6 +9,7 @@ use super::format::{BATCH_HEADER_BYTES, DATA_START, Position};
 use super::groups::Groups;
 use super::index::Stretch;
 use super::listing::Listing;
+use super::names::{GROUPS, Names};
 use super::replay::{Replay, read_index};
 use super::scan::{NO_BATCH, SegmentReader, TailScan};
 use super::segment::Segment;
@@ -26,14 +27,18 @@ pub(super) struct Verdict {
 }
 
 /// Replays the newest segment that has a valid first batch. `recorded_end` is the position in
-/// `END`, or zero if that is unknown.
-pub(super) fn verify(listing: &Listing, recorded_end: Position) -> Result<Verdict, StorageError> {
+/// `END`, or zero if that is unknown. `names` is the content of `GROUPS`, if it is intact.
+pub(super) fn verify(
+    listing: &Listing,
+    recorded_end: Position,
+    names: Option<&Names>,
+) -> Result<Verdict, StorageError> {
     let mut replays = listing.segments.iter().rev().map(Replay::run);
     let Some(mut replay) = replays.find_map(Result::transpose).transpose()? else {
         return Err(no_log_error(listing, recorded_end));
     };
     let later_segments = listing.segments_after(replay.segment.sequence());
-    let tail = SegmentReader::new(Arc::clone(&replay.segment)).scan_tail(replay.offset)?;
+    let mut tail = scan_tail(&replay)?;
     let mut watermark = tail.durable_watermark;
     // Without `END`, a segment whose batches are all corrupt looks like an unused one.
     let mut last_used_segment = Some(recorded_end.segment).filter(|&s| s != 0).unwrap_or(u64::MAX);
@@ -45,13 +50,39 @@ pub(super) fn verify(listing: &Listing, recorded_end: Position) -> Result<Verdic
         }
     }
     let durable = recorded_end.max(replay.watermark).max(watermark.unwrap_or_default());
-    let data_loss = corruption_at_end(listing, &replay, durable)?;
+    if replay.end() < durable {
+        replay.resume(durable)?;
+        tail = scan_tail(&replay)?;
+    }
+    let lost_creation = names.and_then(|names| restore_names(&mut replay, names));
+    let data_loss = corruption_at_end(listing, &replay, durable)?.or(lost_creation);
     if data_loss.is_some() {
         replay.salvage(&Arc::clone(&replay.segment), replay.offset)?;
         later_segments.iter().try_for_each(|segment| replay.salvage(segment, DATA_START))?;
     }
     load_earlier_segments(listing, &mut replay)?;
     Ok(Verdict { replay, tail, last_used_segment, data_loss })
+}
+
+fn scan_tail(replay: &Replay) -> Result<TailScan, StorageError> {
+    SegmentReader::new(Arc::clone(&replay.segment)).scan_tail(replay.offset)
+}
+
+/// Restores the names whose records are lost. If a group was created after the end of the replayed
+/// log, returns a description of that loss.
+fn restore_names(replay: &mut Replay, names: &Names) -> Option<String> {
+    let (mut loss, next_number) = (None, replay.groups.next_number);
+    for (&number, name) in names {
+        if replay.groups.numbers.contains_key(&replay.placeholder_name(number)) {
+            replay.groups.rename(number, name.clone());
+        } else if number >= next_number {
+            replay.insert_lost_group(number, name.clone());
+            let path = replay.segment.path.display();
+            loss =
+                Some(format!("{GROUPS} lists group {name}, but {path} ends before its creation"));
+        }
+    }
+    loss
 }
 
 /// Returns the error for a log without a usable segment. Starting with an empty log would silently
@@ -143,7 +174,8 @@ fn rebuild_index(
     segment: Option<&Arc<Segment>>,
     mut fill: impl FnMut(u32, &Stretch),
 ) -> Result<(), StorageError> {
-    if let Some(replay) = segment.map(Replay::run).transpose()?.flatten() {
+    if let Some(mut replay) = segment.map(Replay::run).transpose()?.flatten() {
+        replay.resume(Position::new(replay.segment.sequence() + 1, DATA_START))?;
         for (&number, group) in &replay.groups.by_number {
             group.index.stretches().for_each(|stretch| fill(number, stretch));
         }

@@ -13,7 +13,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use jraft_spi::env::Env;
-use jraft_spi::storage::StorageError;
 
 use super::end::EndFile;
 use super::pool::{FILL_CHUNK_BYTES, FILL_RATIO, Pool, Urgency};
@@ -38,15 +37,11 @@ impl FileWorker {
         Self { env, is_busy: Arc::default() }
     }
 
-    /// Starts the worker unless it is running. `on_error` is called if a step fails.
+    /// Starts the worker unless it is running.
     ///
     /// A worker that is about to exit still counts as running, but does not see new work. That work
     /// is then done after the next call of `start`.
-    pub(super) fn start(
-        &self,
-        pool: &Arc<Pool>,
-        on_error: impl FnOnce(StorageError) + Send + 'static,
-    ) {
+    pub(super) fn start(&self, pool: &Arc<Pool>) {
         if self.is_busy.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -55,9 +50,7 @@ impl FileWorker {
         let env = self.env.clone();
         let task = async move {
             let _busy = busy;
-            if let Err(error) = run_worker(&pool, &env).await {
-                on_error(error);
-            }
+            run_worker(&pool, &env).await;
         };
         self.env.spawn_on_thread(
             /* task name */ "log files",
@@ -71,17 +64,12 @@ impl FileWorker {
 pub(super) struct EndTimer {
     env: Env,
     end_file: Arc<EndFile>,
-    on_error: Box<dyn Fn(StorageError) + Send + Sync>,
     is_busy: Arc<AtomicBool>,
 }
 
 impl EndTimer {
-    pub(super) fn new(
-        env: Env,
-        end_file: Arc<EndFile>,
-        on_error: impl Fn(StorageError) + Send + Sync + 'static,
-    ) -> Arc<Self> {
-        Arc::new(Self { env, end_file, on_error: Box::new(on_error), is_busy: Arc::default() })
+    pub(super) fn new(env: Env, end_file: Arc<EndFile>) -> Arc<Self> {
+        Arc::new(Self { env, end_file, is_busy: Arc::default() })
     }
 
     /// Starts the timer if `END` is outdated, unless it is running.
@@ -103,22 +91,22 @@ impl EndTimer {
     }
 
     fn write(self: Arc<Self>, busy: BusyGuard) {
-        if let Err(error) = self.end_file.write_slot_unless_full() {
-            return (self.on_error)(error);
-        }
+        let is_written = self.end_file.try_write_slot();
         drop(busy);
-        self.start();
+        // After a failure, the log's periodic maintenance starts the timer again.
+        if is_written {
+            self.start();
+        }
     }
 }
 
 /// Runs pool steps until no work is left.
-async fn run_worker(pool: &Pool, env: &Env) -> Result<(), StorageError> {
+async fn run_worker(pool: &Pool, env: &Env) {
     let mut throttle =
         Throttle { written_bytes: pool.progress().written_bytes, idle_time: IDLE_THRESHOLD };
-    while pool.run_step()? {
+    while pool.run_step() {
         throttle.wait(pool, env).await;
     }
-    Ok(())
 }
 
 /// Limits the worker's rate according to the log's write rate.

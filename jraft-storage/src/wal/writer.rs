@@ -6,14 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry};
 use jraft_spi::storage::StorageError;
-use slog::{Logger, debug};
+use slog::{Logger, debug, warn};
 
 use super::end::{EndFile, EndRecord};
 use super::format::{DATA_START, Position};
 use super::groups::GroupState;
 use super::index::GroupIndex;
+use super::names::NamesFile;
 use super::pool::Pool;
-use super::record::{Header, Kind, MIN_RECORD_BYTES, check_entry_size, entry_length};
+use super::record::{Header, Kind, RECORD_HEADER_BYTES, check_entry_size, entry_length};
 use super::segment::Segment;
 use super::shared::{MAX_PENDING_BYTES, Priority, Shared, State};
 use crate::disk::Context;
@@ -39,6 +40,11 @@ pub(super) struct Writer {
     end_file: Arc<EndFile>,
     /// The newest segment that is known to be durably recorded in `end_file`.
     segment_in_end_file: u64,
+    names_file: NamesFile,
+    /// Whether the last write of `names_file` has failed.
+    has_names_file_failed: bool,
+    /// Set while new entries are rejected for lack of a file.
+    is_short_of_space: bool,
     /// The newest segment to which a group has written. Later segments hold only copies.
     last_modified_segment: u64,
     /// Bytes written since `run_maintenance` last reported progress to the pool.
@@ -55,6 +61,7 @@ impl Writer {
         shared: Arc<Shared>,
         listed_segments: BTreeSet<u64>,
         (end, end_file): (Position, Arc<EndFile>),
+        names_file: NamesFile,
         log: Logger,
     ) -> Self {
         let state = shared.lock();
@@ -72,6 +79,9 @@ impl Writer {
             durable: end,
             end_file,
             segment_in_end_file: end.segment,
+            names_file,
+            has_names_file_failed: false,
+            is_short_of_space: false,
             last_modified_segment: end.segment,
             unreported_bytes: 0,
             sync_count: 0,
@@ -90,8 +100,8 @@ impl Writer {
         if number == u32::MAX {
             return Err(StorageError::Other("the log has no group numbers left".into()));
         }
-        let (name, meta) = (name.clone(), Bytes::copy_from_slice(meta));
-        let state = GroupState { name, incarnation, meta, data_loss: None, suspect_index: 0 };
+        let meta = Bytes::copy_from_slice(meta);
+        let state = GroupState { meta, ..GroupState::new(name.clone(), incarnation) };
         let (header, body) = state.encode(number, &GroupIndex::new(1));
         self.write_control(&header, &body, Priority::Normal).map(|()| number)
     }
@@ -152,7 +162,7 @@ impl Writer {
                     return Ok(());
                 }
                 drop(state);
-                this.make_room(MIN_RECORD_BYTES + body.len())?;
+                this.make_room(RECORD_HEADER_BYTES + body.len(), priority)?;
             }
         })
     }
@@ -164,39 +174,76 @@ impl Writer {
             let state = &mut *self.shared.lock();
             state.check_not_failed()?;
             check_entries(&state.groups.by_number[&group].index, entries)?;
-            state.buffer_entries(Kind::Append, group, entries)
+            state.buffer_entries(Priority::Normal, group, entries)
         };
-        let result = self.buffer_remaining(Kind::Append, group, entries, count);
+        self.buffer_remaining(Priority::Normal, group, entries, count)?;
         self.last_modified_segment = self.written.segment;
-        result
+        Ok(())
     }
 
-    /// Moves `entries` to the end of the log. They must be a prefix of one stretch.
-    pub(super) fn copy(&mut self, group: u32, entries: &[LogEntry]) -> Result<(), StorageError> {
-        let count = self.shared.lock().buffer_entries(Kind::Copy, group, entries);
-        self.buffer_remaining(Kind::Copy, group, entries, count)
+    /// Moves `entries` to the end of the log. They must be a prefix of one stretch in `source`.
+    pub(super) fn copy(
+        &mut self,
+        source: u64,
+        group: u32,
+        entries: &[LogEntry],
+    ) -> Result<(), StorageError> {
+        let count = self.shared.lock().buffer_entries(Priority::Copy, group, entries);
+        let result = self.buffer_remaining(Priority::Copy, group, entries, count);
+        let mut state = self.shared.lock();
+        match result {
+            // A segment without garbage may not quite fit in another one.
+            Err(StorageError::Full { appended, .. }) if state.can_free_with_reserve(source) => {
+                state.buffer_entries(Priority::High, group, &entries[appended..]);
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Buffers the entries after the first `count`, for which there was no room.
     #[inline]
     fn buffer_remaining(
         &mut self,
-        kind: Kind,
+        priority: Priority,
         group: u32,
         entries: &[LogEntry],
         mut count: usize,
     ) -> Result<(), StorageError> {
         while let Some(entry) = entries.get(count) {
-            self.run_unless_failed(|this| this.make_room(MIN_RECORD_BYTES + entry_length(entry)))
+            let record_bytes = RECORD_HEADER_BYTES + entry_length(entry);
+            self.run_unless_failed(|this| this.make_room(record_bytes, priority))
                 .map_err(|error| with_appended_count(count, error))?;
-            count += self.shared.lock().buffer_entries(kind, group, &entries[count..]);
+            count += self.shared.lock().buffer_entries(priority, group, &entries[count..]);
         }
         Ok(())
     }
 
     /// Writes and fsyncs all buffered records.
     pub(super) fn sync(&mut self) -> Result<(), StorageError> {
-        self.run_unless_failed(Self::write_and_sync)
+        self.run_unless_failed(Self::write_and_sync)?;
+        self.update_names_file();
+        Ok(())
+    }
+
+    /// Writes `GROUPS` if it is outdated. All records must be durable. After a failure, the next
+    /// sync tries again.
+    fn update_names_file(&mut self) {
+        let names = {
+            let groups = &self.shared.lock().groups;
+            if !groups.have_names_changed {
+                return;
+            }
+            groups.names()
+        };
+        let result = self.names_file.write(&names);
+        if let Err(error) = &result
+            && !self.has_names_file_failed
+        {
+            warn!(self.log, "cannot record the names of the groups, retrying"; "error" => %error);
+        }
+        self.has_names_file_failed = result.is_err();
+        self.shared.lock().groups.have_names_changed = result.is_err();
     }
 
     /// Writes all buffered records without an fsync.
@@ -238,18 +285,24 @@ impl Writer {
             self.run_unless_failed(|this| this.release_segments_before(first_kept))?;
         }
         let new_bytes = std::mem::take(&mut self.unreported_bytes);
-        let live_bytes = self.shared.lock().groups.live.total;
-        self.pool.record_write_progress(self.written.offset, new_bytes, live_bytes);
+        self.pool.record_write_progress(self.written.offset, new_bytes, &self.shared.lock().groups);
         Ok(new_bytes)
     }
 
-    /// Returns whether the segments in use exceed twice the live entries plus two segments.
+    /// Returns whether the segments in use exceed twice the live entries plus two segments. While
+    /// the disk is full, a much smaller gain is worth copying for.
     pub(super) fn is_fragmented(&self) -> bool {
-        self.exceeds_live_bytes(/* percent */ 200)
+        let percent = if self.is_short_of_space { 110 } else { 200 };
+        self.exceeds_live_bytes(percent)
+    }
+
+    /// Returns whether new entries are rejected for lack of a file.
+    pub(super) const fn is_short_of_space(&self) -> bool {
+        self.is_short_of_space
     }
 
     /// Returns whether copying forward must speed up, so that the files stay within three times the
-    /// live entries plus four segments.
+    /// live entries plus five segments.
     pub(super) fn is_copying_urgent(&self) -> bool {
         self.exceeds_live_bytes(/* percent */ 225)
     }
@@ -269,7 +322,7 @@ impl Writer {
     /// recovery therefore reports a data loss instead of discarding them as a torn write.
     pub(super) fn close(&mut self) -> Result<(), StorageError> {
         ignore_full(self.sync_with_changed_groups())?;
-        self.run_unless_failed(|this| this.end_file.write_both_slots_unless_full())?;
+        self.end_file.try_write_both_slots();
         self.shared.lock().failure = Some(StorageError::Other("the log is closed".into()));
         Ok(())
     }
@@ -278,8 +331,8 @@ impl Writer {
         self.sync_count
     }
 
-    /// Runs `call` unless an earlier call failed. Any error fails the log permanently, except for a
-    /// full disk, after which the call can be retried.
+    /// Runs `call` unless an earlier call failed. Any error fails the log permanently, except for
+    /// [`StorageError::Full`], after which the call can be retried.
     fn run_unless_failed<T>(
         &mut self,
         call: impl FnOnce(&mut Self) -> Result<T, StorageError>,
@@ -324,9 +377,7 @@ impl Writer {
         }
         // No write to a segment is acknowledged until `END` points into that segment, so that the
         // loss of a whole segment is always detected.
-        if self.segment_in_end_file < self.durable.segment
-            && self.end_file.write_slot_unless_full()?
-        {
+        if self.segment_in_end_file < self.durable.segment && self.end_file.try_write_slot() {
             self.segment_in_end_file = self.durable.segment;
         }
         Ok(())
@@ -352,13 +403,53 @@ impl Writer {
         Ok(!unneeded.is_empty())
     }
 
-    /// Writes the pending batch if it is large, or else starts a segment with room for a record of
-    /// `record_bytes` bytes.
-    fn make_room(&mut self, record_bytes: usize) -> Result<(), StorageError> {
-        if self.shared.lock().tail.pending_bytes() >= MAX_PENDING_BYTES {
-            return self.write_batch();
+    /// Takes one step towards room for a record of `record_bytes` bytes.
+    fn make_room(&mut self, record_bytes: usize, priority: Priority) -> Result<(), StorageError> {
+        let (pending_bytes, is_reserved) = {
+            let tail = &self.shared.lock().tail;
+            (tail.pending_bytes(), tail.is_reserved)
+        };
+        if pending_bytes >= MAX_PENDING_BYTES {
+            self.write_batch()
+        } else if is_reserved && priority == Priority::Normal {
+            self.end_reservation()
+        } else {
+            self.start_segment(record_bytes)
         }
-        self.start_segment(record_bytes)
+    }
+
+    /// Admits new entries to the active segment. Fails if it is the last file that entries can be
+    /// copied to: without such a file, a few live entries in each segment would keep the disk full.
+    fn end_reservation(&mut self) -> Result<(), StorageError> {
+        let (segments, groups) = {
+            let state = self.shared.lock();
+            (state.segments.len(), state.groups.by_number.len())
+        };
+        // Copying cannot reduce two segments to fewer. The entries of one group are contiguous,
+        // unless it has shared the log before.
+        let may_need_copying = segments > 2 && (groups > 1 || self.is_fragmented());
+        if may_need_copying && !self.pool.has_unused_file() {
+            self.write_and_sync()?;
+            self.release_segments_before(self.written.segment - 1)?;
+            self.request_file(Pool::ensure_unused_file)?;
+        }
+        self.is_short_of_space = false;
+        self.shared.lock().tail.is_reserved = false;
+        Ok(())
+    }
+
+    /// Calls `request`. If the disk is full, gives up the previous segment unless it is needed, and
+    /// calls it again.
+    fn request_file<T>(
+        &mut self,
+        request: impl Fn(&Pool) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let mut result = request(&self.pool);
+        if result.is_err() && self.release_segments_before(self.written.segment)? {
+            result = request(&self.pool);
+        }
+        self.is_short_of_space |= result.is_err();
+        result
     }
 
     /// Switches to the next segment, and writes its first batch: the state of all groups, and the
@@ -374,16 +465,9 @@ impl Writer {
                 groups.by_number.len(),
             )
         };
-        let checkpoint_bytes = checkpoint.iter().map(|(_, body)| MIN_RECORD_BYTES + body.len());
+        let checkpoint_bytes = checkpoint.iter().map(|(_, body)| RECORD_HEADER_BYTES + body.len());
         let min_bytes = Segment::required_bytes(checkpoint_bytes.sum(), record_bytes, group_count)?;
-        let next = match self.pool.take_next_segment(min_bytes) {
-            Err(error)
-                if error.is_full() && self.release_segments_before(self.written.segment)? =>
-            {
-                self.pool.take_next_segment(min_bytes)?
-            }
-            result => result?,
-        };
+        let next = self.request_file(|pool| pool.take_next_segment(min_bytes))?;
         debug!(self.log, "switched to next log segment"; "segment" => next.sequence());
         self.written = Position::new(next.sequence(), DATA_START);
         self.used_bytes += next.header.file_size;
@@ -392,7 +476,7 @@ impl Writer {
         state.segments.insert(next.sequence(), Arc::clone(&next));
         state.tail.switch_segment(next, DATA_START);
         for (header, body) in &checkpoint {
-            assert!(state.try_push(header, body, Priority::Normal), "the segment is too small");
+            assert!(state.try_push(header, body, Priority::Copy), "the segment is too small");
         }
         state.groups.changed.retain(|number| !saved_groups.contains(number));
         self.listed_segments = state.groups.live.by_segment.keys().copied().collect();

@@ -2,7 +2,7 @@
 //!
 //! - An intact log must be recovered exactly.
 //! - A corrupt log must be rejected, or yield only entries that were written. If the log was closed
-//!   cleanly, recovery must also return all entries, or report a data loss or a new incarnation.
+//!   cleanly, recovery must also return all entries, or report a data loss.
 //! - If the checksums are recomputed after the corruption, recovery parses arbitrary records. It
 //!   may return any entries, but must not panic.
 //!
@@ -25,6 +25,7 @@ const SEGMENT_BYTES: usize = 8192;
 const SEGMENT_HEADER_BYTES: usize = 64;
 const DATA_START: usize = 4096;
 const BATCH_HEADER_BYTES: usize = 48;
+const RECORD_HEADER_BYTES: usize = 40;
 
 #[derive(Arbitrary, Debug)]
 struct Input<'a> {
@@ -120,8 +121,8 @@ fuzz_target!(|input: Input<'_>| {
         input.corruptions.iter().any(|c| matches!(c.1, Corruption::Overwrite { .. }));
     if !input.recompute_checksums && !is_overwritten {
         assert!(entries.iter().all(|entry| written.contains(entry)), "{entries:?}");
-        let is_same_group = log.recovered.incarnation == incarnation;
-        if input.close_before_crash && is_same_group && log.recovered.data_loss.is_none() {
+        if input.close_before_crash && log.recovered.data_loss.is_none() {
+            assert_eq!(log.recovered.incarnation, incarnation);
             assert_eq!(entries, expected);
         }
     }
@@ -255,23 +256,25 @@ fn corrupt(file: &mut Vec<u8>, corruption: &Corruption<'_>) {
 ///
 /// As specified in `jraft-storage/FORMAT.md`, the segment header has its checksum at offset 60. A
 /// batch header has its own checksum at offset 8, the size of its records at offset 12, and the
-/// checksum of the previous record at offset 44.
+/// checksum chain at the offsets 40 and 44. A record has its checksums at the offsets 32 and 36.
 fn recompute_checksums(file: &mut [u8]) -> Option<()> {
     let seed = crc32(0, file.get(..60)?);
     put_u32(file, 60, seed)?;
-    let mut chained_checksum = seed;
-    let mut batch = DATA_START;
+    let (mut chain, mut batch) = (seed, DATA_START);
     while file.get(batch..)?.starts_with(b"JRAFTBAT") {
         let mut record = batch + BATCH_HEADER_BYTES;
         let end = record + get_u32(file, batch + 12)? as usize;
-        put_u32(file, batch + 44, chained_checksum)?;
-        put_u32(file, batch + 8, crc32(seed, &file[batch + 12..record]))?;
+        put_u32(file, batch + 40, chain)?;
         while record < end {
-            let trailer = record + (get_u32(file, record)? as usize).checked_sub(4)?;
-            chained_checksum = crc32(chained_checksum, file.get(record..trailer)?);
-            put_u32(file, trailer, chained_checksum)?;
-            record = trailer + 4;
+            let next = record + get_u32(file, record)? as usize;
+            put_u32(file, record + 32, crc32(0, file.get(record + RECORD_HEADER_BYTES..next)?))?;
+            let checksum = crc32(seed ^ record as u32, &file[record..record + 36]);
+            put_u32(file, record + 36, checksum)?;
+            chain = chain.wrapping_mul(31).wrapping_add(checksum);
+            record = next;
         }
+        put_u32(file, batch + 44, chain)?;
+        put_u32(file, batch + 8, crc32(seed, &file[batch + 12..batch + BATCH_HEADER_BYTES]))?;
         batch = end.next_multiple_of(8);
     }
     Some(())

@@ -9,7 +9,7 @@ mod meta;
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -42,16 +42,17 @@ pub enum StorageError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// The disk is full, and the operation can be retried.
+    /// The operation can be retried: the disk is full, or the operating system has failed in
+    /// another way that leaves the stored data known, for example for lack of file descriptors.
     ///
-    /// The log and the metadata are unchanged, with one exception: a failed append may have added
-    /// some of its entries, which `appended` counts. The methods of [`LogStorage`] and
-    /// [`RaftMetaStorage::save`] may return this error only if they can guarantee that nothing else
-    /// changed. If the state of the disk is uncertain, they must return another error.
+    /// The log and the metadata are unchanged, with two exceptions: a failed append may have added
+    /// some of its entries, which `appended` counts, and [`RaftMetaStorage::save`] may have stored
+    /// the new value. That method and those of [`LogStorage`] may return this error only if they
+    /// can guarantee that nothing else changed. Otherwise they must return another error.
     ///
-    /// The only other methods that may return `Full` are those that create a snapshot. The existing
-    /// snapshots are then unchanged, and the incomplete one is discarded.
-    #[error("no space left for {} ({source}): free some disk space", dir.display())]
+    /// The only other methods that may return `Full` are [`LogReader::read`], and those that create
+    /// a snapshot. The existing snapshots are then unchanged, and the incomplete one is discarded.
+    #[error("{}", describe_full(dir, source))]
     Full {
         /// The directory on the full disk.
         dir: PathBuf,
@@ -86,6 +87,15 @@ pub enum StorageError {
     /// Any other failure.
     #[error("{0}")]
     Other(String),
+}
+
+fn describe_full(dir: &Path, source: &io::Error) -> String {
+    match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            format!("no space left for {} ({source}): free some disk space", dir.display())
+        }
+        _ => format!("{} is unavailable ({source})", dir.display()),
+    }
 }
 
 /// Formats the known parts of a corruption's location.
@@ -385,8 +395,9 @@ pub trait LogReader: Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Corrupt`] if an entry fails validation, and [`StorageError::Io`] or
-    /// [`StorageError::Other`] if it cannot be read or decoded.
+    /// Returns [`StorageError::Corrupt`] if an entry fails validation, [`StorageError::Full`] if
+    /// the read should be retried, and [`StorageError::Io`] or [`StorageError::Other`] if the entry
+    /// cannot be read or decoded.
     fn read(
         &self,
         from: LogIndex,

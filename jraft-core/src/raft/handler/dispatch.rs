@@ -47,6 +47,7 @@ impl NodeState {
                 Ok(entries) => self.on_log_read(&peer, version, entries, step),
                 Err(status) => self.on_log_read_failed(&peer, version, status, step),
             },
+            Event::RetryLogRead { peer, version } => self.retry_log_read(&peer, version),
             Event::Snapshot(job_id, snapshot_event) => {
                 self.on_snapshot_event(job_id, snapshot_event, step)
             }

@@ -67,6 +67,8 @@ pub(crate) enum Event {
     /// Entries were read from disk for a lagging peer. `version` is the generation of the
     /// replicator that requested them, and is used to detect a stale result.
     LogRead { peer: PeerId, version: Version, entries: Result<Vec<LogEntry>, Status> },
+    /// Replaces `LogRead` if the read has failed temporarily.
+    RetryLogRead { peer: PeerId, version: Version },
     /// A snapshot job made progress or ended.
     Snapshot(JobId, SnapshotEvent),
     /// A peer could not download the snapshot that ends at this index, because a local file is

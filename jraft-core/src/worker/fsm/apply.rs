@@ -4,7 +4,7 @@
 use std::iter::Peekable;
 use std::sync::Arc;
 
-use jraft_spi::storage::ReadLimit;
+use jraft_spi::storage::{ReadLimit, StorageError};
 use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, Status, sim_point};
 
 use super::queue::ApplyRange;
@@ -13,7 +13,7 @@ use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
 use crate::fsm::{ApplyError, Entries, Slot};
 use crate::raft::state::event::Event;
 use crate::raft::state::log::EntrySlice;
-use crate::worker::read_error_status;
+use crate::worker::{READ_RETRY_DELAY, read_error_status};
 
 /// Limit for one read of committed entries from disk.
 const READ_LIMIT: ReadLimit = ReadLimit { entries: 1024, bytes: 1 << 20 };
@@ -66,7 +66,13 @@ impl FsmWorker {
                     return Err(shutdown_status());
                 }
                 entries.clear();
-                if let Err(status) = self.read(next, &mut entries) {
+                let result = self.reader.read(next, READ_LIMIT, &mut entries);
+                if let Err(error @ StorageError::Full { .. }) = result {
+                    self.host.warn(&format!("cannot read committed entries, retrying: {error}"));
+                    self.host.sleep(READ_RETRY_DELAY).await;
+                    continue;
+                }
+                if let Err(status) = Self::check_read(result, next, &entries) {
                     self.log_replaced_by_snapshot = self.is_log_replaced_by_snapshot();
                     return if self.log_replaced_by_snapshot { Ok(()) } else { Err(status) };
                 }
@@ -81,9 +87,13 @@ impl FsmWorker {
         slices.iter().try_for_each(|slice| self.apply_entries(slice.entries(), tasks))
     }
 
-    fn read(&self, from: LogIndex, entries: &mut Vec<LogEntry>) -> Result<(), Status> {
+    fn check_read(
+        result: Result<(), StorageError>,
+        from: LogIndex,
+        entries: &[LogEntry],
+    ) -> Result<(), Status> {
         let io_error = |text: String| Status::new(RaftError::EIO, text);
-        self.reader.read(from, READ_LIMIT, entries).map_err(|error| read_error_status(&error))?;
+        result.map_err(|error| read_error_status(&error))?;
         match entries.first() {
             Some(first) if first.id.index == from => Ok(()),
             _ => Err(io_error(format!("Corrupted entry at index={from}, not found"))),

@@ -13,7 +13,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
+use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::storage::LogReader;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term, sim_point};
 
@@ -45,6 +47,10 @@ pub(crate) trait FsmHost: Send + Sync {
     /// even in the middle of a batch.
     fn is_past_shutdown_deadline(&self) -> bool {
         false
+    }
+    /// Returns a future that completes after `duration`.
+    fn sleep(&self, _duration: Duration) -> BoxFuture<'static, ()> {
+        ready(())
     }
     /// Logs a warning.
     fn warn(&self, text: &str);

@@ -20,7 +20,7 @@ use crate::raft::state::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};
-use crate::worker::{Inbox, read_error_status};
+use crate::worker::{Inbox, READ_RETRY_DELAY, read_error_status};
 
 /// A read of entries for replication.
 pub(crate) struct ReplicationReadJob {
@@ -75,22 +75,25 @@ pub(crate) fn start(env: &Env, name: &str, log_worker: Option<Arc<LogThread>>) -
     };
     let throttle = log_worker.map(|worker| Throttle::for_reads(Arc::clone(&env.clock), worker));
     let handle = Arc::<ReadThread>::default();
-    handle.start(env, "log reader", &spawn_target, Reader(throttle));
+    handle.start(env, "log reader", &spawn_target, Reader { env: env.clone(), throttle });
     handle
 }
 
-struct Reader(Option<Throttle>);
+struct Reader {
+    env: Env,
+    throttle: Option<Throttle>,
+}
 
 impl Worker for Reader {
     type Work = Job;
 
     async fn execute(&mut self, job: Job) {
         let bytes = match job {
-            Job::Replication(job) => job.run(),
+            Job::Replication(job) => job.run(&self.env),
             Job::App(job) => job.run(),
             Job::File(job) => job.run(),
         };
-        if let Some(throttle) = &mut self.0 {
+        if let Some(throttle) = &mut self.throttle {
             throttle.record_io(bytes);
         }
     }
@@ -155,10 +158,23 @@ const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 impl ReplicationReadJob {
     /// Executes the job and returns the number of bytes read.
-    fn run(self) -> usize {
+    fn run(self, env: &Env) -> usize {
         let (result, bytes) = read_log(&*self.reader, self.from, self.limit);
-        self.notify(result);
+        match result {
+            Err(error) if error.is_full() => self.retry_later(env, &error),
+            result => self.notify(result),
+        }
         bytes
+    }
+
+    fn retry_later(self, env: &Env, error: &StorageError) {
+        let Self { inbox, peer, version, .. } = self;
+        slog::warn!(env.log, "cannot read entries for a peer, retrying"; "error" => %error);
+        let delay = env.sleep(READ_RETRY_DELAY);
+        env.spawn_on_loop("log read retry", async move {
+            delay.await;
+            inbox.send(Event::RetryLogRead { peer, version });
+        });
     }
 
     fn notify(self, entries: Result<Vec<LogEntry>, StorageError>) {

@@ -6,8 +6,7 @@
 //! and any other damage is a torn tail. The timer that updates `END` does not run in these tests.
 //!
 //! The tests edit raw bytes (see `FORMAT.md`). A segment has a 64-byte header, and its first batch
-//! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTBAT`, and holds the
-//! length of its records at offset 12 and the previous record's checksum at offset 44.
+//! starts at offset 4096. A batch has a 48-byte header that starts with `JRAFTBAT`.
 
 use super::super::format::crc32;
 use super::model::{Call, Crash, Runner, configuration};
@@ -238,8 +237,12 @@ fn data_loss_names_missing_swapped_or_corrupt_file() {
     assert_lost(&|disk| disk.edit(&segment(3), |bytes| bytes[0] = 9), "not a log segment");
     assert_lost(&|disk| disk.flip_bit(&segment(3), 4200, 0), "its first batch is invalid");
     assert_lost(&|disk| flip_entry_of(disk, 1, 6), "02.wal is corrupt at entry 6: record checksum");
-    let batch = stored_records(&disk).iter().find(|r| r.header.has_entry(1, 7)).unwrap().batch;
-    assert_lost(&|disk| flip_entry_of(disk, 1, 7), &format!("03.wal is corrupt at byte {batch}: "));
+    assert_lost(&|disk| flip_entry_of(disk, 1, 7), "03.wal is corrupt at entry 7: record checksum");
+    let batch = record_of(&disk, 1, 7).batch;
+    assert_lost(
+        &|disk| flip_header_of(disk, 1, 7),
+        &format!("03.wal is corrupt at byte {batch}: "),
+    );
 }
 
 #[test]
@@ -265,7 +268,7 @@ fn ignores_lost_and_found() {
 }
 
 #[test]
-fn ignores_batch_from_other_checksum_chain() {
+fn ignores_batch_or_record_from_other_checksum_chain() {
     let append = |disk: &SimDisk, log: &mut Log, index, term| {
         log.storage.append(&[entry(index, term)]).unwrap();
         log.sync().unwrap();
@@ -281,22 +284,14 @@ fn ignores_batch_from_other_checksum_chain() {
     let end = append(&disk, &mut log, 3, 1);
     append(&forked_disk, &mut forked_log, 2, 2);
     append(&forked_disk, &mut forked_log, 3, 2);
-    // Replace the third batch of the first version with that of the second version.
-    let stale = forked_disk.bytes(&segment(1))[batch_offset..end].to_vec();
-    assert!(stale.starts_with(b"JRAFTBAT"));
-    disk.edit(&segment(1), |bytes| bytes[batch_offset..end].copy_from_slice(&stale));
-    drop(log);
-    assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=2, 1));
-}
-
-#[test]
-fn nonzero_padding_is_data_loss() {
-    let (disk, _) = closed_log();
-    let last = stored_records(&disk).pop().unwrap();
-    assert!(!last.bytes.end.is_multiple_of(8), "the batch must have padding");
-    disk.edit(&last.path, |bytes| bytes[last.bytes.end] = 1);
-    let text = data_loss(&disk);
-    assert!(text.contains("padding"), "{text}");
+    // Replace the third batch of the first version, or only its record, with that of the second.
+    let stale = forked_disk.bytes(&segment(1));
+    assert!(stale[batch_offset..].starts_with(b"JRAFTBAT"));
+    for start in [batch_offset, batch_offset + BATCH_HEADER_BYTES] {
+        let disk = disk.fork();
+        disk.edit(&segment(1), |bytes| bytes[start..end].copy_from_slice(&stale[start..end]));
+        assert_eq!(open(&disk).unwrap().all_entries(), entries(1..=2, 1));
+    }
 }
 
 #[test]

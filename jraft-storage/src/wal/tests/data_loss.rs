@@ -1,7 +1,10 @@
 //! Tests for the `END` file, for the repair of a corrupt log, and for corruption of entries that
 //! are no longer needed.
 
-use super::model::Crash;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::model::{Crash, configuration};
 use super::*;
 use crate::Disk;
 use crate::sim_disk::{HookAction, HookPhase};
@@ -31,12 +34,16 @@ fn closed_log() -> SimDisk {
 
 /// Returns the segment and the offset of the record of entry `index`.
 fn locate(disk: &SimDisk, index: u64) -> (PathBuf, u64) {
-    let record = stored_records(disk).into_iter().find(|r| r.header.has_entry(1, index)).unwrap();
+    let record = record_of(disk, /* group number */ 1, index);
     (record.path, record.bytes.start as u64)
 }
 
 fn flip_entry(disk: &SimDisk, index: u64) {
     flip_entry_of(disk, /* group number */ 1, index);
+}
+
+fn flip_header(disk: &SimDisk, index: u64) {
+    flip_header_of(disk, /* group number */ 1, index);
 }
 
 /// Opens the log and reads it, so that corruption in any segment is found and repaired.
@@ -141,9 +148,11 @@ fn missing_or_corrupt_end_is_data_loss() {
 #[test]
 fn loss_is_reported_until_cleared() {
     // The corruption is in an old segment or in the newest one.
-    for index in [15, 25] {
+    for (index, flip) in
+        [(15, flip_entry as fn(&SimDisk, u64)), (25, flip_entry), (25, flip_header)]
+    {
         let mut disk = closed_log();
-        flip_entry(&disk, index as u64);
+        flip(&disk, index as u64);
         let reason = open(&disk).unwrap().recovered.data_loss;
         for crash in [Crash::Kill, Crash::LoseUnsynced] {
             disk = disk.crash(crash);
@@ -169,7 +178,7 @@ fn keeps_only_files_of_last_repair() {
     let damaged = [segment(2), segment(3)].map(|path| disk.bytes(&path));
     open(&disk).unwrap().engine.close().unwrap();
     assert_eq!(contents(), damaged);
-    flip_entry(&disk, 13);
+    flip_header(&disk, 13);
     // Segment 3 is now a new, empty one, which is not set aside.
     let damaged = [disk.bytes(&segment(2))];
     assert_lost_after(&open(&disk).unwrap(), 12);
@@ -201,9 +210,10 @@ fn operator_can_undo_repair_after_finding_misplaced_segment() {
 #[test]
 pub(super) fn crash_during_repair_keeps_loss_and_prefix() {
     type Damage = fn(&SimDisk);
-    let cases: [(Damage, usize); 5] = [
+    let cases: [(Damage, usize); 6] = [
         (|disk| flip_entry(disk, 1), 0),
         (|disk| flip_entry(disk, 25), 24),
+        (|disk| flip_header(disk, 25), 24),
         (|disk| disk.remove_file(&segment(2)), 10),
         (|disk| disk.flip_bit(&segment(3), /* byte */ 20, /* bit */ 0), 20),
         (|disk| disk.truncate(&segment(3), locate(disk, 25).1), 24),
@@ -238,7 +248,7 @@ pub(super) fn crash_during_repair_keeps_loss_and_prefix() {
 #[test]
 fn repairs_log_on_full_disk() {
     let disk = closed_log();
-    flip_entry(&disk, 25);
+    flip_header(&disk, 25);
     disk.set_capacity(Some(disk.files().iter().map(|(_, length)| length).sum()));
     let mut log = open(&disk).unwrap();
     assert_lost_after(&log, 24);
@@ -260,7 +270,7 @@ fn end_catches_up_after_full_disk() {
         }
         _ => HookAction::Proceed,
     })));
-    (0..20).for_each(|_| assert!(executor.poll_once()));
+    executor.run_to_completion();
     log.sync().unwrap();
     assert_intact_from(&open(&disk.fork()).unwrap(), 1);
     disk.set_hook(None);
@@ -272,7 +282,7 @@ fn end_catches_up_after_full_disk() {
 #[test]
 fn corrupt_entry_is_harmless_exactly_if_snapshot_covers_it() {
     let original = closed_log();
-    for index in [1, 2, 10, 11, 20] {
+    for index in [1, 2, 10, 11, 20, 21, 25, ENTRY_COUNT] {
         let disk = original.fork();
         flip_entry(&disk, index);
         assert_lost_after(&open_with_snapshot(&disk.fork(), index - 1), index as usize - 1);
@@ -290,6 +300,18 @@ fn corrupt_entry_is_harmless_exactly_if_snapshot_covers_it() {
 }
 
 #[test]
+fn corrupt_configuration_in_newest_segment_is_harmless_if_snapshot_covers_it() {
+    let disk = closed_log();
+    let (mut log, last) = (open(&disk).unwrap(), entry(32, 1));
+    log.storage.append(&[configuration(31, 1), last.clone()]).unwrap();
+    log.engine.close().unwrap();
+    flip_entry(&disk, 31);
+    assert_lost_after(&Log::open(engine(&disk.fork())).unwrap(), 30);
+    let log = open_with_snapshot(&disk, 31);
+    assert_eq!((log.all_entries(), log.recovered.data_loss), (vec![last], None));
+}
+
+#[test]
 fn lost_segment_is_harmless_if_snapshot_covers_it() {
     for sequence in [1, 2] {
         let (deleted, zeroed) = (closed_log(), closed_log());
@@ -302,11 +324,11 @@ fn lost_segment_is_harmless_if_snapshot_covers_it() {
     }
 }
 
-/// Nothing shows that the corrupt batch held no entry after the snapshot.
+/// Nothing shows that the corrupt record held no vote, and no entry after the snapshot.
 #[test]
-fn corrupt_last_batch_is_data_loss_despite_snapshot() {
+fn corrupt_header_in_newest_segment_is_data_loss_despite_snapshot() {
     let disk = closed_log();
-    flip_entry(&disk, ENTRY_COUNT);
+    flip_header(&disk, ENTRY_COUNT);
     assert_lost_after(&open_with_snapshot(&disk, ENTRY_COUNT), 29);
 }
 
@@ -315,7 +337,7 @@ fn corrupt_last_batch_is_data_loss_despite_snapshot() {
 fn snapshot_does_not_excuse_corrupt_entries_after_loss() {
     let disk = closed_log();
     flip_entry(&disk, 5);
-    flip_entry(&disk, 25);
+    flip_header(&disk, 25);
     assert_lost_after(&open_with_snapshot(&disk, 10), 4);
 }
 
@@ -348,13 +370,43 @@ fn missing_or_truncated_old_segment_is_found_when_opening() {
 fn corrupt_entry_found_by_read_is_repaired_after_restart() {
     let disk = closed_log();
     flip_entry(&disk, 15);
-    let mut log = Log::open(engine(&disk)).unwrap();
+    let log = Log::open(engine(&disk)).unwrap();
     assert_eq!(log.recovered.data_loss, None, "opening does not read old segments");
     let limit = jraft_spi::storage::ReadLimit { entries: 99, bytes: usize::MAX };
     let error = log.reader.read(1.into(), limit, &mut Vec::new()).unwrap_err();
     assert!(matches!(error, StorageError::Corrupt { index, .. } if index.0 == 15), "{error}");
-    log.engine.maintain().unwrap();
     assert_lost_after(&Log::open(engine(&disk.crash(Crash::LoseUnsynced))).unwrap(), 14);
+}
+
+/// Makes the next `count` reads of the page at `page` fail as those of a bad sector do.
+fn fail_reads(disk: &SimDisk, file: PathBuf, page: u64, count: usize) {
+    let failed = AtomicUsize::new(0);
+    disk.set_read_fault(Some(Arc::new(move |path, offset, length| {
+        let is_hit = path == file && offset < page + 4096 && page < offset + length as u64;
+        (is_hit && failed.fetch_add(1, Ordering::Relaxed) < count).then_some(ErrorKind::InvalidData)
+    })));
+}
+
+#[test]
+fn unreadable_page_is_repaired_like_corrupt_one() {
+    // The page at 8192 starts within the fourth entry of its segment.
+    for (file, page, last) in [(2, 8192, 13), (3, 8192, 23), (2, 0, 10), (3, 0, 20)] {
+        let disk = closed_log();
+        fail_reads(&disk, segment(file), page, usize::MAX);
+        assert_lost_after(&open(&disk).unwrap(), last);
+    }
+    let disk = closed_log();
+    fail_reads(&disk, end_file(), /* page */ 0, usize::MAX);
+    assert_intact_from(&open(&disk).unwrap(), 1);
+}
+
+#[test]
+fn transient_read_error_is_not_corruption() {
+    for file in [2, 3] {
+        let disk = closed_log();
+        fail_reads(&disk, segment(file), /* page */ 8192, /* count */ 2);
+        assert_intact_from(&Log::open(engine(&disk)).unwrap(), 1);
+    }
 }
 
 #[test]

@@ -3,11 +3,15 @@
 //! The second argument of `entry`, `entries` and `sized_entry` is the term. The first argument of
 //! `fail_after` is the number of matching operations that still succeed.
 
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use jraft_spi::entity::LogIndex;
 
 use super::super::engine::validate_options;
 use super::model::Crash;
 use super::*;
+use crate::sim_disk::{HookAction, HookPhase};
 use crate::testing::{Op, entries, entry, new_disk, sized_entry};
 
 fn is_sync(op: &Op) -> bool {
@@ -86,21 +90,45 @@ fn failed_write_is_permanent() {
 }
 
 #[test]
-fn segment_cleanup_failure_fails_only_later_calls() {
-    let disk = new_disk();
-    let mut log = open(&disk).unwrap();
-    for index in 1..=8 {
-        log.storage.append(&[sized_entry(index, 1, 3000)]).unwrap();
+fn any_other_failed_operation_is_retried() {
+    // At the second phase, the operation fails although it has taken effect.
+    for phase in [HookPhase::Before, HookPhase::After] {
+        let op_count =
+            (0..).take_while(|&op_index| writes_despite_failure(op_index, phase)).count();
+        assert!(op_count > 40, "{op_count}");
     }
-    log.storage.truncate_prefix(LogIndex(8)).unwrap();
-    // After its fsync, `log.sync()` recycles or deletes the compacted segments. Make that step
-    // fail.
-    disk.fail_after(0, |op| matches!(op, Op::Rename(..) | Op::Remove(_)));
-    log.sync().unwrap();
-    assert_all_calls_fail(&mut log);
 }
 
-// SOFAJRaft: BaseLogStorageTest.testAddOneEntryState
+/// Writes and compacts several segments, while three consecutive operations from `op_index` on
+/// fail, except for writes and fsyncs of segments. Returns whether any has failed.
+fn writes_despite_failure(op_index: usize, phase: HookPhase) -> bool {
+    let disk = new_disk();
+    let (mut log, executor) = open_with_worker(&disk, SMALL_SEGMENT);
+    let count = Arc::new(AtomicUsize::new(0));
+    let hook_count = Arc::clone(&count);
+    disk.set_hook(Some(Arc::new(move |op: &Op, current_phase| {
+        let is_log = matches!(op, Op::Write(path, ..) | Op::Sync(path) if is_segment(path));
+        let fails = !is_log
+            && current_phase == phase
+            && (op_index..op_index + 3).contains(&hook_count.fetch_add(1, Ordering::Relaxed));
+        if fails { HookAction::Fail(ErrorKind::OutOfMemory) } else { HookAction::Proceed }
+    })));
+    let written: Vec<_> = (1..=20).map(|index| sized_entry(index, 1, 3000)).collect();
+    for (index, entry) in (1_u64..).zip(written.chunks(1)) {
+        let mut errors = (0..4).map_while(|_| log.storage.append(entry).err());
+        assert!(errors.all(|error| error.is_full()), "{op_index} {phase:?}");
+        log.storage.truncate_prefix(LogIndex(index.saturating_sub(4))).unwrap();
+        log.sync().unwrap();
+        if index % 5 < 3 {
+            executor.run_to_completion();
+        }
+    }
+    disk.set_hook(None);
+    let log = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
+    assert_eq!((log.all_entries(), log.recovered.data_loss), (written[15..].to_vec(), None));
+    count.load(Ordering::Relaxed) > op_index
+}
+
 #[test]
 fn rejected_call_leaves_log_unchanged() {
     let disk = new_disk();

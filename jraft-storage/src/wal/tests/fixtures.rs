@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use jraft_spi::entity::{EntryPeers, LogId, LogIndex, Term};
 
-use super::super::format::{Position, SegmentHeader, crc32};
+use super::super::format::{Position, SegmentHeader, crc32, extend_chain};
 use super::super::record;
 use super::*;
 use crate::testing::{entries, new_disk, sized_entry};
@@ -19,40 +19,40 @@ fn hex(text: &str) -> Vec<u8> {
 /// group, count, `a` and `b`. Incarnations are shown as `11..11`.
 const RECORDS: [&str; 14] = [
     // Segment 1 starts. The next group number is 1.
-    "24000000 10000000 00000000 00000000 0100000000000000 0000000000000000",
+    "28000000 10000000 00000000 00000000 0100000000000000 0000000000000000",
     // Group 1 is created: incarnation, suspect index, name, metadata, loss, terms, configurations.
-    "49000000 07000000 01000000 00000000 0100000000000000 0100000000000000
+    "4d000000 07000000 01000000 00000000 0100000000000000 0100000000000000
      1111111111111111 0000000000000000 01000000 67 00000000 00000000 00000000 00000000",
     // Metadata.
-    "25000000 06000000 01000000 00000000 0000000000000000 0000000000000000 6d",
+    "29000000 06000000 01000000 00000000 0000000000000000 0000000000000000 6d",
     // A data entry and a no-op in term 2.
-    "36000000 01000000 01000000 02000000 0100000000000000 0200000000000000
+    "3a000000 01000000 01000000 02000000 0100000000000000 0200000000000000
      02000000 02000000 6162  00000000 01000000",
     // A configuration with the checksum 7, the voter `a:1` and the incarnation 9.
-    "57000000 01000000 01000000 01000000 0300000000000000 0200000000000000
+    "5b000000 09000000 01000000 01000000 0300000000000000 0200000000000000
      00000000 03030000 0700000000000000
      1f000000 01000000 03000000 613a31 00000000 00000000 00000000 0900000000000000",
-    "2c000000 01000000 01000000 01000000 0400000000000000 0200000000000000 00000000 01000000",
+    "30000000 01000000 01000000 01000000 0400000000000000 0200000000000000 00000000 01000000",
     // Truncate after 3, and compact before 2.
-    "24000000 03000000 01000000 00000000 0300000000000000 0000000000000000",
-    "24000000 04000000 01000000 00000000 0200000000000000 0000000000000000",
+    "28000000 03000000 01000000 00000000 0300000000000000 0000000000000000",
+    "28000000 04000000 01000000 00000000 0200000000000000 0000000000000000",
     // Segment 2 starts. The next group number is 2, and segment 1 has live entries.
-    "2c000000 10000000 00000000 01000000 0200000000000000 0000000000000000 0100000000000000",
+    "30000000 10000000 00000000 01000000 0200000000000000 0000000000000000 0100000000000000",
     // Group 1 has the entries 2 and 3. Term 2 starts at index 2, and entry 3 is a configuration.
-    "62000000 07000000 01000000 00000000 0200000000000000 0400000000000000
+    "66000000 07000000 01000000 00000000 0200000000000000 0400000000000000
      1111111111111111 0000000000000000 01000000 67 01000000 6d 00000000
      01000000 0200000000000000 0200000000000000 01000000 0300000000000000",
-    // Its stretch in segment 1: base, first, next, bytes, and one mark at offset 4342.
-    "44000000 11000000 01000000 01000000 0000000000000000 0000000000000000
-     0100000000000000 01000000 03000000 5c000000 01000000 00000000 f6100000",
+    // Its stretch in segment 1: base, first, next, bytes, and one mark at offset 4350.
+    "48000000 11000000 01000000 01000000 0000000000000000 0000000000000000
+     0100000000000000 01000000 03000000 62000000 01000000 00000000 fe100000",
     // Reset to 9, remove the group, and release segment 1.
-    "24000000 05000000 01000000 00000000 0900000000000000 0000000000000000",
-    "24000000 08000000 01000000 00000000 0000000000000000 0000000000000000",
-    "24000000 12000000 00000000 00000000 0100000000000000 0200000000000000",
+    "28000000 05000000 01000000 00000000 0900000000000000 0000000000000000",
+    "28000000 08000000 01000000 00000000 0000000000000000 0000000000000000",
+    "28000000 12000000 00000000 00000000 0100000000000000 0200000000000000",
 ];
 
 /// A copy of entry 2 of group 1, in term 2, with the data `c`.
-const COPY: &str = "2d000000 02000000 01000000 01000000 0200000000000000 0200000000000000
+const COPY: &str = "31000000 02000000 01000000 01000000 0200000000000000 0200000000000000
                     01000000 02000000 63";
 
 fn id(index: u64) -> LogId {
@@ -86,7 +86,8 @@ fn records_have_specified_bytes() {
     engine.close().unwrap();
     let small_records = stored_records(&disk).into_iter().filter(|record| record.bytes.len() < 999);
     let actual = small_records.map(|StoredRecord { path, bytes, header, .. }| {
-        let mut bytes = disk.bytes(&path)[bytes.start..bytes.end - 4].to_vec();
+        let mut bytes = disk.bytes(&path)[bytes].to_vec();
+        bytes.drain(32..40);
         if header.kind == Kind::State {
             assert_eq!(bytes[32..40], recovered.incarnation.to_le_bytes());
             bytes[32..40].fill(0x11);
@@ -101,38 +102,41 @@ fn headers_and_checksums_have_specified_bytes() {
     let (file_size, salt) = (64 << 20, 0x1122_3344_5566_7788);
     let segment = SegmentHeader { sequence: 7, file_size, salt, directory_id: 9, zeroed: true };
     let expected = hex(
-        "4a5241465457414c 0200000001000000 0700000000000000 0000000400000000 8877665544332211 \
-         0900000000000000 0000000000000000 00000000e89723b5",
+        "4a5241465457414c 0300000001000000 0700000000000000 0000000400000000 8877665544332211 \
+         0900000000000000 0000000000000000 00000000e56befdc",
     );
     assert_eq!(segment.encode()[..], expected);
-    let durable = Position::new(7, 4096);
-    let batch =
-        BatchHeader { offset: 4184, length: 36, record_count: 1, durable, previous_checksum: 5 };
-    let mut bytes = batch.encode(segment.checksum_seed()).to_vec();
-    record::encode(&mut bytes, 5, &Header::new(Kind::TruncatePrefix, 1, 2), |_| {});
+    let (seed, mut record) = (segment.checksum_seed(), Vec::new());
+    let header = Header::new(Kind::Meta, 1, 0);
+    let checksum = record::encode(&mut record, 4232, seed, &header, |out| out.push(b'm'));
+    let (durable, chain_after) = (Position::new(7, 4096), extend_chain(5, checksum));
+    let batch = BatchHeader { offset: 4184, length: 41, durable, chain_before: 5, chain_after };
     let expected = hex(
-        "4a52414654424154 edf3d7c124000000 5810000000000000 0700000000000000 0010000000000000 \
-         0100000005000000 2400000004000000 0100000000000000 0200000000000000 0000000000000000 \
-         e53930d2",
+        "4a52414654424154 ead0f05f29000000 5810000000000000 0700000000000000 0010000000000000 \
+         05000000b63d6136 2900000006000000 0100000000000000 0000000000000000 0000000000000000 \
+         68f201e11b3d6136 6d",
     );
-    assert_eq!(bytes, expected);
+    assert_eq!([&batch.encode(seed)[..], &record].concat(), expected);
 }
 
-/// Appends a batch with one record to a closed log. `record` is in hex, without its checksum.
+/// Appends a batch with one record to a closed log. `record` is in hex, without its checksums.
 fn append_record(disk: &SimDisk, record: &str) {
     let last = stored_records(disk).pop().unwrap();
     disk.edit(&last.path, |file| {
         let (mut record, offset) = (hex(record), last.bytes.end.next_multiple_of(8));
-        let previous_checksum = get_u32(file, last.bytes.end - 4);
-        record.extend(crc32(previous_checksum, &record).to_le_bytes());
+        let (seed, body) = (get_u32(file, 60), record.split_off(32));
+        record.extend(crc32(0, &body).to_le_bytes());
+        let checksum = crc32(seed ^ (offset + BATCH_HEADER_BYTES) as u32, &record);
+        record.extend(checksum.to_le_bytes().into_iter().chain(body));
+        let chain_before = get_u32(file, last.batch + 44);
         let header = BatchHeader {
             offset: offset as u64,
             length: record.len() as u32,
-            record_count: 1,
             durable: Position::default(),
-            previous_checksum,
+            chain_before,
+            chain_after: extend_chain(chain_before, checksum),
         };
-        let batch = [&header.encode(get_u32(file, 60))[..], &record].concat();
+        let batch = [&header.encode(seed)[..], &record].concat();
         file[offset..][..batch.len()].copy_from_slice(&batch);
     });
 }
@@ -151,9 +155,9 @@ fn copy_replaces_exactly_its_entries() {
 /// as a torn tail.
 #[test]
 fn rejects_unknown_kind_or_flag_without_changing_anything() {
-    let kind_127 = "24000000 7f000000 01000000 00000000 0000000000000000 0000000000000000";
-    let record_flag = "24000000 04000100 01000000 00000000 0200000000000000 0000000000000000";
-    let entry_flag = "2c000000 01000000 01000000 01000000 0400000000000000 0200000000000000
+    let kind_127 = "28000000 7f000000 01000000 00000000 0000000000000000 0000000000000000";
+    let record_flag = "28000000 04000100 01000000 00000000 0200000000000000 0000000000000000";
+    let entry_flag = "30000000 01000000 01000000 01000000 0400000000000000 0200000000000000
                       00000000 01040000";
     for record in [kind_127, record_flag, entry_flag] {
         let disk = new_disk();
@@ -176,7 +180,7 @@ fn skips_optional_record() {
     log.engine.close().unwrap();
     append_record(
         &disk,
-        "26000000 c8010203 01000000 01000000 0400000000000000 0100000000000000 abcd",
+        "2a000000 c8010203 01000000 01000000 0400000000000000 0100000000000000 abcd",
     );
     let mut log = open(&disk).unwrap();
     log.storage.append(&entries(4..=5, 1)).unwrap();

@@ -31,6 +31,7 @@ fn fill_up(log: &mut Log, written: &mut Vec<LogEntry>) -> StorageError {
 fn full_disk_blocks_appends_until_space_is_freed() {
     let (disk, mut written) = (new_disk(), Vec::new());
     let mut log = open(&disk).unwrap();
+    log.sync().unwrap();
     let used_bytes = used_bytes(&disk);
     disk.set_capacity(Some(used_bytes + SMALL_SEGMENT / 2));
     let error = fill_up(&mut log, &mut written);
@@ -123,7 +124,7 @@ fn records_data_loss_of_many_groups_on_full_disk() {
     logs[0].storage.truncate_suffix(LogIndex(last - 1)).unwrap();
     engine.close().unwrap();
     let record = stored_records(&disk).pop().unwrap();
-    disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
+    disk.flip_bit(&record.path, record.bytes.start as u64, /* bit */ 0);
     let log = engine.open(&group("g999")).unwrap();
     assert!(log.recovered.data_loss.is_some());
 }
@@ -146,7 +147,7 @@ fn repair_prefers_next_segment_to_copy_of_corrupt_one() {
             assert_eq!(segments(&disk).len(), 2);
         }
         let record = stored_records(&disk).pop().unwrap();
-        disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
+        disk.flip_bit(&record.path, record.bytes.start as u64, /* bit */ 0);
         assert!(engine.open(&group("g1")).unwrap().recovered.data_loss.is_some());
     }
 }

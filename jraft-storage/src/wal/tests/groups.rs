@@ -245,10 +245,69 @@ fn lost_groups(disk: &SimDisk) -> Vec<&'static str> {
 }
 
 #[test]
-fn corruption_in_old_segment_affects_only_its_group() {
-    let disk = three_groups(/* later_segments */ 1);
-    flip_entry_of(&disk, /* group number */ 2, /* index */ 2);
-    assert_eq!(lost_groups(&disk), ["b"]);
+fn corrupt_entry_affects_only_its_group() {
+    for later_segments in [0, 1] {
+        let disk = three_groups(later_segments);
+        flip_entry_of(&disk, /* group number */ 2, /* index */ 2);
+        assert_eq!(lost_groups(&disk), ["b"]);
+    }
+}
+
+#[test]
+fn corrupt_metadata_affects_only_its_group_and_only_if_it_is_current() {
+    let disk = three_groups(/* later_segments */ 0);
+    let mut engine = engine(&disk);
+    let mut log = open_group(&mut engine, "b");
+    [b"term 1", b"term 2"].iter().for_each(|meta| log.storage.save_meta(*meta).unwrap());
+    engine.close().unwrap();
+    let saves = stored_records(&disk).into_iter().filter(|record| record.header.kind == Kind::Meta);
+    for (record, expected) in saves.zip([&[][..], &["b"]]) {
+        disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
+        assert_eq!(lost_groups(&disk.fork()), expected);
+    }
+}
+
+/// Returns a closed log in which the group `second` was created last, and the record of that.
+fn two_groups(later_entries: u64) -> (SimDisk, StoredRecord) {
+    let disk = new_disk();
+    let mut engine = engine(&disk);
+    skip_segments(&mut engine, 1);
+    open_group(&mut engine, "second").storage.append(&entries(1..=later_entries, 1)).unwrap();
+    engine.close().unwrap();
+    let creation = stored_records(&disk).into_iter().find(|record| record.header.group == 2);
+    (disk, creation.unwrap())
+}
+
+#[test]
+fn no_damage_makes_stored_group_look_new() {
+    for later_entries in [0, 3] {
+        let (original, StoredRecord { path, bytes, .. }) = two_groups(later_entries);
+        let assert_lost = |damage: &dyn Fn(&SimDisk)| {
+            let disk = original.fork();
+            damage(&disk);
+            for _ in 0..2 {
+                let mut engine = engine(&disk);
+                assert!(open_group(&mut engine, "second").recovered.data_loss.is_some());
+                engine.close().unwrap();
+            }
+        };
+        bytes.clone().for_each(|at| assert_lost(&|disk| disk.flip_bit(&path, at as u64, 0)));
+        assert_lost(&|disk| disk.edit(&path, |file| file[bytes.start..].fill(0)));
+        assert_lost(&|disk| disk.remove_file(&path));
+    }
+}
+
+#[test]
+fn group_with_corrupt_creation_keeps_its_entries_and_can_be_removed() {
+    let (disk, creation) = two_groups(/* later_entries */ 3);
+    disk.flip_bit(&creation.path, creation.bytes.end as u64 - 5, /* bit */ 0);
+    let mut engine = engine(&disk);
+    assert_eq!(open_and_read(&mut engine, "second").unwrap().1, entries(1..=3, 1));
+    engine.remove(&group("second")).unwrap();
+    engine.close().unwrap();
+    assert_eq!(engine.groups().unwrap(), [group("filler")]);
+    assert_eq!(open_group(&mut engine, "filler").recovered.data_loss, None);
+    assert_eq!(open_group(&mut engine, "second").recovered.data_loss, None);
 }
 
 #[test]
@@ -285,11 +344,14 @@ fn search_after_corruption_ignores_entry_that_imitates_record() {
     let mut engine = engine(&disk);
     let [mut victim, mut other] = ["a", "b"].map(|name| open_group(&mut engine, name));
     victim.storage.append(&[entry(1, 1)]).unwrap();
-    let mut imitation = vec![0; 4];
+    sync(&mut engine).unwrap();
+    // The imitation has the right offset, but its author does not know the segment's seed.
+    let offset = record_of(&disk, 1, 1).bytes.end.next_multiple_of(8) + 48 + 40 + 8;
+    let mut imitation = Vec::new();
     let header = Header { count: 1, b: 1, ..Header::new(Kind::Append, 1, 2) };
     // The body is an entry of the type "data" with one byte.
     let body = [1, 0, 0, 0, 2, 0, 0, 0, b'!'];
-    crate::wal::record::encode(&mut imitation, 0, &header, |out| out.extend(body));
+    crate::wal::record::encode(&mut imitation, offset as u64, 0, &header, |out| out.extend(body));
     let mut carrier = entry(1, 1);
     carrier.data = imitation.into();
     other.storage.append(&[carrier]).unwrap();
@@ -305,7 +367,7 @@ fn search_after_corruption_ignores_entry_that_imitates_record() {
 #[test]
 fn unopened_group_keeps_data_loss() {
     let disk = three_groups(/* later_segments */ 0);
-    flip_entry_of(&disk, /* group number */ 2, /* index */ 2);
+    flip_header_of(&disk, /* group number */ 2, /* index */ 2);
     let mut engine = engine(&disk);
     open_group(&mut engine, "b").storage.clear_data_loss().unwrap();
     assert_eq!(open_group(&mut engine, "new").recovered.data_loss, None);
@@ -316,7 +378,7 @@ fn unopened_group_keeps_data_loss() {
 #[test]
 fn crash_during_repair_keeps_loss_of_every_group() {
     let damaged = three_groups(/* later_segments */ 0);
-    flip_entry_of(&damaged, /* group number */ 2, /* index */ 2);
+    flip_header_of(&damaged, /* group number */ 2, /* index */ 2);
     for (op_count, seed) in (0..40).flat_map(|ops| (0..4).map(move |seed| (ops, seed))) {
         let disk = damaged.fork();
         disk.fail_after(op_count, |_| true);
@@ -333,21 +395,20 @@ fn salvages_groups_and_metadata_after_corruption() {
     let mut log = open(&disk).unwrap();
     log.sync().unwrap();
     log.storage.append(&[entry(1, 1)]).unwrap();
-    drop(open_group(&mut log.engine, "destroyed"));
+    drop(open_group(&mut log.engine, "hidden"));
     log.sync().unwrap();
-    let snapshot = put_snapshot_file(&disk, &log.engine, "destroyed");
+    let snapshot = put_snapshot_file(&disk, &log.engine, "hidden");
     log.storage.save_meta(b"term 2").unwrap();
     open_group(&mut log.engine, "later").storage.append(&[entry(1, 1)]).unwrap();
     log.engine.close().unwrap();
-    flip_entry_of(&disk, /* group number */ 1, /* index */ 1);
+    flip_header_of(&disk, /* group number */ 1, /* index */ 1);
     for _ in 0..2 {
         let mut log = open(&disk).unwrap();
         assert_eq!(log.meta, StoredMeta::Here(Some("term 2".into())));
-        assert_eq!(log.engine.groups().unwrap(), [group("g"), group("later")]);
+        assert_eq!(log.engine.groups().unwrap(), ["g", "hidden", "later"].map(group));
         let later = open_group(&mut log.engine, "later").recovered;
         assert!(later.data_loss.is_some() && later.last.0 == 0, "{later:?}");
-        assert!(!disk.exists(&snapshot).unwrap());
-        assert_eq!(disk.bytes(&dir().join("snapshot/2-destroyed.corrupt/file")), b"state");
+        assert_eq!(disk.bytes(&snapshot), b"state");
     }
 }
 
@@ -358,7 +419,7 @@ fn removal_after_corruption_is_salvaged() {
     drop(open_group(&mut engine, "later"));
     ["b", "later"].into_iter().for_each(|name| engine.remove(&group(name)).unwrap());
     engine.close().unwrap();
-    flip_entry_of(&disk, /* group number */ 1, /* index */ 2);
+    flip_header_of(&disk, /* group number */ 1, /* index */ 2);
     for _ in 0..2 {
         let groups = super::engine(&disk).groups().unwrap();
         assert!(groups.contains(&group("a")), "{groups:?}");
@@ -392,7 +453,7 @@ fn watermark_after_corruption_reveals_loss() {
         log.sync().unwrap();
     }
     let disk = disk.crash(Crash::Kill);
-    flip_entry_of(&disk, /* group number */ 1, /* index */ 2);
+    flip_header_of(&disk, /* group number */ 1, /* index */ 2);
     assert!(open(&disk).unwrap().recovered.data_loss.is_some());
 }
 

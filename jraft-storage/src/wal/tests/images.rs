@@ -118,8 +118,8 @@ fn recovers_from_all_crash_images() {
     assert!(count > 100_000, "{count} images");
 }
 
-/// Opens and reads all groups of a damaged copy of the runner's directory. Each must be unchanged,
-/// report a data loss, or have a new incarnation. Returns whether all are unchanged.
+/// Opens and reads all groups of a damaged copy of the runner's directory. Each must be unchanged
+/// or report a data loss. Returns whether all are unchanged.
 fn is_intact_after(runner: &Runner, damage: impl FnOnce(&SimDisk)) -> bool {
     let (mut original, disk) = (engine(&runner.disk.fork()), runner.disk.fork());
     damage(&disk);
@@ -127,12 +127,11 @@ fn is_intact_after(runner: &Runner, damage: impl FnOnce(&SimDisk)) -> bool {
     for (name, expected) in runner.current() {
         let (log, _) = open_and_read(&mut damaged, name.as_str()).unwrap();
         let actual = recovered_state(&log);
-        if log.recovered.incarnation != original.open(name).unwrap().recovered.incarnation {
-            assert_eq!((actual.entries, actual.meta), (Vec::new(), None));
-            is_intact = false;
-        } else if log.recovered.data_loss.is_some() {
+        if log.recovered.data_loss.is_some() {
             is_intact = false;
         } else {
+            let incarnation = original.open(name).unwrap().recovered.incarnation;
+            assert_eq!(log.recovered.incarnation, incarnation);
             assert_eq!(actual, **expected, "group {name}");
         }
     }

@@ -100,10 +100,10 @@ fn stored_records(disk: &SimDisk) -> Vec<StoredRecord> {
         let (seed, mut batch) = (get_u32(&bytes, 60), DATA_START as usize);
         while let Some(header) = BatchHeader::decode(&bytes[batch..], batch as u64, seed) {
             let mut at = batch + BATCH_HEADER_BYTES;
-            while let Ok(record) = Record::parse(&bytes[at..], get_u32(&bytes, at - 4))
+            while let Ok(record) = Record::parse(&bytes[at..], at as u64, seed)
                 && (at as u64) < header.records_end()
             {
-                let (path, bytes) = (path.clone(), at..at + record.length());
+                let (path, bytes) = (path.clone(), at..at + record.length);
                 at = bytes.end;
                 records.push(StoredRecord { path, batch, bytes, header: record.header });
             }
@@ -113,10 +113,20 @@ fn stored_records(disk: &SimDisk) -> Vec<StoredRecord> {
     records
 }
 
-/// Flips a bit in the last record that holds the entry `index` of the group with the given number.
+/// Returns the last record that holds the entry `index` of the group with the given number.
+fn record_of(disk: &SimDisk, number: u32, index: u64) -> StoredRecord {
+    stored_records(disk).into_iter().rfind(|record| record.header.has_entry(number, index)).unwrap()
+}
+
+/// Flips a bit in the header of [`record_of`].
+fn flip_header_of(disk: &SimDisk, number: u32, index: u64) {
+    let record = record_of(disk, number, index);
+    disk.flip_bit(&record.path, record.bytes.start as u64 + 20, /* bit */ 0);
+}
+
+/// Flips a bit in the body of [`record_of`].
 fn flip_entry_of(disk: &SimDisk, number: u32, index: u64) {
-    let records = stored_records(disk);
-    let record = records.iter().rfind(|record| record.header.has_entry(number, index)).unwrap();
+    let record = record_of(disk, number, index);
     disk.flip_bit(&record.path, record.bytes.end as u64 - 5, /* bit */ 0);
 }
 

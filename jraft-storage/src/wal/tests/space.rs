@@ -46,6 +46,14 @@ impl Workload {
         *last += count;
     }
 
+    /// Appends an entry. Returns `false` if the disk is full.
+    fn try_append(&mut self, group: usize) -> bool {
+        let (log, last) = &mut self.logs[group];
+        let is_appended = log.storage.append(&[entry_of(group, *last + 1)]).is_ok();
+        *last += u64::from(is_appended);
+        is_appended
+    }
+
     fn run_busy_round(&mut self) {
         self.append(0, 10);
         let (log, last) = &mut self.logs[0];
@@ -67,11 +75,11 @@ impl Workload {
         (0..seconds).flat_map(|_| self.engine.maintain().unwrap()).collect()
     }
 
-    /// Asserts that all files take at most three times the live bytes plus four segments.
+    /// Asserts that all files take at most three times the live bytes plus five segments.
     #[track_caller]
     fn assert_disk_use_is_bounded(&self) {
         let (used, live) = (self.disk_bytes(), self.live_bytes());
-        assert!(used <= 3 * live + 4 * SEGMENT_BYTES, "{used} bytes for {live} live bytes");
+        assert!(used <= 3 * live + 5 * SEGMENT_BYTES, "{used} bytes for {live} live bytes");
     }
 
     fn copied_entries(&self) -> u32 {
@@ -212,8 +220,8 @@ fn corrupt_entry_of_open_group_is_reported_and_pins_only_its_segment() {
     let mut workload = Workload::fragmented();
     flip_entry_of(&workload.disk, /* group number */ 2, /* index */ 3);
     assert_eq!(workload.maintain(65), [(group("g1"), LogIndex(3))]);
-    // That segment, its index, the two newest segments and the next one.
-    assert!(workload.disk_bytes() <= 5 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
+    // That segment, its index, the two newest segments and two spares.
+    assert!(workload.disk_bytes() <= 6 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
     workload.logs[1].0.storage.truncate_prefix(LogIndex(4)).unwrap();
     assert_eq!(workload.maintain(10), []);
     assert!(workload.disk_bytes() <= 4 * SEGMENT_BYTES, "{:?}", workload.disk.paths());
@@ -282,6 +290,54 @@ fn compaction_and_removal_free_space_on_full_disk() {
         log.storage.append(&[sized_entry(1, 1, 5000)]).unwrap();
         log.sync().unwrap();
         assert_eq!(open(&disk.crash(Crash::LoseUnsynced)).unwrap().all_entries().len(), 1);
+    }
+}
+
+/// Fills a disk of 24 segments with the entries of group 0, and those of group 1, which writes
+/// `first` entries at the start and `share` per hundred after that.
+fn filled_disk(first: u64, share: u64) -> Workload {
+    let mut workload = Workload::new(2);
+    workload.disk.set_capacity(Some(24 * SEGMENT_BYTES + SEGMENT_BYTES / 2));
+    workload.append(1, first);
+    let mut groups = (0..).map(|count| usize::from(count % 100 < share));
+    while workload.try_append(groups.next().unwrap()) {}
+    sync(&mut workload.engine).unwrap();
+    workload
+}
+
+#[test]
+fn full_disk_accepts_writes_again_although_quiet_group_has_entries_in_every_segment() {
+    for (first, share) in [(0, 2), (0, 40), (0, 70), (300, 2)] {
+        for variant in 0..4 {
+            let (removes, restarts) = (variant & 1 == 1, variant & 2 == 2);
+            let mut workload = filled_disk(first, share);
+            let (mut log, last) = workload.logs.remove(0);
+            if removes {
+                drop(log);
+                workload.engine.remove(&group("g0")).unwrap();
+            } else {
+                log.storage.truncate_prefix(LogIndex(last + 1)).unwrap();
+            }
+            workload.engine.maintain().unwrap();
+            if restarts {
+                workload.engine.close().unwrap();
+                workload.logs[0].0 = workload.engine.open(&group("g1")).unwrap();
+            }
+            // The writes never stop, and take three segments.
+            let (log, last) = &mut workload.logs[0];
+            let (end, mut seconds) = (*last + 350, 0);
+            while *last < end {
+                if log.storage.append(&[entry_of(1, *last + 1)]).is_ok() {
+                    *last += 1;
+                    continue;
+                }
+                seconds += 1;
+                assert!(seconds < 5, "{first} {share} {variant}: {} are left", end - *last);
+                workload.engine.maintain().unwrap();
+            }
+            let expected: Vec<_> = (1..=end).map(|index| entry_of(1, index)).collect();
+            assert!(read(&*log.reader, 1, usize::MAX) == expected);
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use jraft_spi::entity::LogIndex;
 use super::model::Crash;
 use super::*;
 use crate::sim_disk::{HookAction, HookPhase};
-use crate::testing::{Op, entry, new_disk, sized_entry};
+use crate::testing::{Op, new_disk, sized_entry};
 
 /// A segment size that the file worker fills in four steps of 256 KiB.
 const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
@@ -37,6 +37,7 @@ fn is_file_management(op: &Op) -> bool {
 fn appends_do_no_file_management_while_worker_keeps_up() {
     let disk = new_disk();
     let (mut log, executor) = open_with_large_segments(&disk);
+    log.sync().unwrap();
     for index in 1..=100 {
         let op_count = disk.ops().len();
         append_and_sync(&mut log, index, 75 << 10);
@@ -205,7 +206,7 @@ fn worker_stops_when_engine_is_dropped() {
 }
 
 #[test]
-fn worker_error_fails_log_unless_disk_is_full() {
+fn worker_leaves_no_partial_file_on_full_disk() {
     let disk = new_disk();
     let (mut log, executor) = open_with_large_segments(&disk);
     (1..=9).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
@@ -213,12 +214,8 @@ fn worker_error_fails_log_unless_disk_is_full() {
     disk.set_capacity(Some(used_bytes + LARGE_SEGMENT_BYTES / 2));
     executor.run_to_completion();
     let bytes_after: u64 = disk.files().iter().map(|(_, length)| length).sum();
-    assert_eq!(bytes_after, used_bytes, "the partial file must be truncated");
+    assert_eq!(bytes_after, used_bytes);
     append_and_sync(&mut log, 10, 75 << 10);
     disk.set_capacity(None);
     (11..=20).for_each(|index| append_and_sync(&mut log, index, 75 << 10));
-    disk.fail_after(/* successful operations */ 0, |op| matches!(op, Op::Write(..)));
-    executor.run_to_completion();
-    let error = log.storage.append(&[entry(21, 1)]).unwrap_err().to_string();
-    assert!(error.contains("injected"), "{error}");
 }

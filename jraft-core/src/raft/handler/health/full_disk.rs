@@ -7,8 +7,8 @@
 //! persisted first.
 //!
 //! An operation is retried only if its failure leaves the storage unchanged, as when a file cannot
-//! be created or renamed. A failed write or fsync of the current log segment is fatal, even if the
-//! cause is a full disk.
+//! be created or renamed, for whatever reason. A failed write or fsync of the current log segment
+//! is fatal, even if the cause is a full disk.
 //!
 //! A group that cannot compact would eventually fill the disk for all groups that share its log. It
 //! therefore behaves as if the disk were full while the log is over budget and the group exceeds
@@ -39,7 +39,7 @@ impl NodeState {
             full_disk.blocked_write = full_disk.blocked_write.max(blocked_write);
             return;
         }
-        let message = format!("{reason}; this node rejects new entries until there is space");
+        let message = format!("{reason}; this node rejects new entries until it can write");
         let reason = Status::new(RaftError::EBUSY, message);
         step.record(LogEvent::DiskFull(reason.clone()));
         self.health.disk.full = Some(FullDisk { blocked_write, reason });

@@ -297,6 +297,16 @@ impl NodeState {
         }
     }
 
+    /// Lets the replicator of `peer` request its entries again.
+    pub(in crate::raft) fn retry_log_read(&mut self, peer: &PeerId, version: Version) {
+        if let Some(leadership) = &mut self.leadership
+            && let Some(replicator) = leadership.replicators.get_mut(peer)
+            && replicator.version() == version
+        {
+            replicator.end_log_read();
+        }
+    }
+
     /// Handles a failed read of the entries for a lagging peer. The peer gets a snapshot in their
     /// place.
     ///
