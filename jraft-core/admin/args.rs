@@ -164,8 +164,7 @@ pub(crate) enum Command {
     },
     /// Save a snapshot on one node; exit with 1 if it may lack acknowledged writes
     ///
-    /// A node whose state machine is on disk deletes the snapshot after an hour, or when it
-    /// restarts.
+    /// The node keeps the snapshot for an hour, unless it stops or gets this command again.
     Snapshot {
         /// The node
         #[arg(value_parser = parse_peer)]

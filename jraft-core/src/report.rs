@@ -203,8 +203,8 @@ pub struct LogReport {
     pub applied: u64,
     /// The last index included in the newest snapshot or checkpoint.
     pub snapshot: u64,
-    /// The last index included in the newest snapshot that is not a checkpoint, or 0 if the node
-    /// has none. `None` if the node is too old to report it.
+    /// The last index included in the backup that the node keeps, or else in its newest snapshot
+    /// that is not a checkpoint. 0 if it has neither. `None` if the node is too old to report it.
     pub full_snapshot: Option<u64>,
     /// The number of snapshots saved or installed.
     pub snapshots: u64,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
@@ -198,28 +198,110 @@ fn sends_and_fetches_few_snapshots_at_a_time() {
 }
 
 #[test]
-fn slow_receiver_leaves_send_slot_for_other_peers() {
+fn slow_receivers_do_not_delay_other_peers() {
     in_virtual_time(async {
         let (network, machine) = (Network::new(), Machine::default());
-        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..4, &machine).await;
+        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..5, &machine).await;
         compact(&leaders).await;
-        let (slow, fast) = (slow_runtime(100), runtime());
+        let (slow, fast) = ([slow_runtime(), slow_runtime()], runtime());
         let restore_fast_peer = async {
             sleep_ms(500).await;
-            add_learners((&fast, &network, "c:1"), (&leaders[3..], 3), &machine).await
+            add_learners((&fast, &network, "d:1"), (&leaders[4..], 4), &machine).await
         };
-        assert_finishes_first(
-            restore_fast_peer,
-            add_learners((&slow, &network, "b:1"), (&leaders[..3], 0), &machine),
-        )
-        .await;
+        let restore_slow_peers = join(
+            add_learners((&slow[0], &network, "b:1"), (&leaders[..2], 0), &machine),
+            add_learners((&slow[1], &network, "c:1"), (&leaders[2..4], 2), &machine),
+        );
+        assert_finishes_first(restore_fast_peer, restore_slow_peers).await;
     });
 }
 
 /// Returns a runtime that needs 8 s to fetch a snapshot, and makes progress every second.
-fn slow_runtime(transfers: usize) -> Runtime {
-    let rate = SNAPSHOT_BYTES as u64 / 8;
-    build(Runtime::builder().snapshot_transfers(transfers).snapshot_bytes_per_sec(rate))
+fn slow_runtime() -> Runtime {
+    build(Runtime::builder().snapshot_bytes_per_sec(SNAPSHOT_BYTES as u64 / 8))
+}
+
+#[test]
+fn slow_downloads_do_not_keep_slots_of_receiver() {
+    in_virtual_time(async {
+        let (network, machine, receiver) = (Network::new(), Machine::default(), runtime());
+        let mut leaders = Vec::new();
+        for (group, me) in ["a:1", "b:1", "c:1"].into_iter().enumerate() {
+            let sender = (&runtime(), &network, me);
+            leaders.extend(start_single_voters(sender, group..group + 1, &machine).await);
+        }
+        compact(&leaders).await;
+        let mut slow_learners = Vec::new();
+        for (group, leader) in leaders[..2].iter().enumerate() {
+            let builder = member(&receiver, &network, group, "d:1").configure(|options| {
+                options.raft.snapshot_bytes_per_sec = SNAPSHOT_BYTES as u64 / 8;
+            });
+            slow_learners.push(builder.start(machine.clone()).await.unwrap());
+            let change = ConfigurationChange::add_learners(["d:1".parse().unwrap()]);
+            leader.node().change_members(change).await.unwrap();
+        }
+        sleep_ms(3000).await;
+        let fast = add_learners((&receiver, &network, "d:1"), (&leaders[2..], 2), &machine);
+        assert_finishes_first(fast, wait_until(|| slow_learners[0].node().status().applied.0 > 0))
+            .await;
+    });
+}
+
+/// A state machine whose saves and loads never end. A save writes 16 KiB a second.
+struct Endless;
+
+impl StateMachine for Endless {
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        entries.for_each(drop);
+        Ok(())
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        Some(SaveSnapshot::new(|writer| {
+            for number in 0.. {
+                writer.write(&format!("file{number}"), &[0; 16 << 10])?;
+                block(sleep_ms(1000));
+            }
+            Ok(())
+        }))
+    }
+
+    fn on_snapshot_load(&mut self, _: &SnapshotReader) -> Result<(), ApplyError> {
+        block(std::future::pending())
+    }
+}
+
+#[test]
+fn endless_saves_do_not_keep_snapshot_slots() {
+    in_virtual_time(async {
+        let (runtime, network) = (build(Runtime::builder()), Network::new());
+        let mut endless = Vec::new();
+        for group in 0..2 {
+            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            endless.push(builder.start(Endless).await.unwrap());
+            let node = endless[group].node().clone();
+            wait_until(|| node.status().applied.0 > 0).await;
+            runtime.env().spawn_on_loop("snapshot", async move { drop(node.snapshot().await) });
+        }
+        compact(&start_single_voters((&runtime, &network, "a:1"), 2..3, &Machine::default()).await)
+            .await;
+    });
+}
+
+#[test]
+fn endless_loads_do_not_keep_snapshot_slots() {
+    in_virtual_time(async {
+        let (network, machine) = (Network::new(), Machine::default());
+        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..4, &machine).await;
+        compact(&leaders).await;
+        let (receiver, mut endless) = (build(Runtime::builder()), Vec::new());
+        for (group, leader) in leaders[..3].iter().enumerate() {
+            endless.push(member(&receiver, &network, group, "b:1").start(Endless).await.unwrap());
+            let change = ConfigurationChange::add_learners(["b:1".parse().unwrap()]);
+            leader.node().change_members(change).await.unwrap();
+        }
+        add_learners((&receiver, &network, "b:1"), (&leaders[3..], 3), &machine).await;
+    });
 }
 
 /// Asserts that `fast` finishes within 2 s, while `slow` is still running.

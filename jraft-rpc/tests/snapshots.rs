@@ -17,6 +17,7 @@ const MAX_CONTENT_BYTES: usize = 1 << 20;
 fn install_request() -> InstallSnapshotRequest {
     let conf = |text: &str| text.parse::<Configuration>().unwrap();
     InstallSnapshotRequest {
+        is_reservation: false,
         cluster_id: Default::default(),
         group: "counter".parse().unwrap(),
         server: "a:1".parse().unwrap(),

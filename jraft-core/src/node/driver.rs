@@ -23,14 +23,16 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{ApplyProgress, RaftRequest, RaftResponse};
-use jraft_spi::{LogIndex, PeerId, RaftError, Status, sim_point};
+use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::batching::Batching;
 use super::limits::Charge;
 use super::metrics::node_metrics::ProposalTracker;
 use super::node_impl::NodeImpl;
-use super::snapshot_slots::JobGuard;
+use super::snapshot_slots::{JobGuard, Reservation, ReservationRequest};
+use super::snapshots::Transfer;
 use crate::closure::{AcceptedTask, Context, Done, Outcome, Task};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{Effect, SentRequest, SnapshotWork, Step};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
@@ -71,6 +73,8 @@ pub(crate) struct NodeDriver {
     log_charge: Charge,
     /// Holds the slot of the running snapshot job.
     snapshot_job: Option<JobGuard>,
+    /// The slot for the next download of a snapshot.
+    reservation: Option<Reservation>,
 }
 
 /// Whether an iteration is the last one before the node closes.
@@ -87,6 +91,7 @@ impl NodeDriver {
             log_charge: node.event_loop.limits.memory.charge(),
             node,
             snapshot_job: None,
+            reservation: None,
             events: Vec::new(),
             effects: Vec::new(),
             tasks: Vec::new(),
@@ -244,8 +249,7 @@ impl NodeDriver {
         match effect {
             Effect::Write { write, write_id } => self.writes.push((write, write_id)),
             Effect::ReadLog { peer, version, from, limit } => {
-                let storage = &self.node.storage;
-                let inbox = Arc::clone(&self.node.inbox);
+                let (storage, inbox) = (&self.node.storage, Arc::clone(&self.node.inbox));
                 let reader = Arc::clone(&storage.reader);
                 let job = ReplicationReadJob { reader, inbox, peer, version, from, limit };
                 storage.read_thread.push(Job::Replication(job));
@@ -253,9 +257,13 @@ impl NodeDriver {
             Effect::Send { to, request, timeout, sent } => {
                 self.send_request(&to, request, timeout, sent);
             }
-            Effect::SendSnapshot { to, timeout, sent, cluster_id } => {
-                self.send_snapshot(&to, timeout, sent, cluster_id);
+            Effect::SendSnapshot { sent, cluster_id, reserves_slot } => {
+                Transfer { node: Arc::clone(&self.node), sent, cluster_id, reserves_slot }.queue();
             }
+            Effect::ReserveFetchSlot { leader, reply, response } => {
+                self.reserve_fetch_slot(leader, ReservationRequest { reply, response });
+            }
+            Effect::SaveSnapshotForTransfer(job_id) => self.save_snapshot_without_slot(job_id),
             Effect::SaveSnapshot(job_id, kind) => {
                 self.snapshot_job = Some(self.node.save_snapshot_in_slot(job_id, kind));
             }
@@ -320,10 +328,22 @@ impl NodeDriver {
         self.node.client.call_then(to.endpoint(), request, timeout, &self.node.env, on_response);
     }
 
+    fn save_snapshot_without_slot(&mut self, job_id: JobId) {
+        // The previous job may have ended in the same iteration.
+        self.snapshot_job = None;
+        self.send_to_fsm(FsmCommand::SaveSnapshot(job_id, SnapshotKind::Full));
+    }
+
+    fn reserve_fetch_slot(&mut self, leader: Endpoint, request: ReservationRequest) {
+        let current = self.reservation.take();
+        self.reservation = Some(self.node.reserve_fetch_slot(current, leader, request));
+    }
+
     fn start_snapshot_work(&mut self, job_id: JobId, work: SnapshotWork) {
         if let SnapshotWork::Fetch { uri, .. } = &work {
-            let from = uri.endpoint.clone();
-            self.snapshot_job = Some(self.node.fetch_snapshot_in_slot(job_id, from, work));
+            let (reservation, from) = (self.reservation.take(), uri.endpoint.clone());
+            self.snapshot_job =
+                Some(self.node.fetch_snapshot_in_slot(job_id, reservation, from, work));
         } else {
             self.node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, work));
         }

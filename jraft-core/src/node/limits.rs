@@ -1,17 +1,16 @@
 //! The limits that apply to all nodes of a runtime together.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use jraft_spi::Endpoint;
-use tokio::sync::Semaphore;
-
-use crate::sync::Mutex;
+use super::slots::Slots;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::worker::snapshot::throttle::RateLimit;
 
 /// Memory is charged in multiples of this size, so that small changes touch no shared counter.
 const CHARGE_UNIT: usize = 16 << 10;
+/// A slower save or download does not count against the runtime's limit.
+const MIN_SAVE_BYTES_PER_SEC: u64 = 256 << 10;
+const MIN_FETCH_BYTES_PER_SEC: u64 = 2 << 20;
 
 /// The configured values. See the methods of `RuntimeBuilder`.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +49,12 @@ pub(crate) struct ProcessLimits {
 
 impl ProcessLimits {
     pub(crate) fn new(settings: LimitSettings) -> Arc<Self> {
-        let slots = || Slots::new(settings.snapshot_transfers);
+        let count = settings.snapshot_transfers.max(1);
+        let min_fetch_rate = match settings.snapshot_bytes_per_sec {
+            0 => MIN_FETCH_BYTES_PER_SEC,
+            // Downloads that share the runtime's limit are not slow because of their peers.
+            limit => MIN_FETCH_BYTES_PER_SEC.min(limit / 2 / count as u64),
+        };
         let nodes = Arc::new(AtomicUsize::new(0));
         Arc::new(Self {
             memory: MemoryBudget::new(settings.log_memory_bytes, &nodes),
@@ -58,46 +62,11 @@ impl ProcessLimits {
             request_keys: MemoryBudget::new(settings.log_memory_bytes / 4, &nodes),
             reply_shortages: AtomicUsize::new(0),
             nodes,
-            saves: slots(),
-            checkpoints: slots(),
-            sends: slots(),
-            fetches: slots(),
+            saves: Slots::new(count, /* per_peer */ 0, MIN_SAVE_BYTES_PER_SEC),
+            checkpoints: Slots::new(count, /* per_peer */ 0, MIN_SAVE_BYTES_PER_SEC),
+            sends: Slots::new(usize::MAX, count.div_ceil(2), /* min_bytes_per_sec */ 0),
+            fetches: Slots::new(count, count.div_ceil(2), min_fetch_rate),
             fetch_rate: Arc::new(RateLimit::new(settings.snapshot_bytes_per_sec)),
-        })
-    }
-}
-
-/// Limits the concurrency of one kind of snapshot operation. Slots are granted in FIFO order.
-pub(super) struct Slots {
-    all: Semaphore,
-    /// One peer may use half of the slots, so that a slow peer leaves some for the others.
-    max_per_peer: usize,
-    by_peer: Mutex<BTreeMap<Endpoint, Weak<Semaphore>>>,
-}
-
-impl Slots {
-    fn new(count: usize) -> Self {
-        let count = count.clamp(1, Semaphore::MAX_PERMITS);
-        let max_per_peer = count.div_ceil(2);
-        Self { all: Semaphore::new(count), max_per_peer, by_peer: Mutex::default() }
-    }
-
-    /// Waits for a slot, which is released on drop. `peer` is the other end of a transfer.
-    pub(super) async fn acquire(&self, peer: Option<&Endpoint>) -> impl Send + use<'_> {
-        let peer_slot = match peer {
-            Some(peer) => Some(self.slots_of(peer).acquire_owned().await),
-            None => None,
-        };
-        (self.all.acquire().await, peer_slot)
-    }
-
-    fn slots_of(&self, peer: &Endpoint) -> Arc<Semaphore> {
-        let mut by_peer = self.by_peer.lock();
-        by_peer.get(peer).and_then(Weak::upgrade).unwrap_or_else(|| {
-            by_peer.retain(|_, slots| slots.strong_count() > 0);
-            let slots = Arc::new(Semaphore::new(self.max_per_peer));
-            by_peer.insert(peer.clone(), Arc::downgrade(&slots));
-            slots
         })
     }
 }

@@ -26,6 +26,7 @@ mod proposal_queue;
 mod query;
 mod recovery;
 mod served_snapshot;
+mod slots;
 mod snapshot_slots;
 mod snapshots;
 mod start_method;

@@ -1,38 +1,44 @@
 //! Limits how many snapshots the nodes of a runtime save, send and fetch at a time.
 //!
 //! Without a limit, a member that has lost its disk would make every group save and transfer a
-//! snapshot at once. Each of the three operations has its own slots, granted in FIFO order. A send
-//! waits for a fetch slot of the peer, but a fetch waits for no slot once it has one, so slots
-//! cannot deadlock. Checkpoints have their own slots too, so that they do not wait for long saves.
+//! snapshot at once. Each of the three operations has its own slots. Checkpoints have their own
+//! too, so that they do not wait for long saves.
+//!
+//! A transfer proceeds as follows:
+//!
+//! 1. The leader waits for one of the send slots for that peer. There is no limit on the total,
+//!    because enough slow peers could use up any such limit.
+//! 2. It sends a *reservation*, to which the peer responds once it has a fetch slot.
+//! 3. It chooses a snapshot, and from now on retains the entries after it. If it must save one
+//!    first, it repeats the reservation meanwhile, which otherwise expires.
+//! 4. It sends InstallSnapshot. The peer keeps its slot until it has loaded the snapshot.
+//!
+//! The waits of steps 1 and 2 therefore cost nothing, however long they are. Later steps wait for
+//! no slot, so slots cannot deadlock. SOFAJRaft sends no reservations, so a download from it waits
+//! for its slot in step 4.
 //!
 //! An operation that makes no progress continues without its slot. Otherwise a few stuck state
-//! machines, or a hung peer, would stop the snapshots of all groups. A slow peer does make
-//! progress, so the transfers to or from one peer may use only half of the slots.
+//! machines, or a hung peer, would stop the snapshots of all groups. A slow save or download stops
+//! counting against the total for the same reason.
 //!
 //! Hash checks need no slot. They capture the state at a fixed log index, so waiting would only
 //! keep that copy in memory for longer, and periodic checks start at random times.
 
-use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
-use jraft_spi::env::Env;
+use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{Endpoint, RaftError, Status};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
-use super::limits::Slots;
 use super::node_impl::NodeImpl;
+use super::slots::{STALL_TIMEOUT, Slot};
 use crate::raft::state::checkpoints::SnapshotKind;
-use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
+use crate::raft::state::effect::{ReplyTo, SnapshotEvent, SnapshotWork};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
-use crate::sync::atomic::Ordering;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::snapshot::SnapshotCommand;
-
-/// An operation loses its slot after at least this long without progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps the slot of a snapshot job, or its place in the queue, until it is dropped.
 pub(super) struct JobGuard(mpsc::Sender<()>);
@@ -40,29 +46,28 @@ pub(super) struct JobGuard(mpsc::Sender<()>);
 impl JobGuard {
     /// Fails the job with `ECANCELED` if it still waits for a slot.
     pub(super) fn cancel_if_waiting(&self) {
-        // If the channel is full or closed, the job is already cancelled.
+        // If the channel is full or closed, the job is already cancelled or has started.
         let _ = self.0.try_send(());
     }
 }
 
-/// Awaits `operation`, and drops `slot` as soon as the value of `progress` stops changing.
-pub(super) async fn hold_while_progressing<T, P: PartialEq>(
-    env: &Env,
-    slot: &mut Option<impl Send>,
-    progress: impl Fn() -> P,
-    operation: impl Future<Output = T>,
-) -> T {
-    let mut operation = pin!(operation);
-    let mut last_progress = None;
-    while last_progress.replace(progress()) != last_progress {
-        tokio::select! {
-            biased;
-            result = &mut operation => return result,
-            () = env.sleep(STALL_TIMEOUT) => {}
-        }
+/// A fetch slot that a leader has reserved, or its place in the queue.
+pub(super) struct Reservation {
+    leader: Endpoint,
+    requests: mpsc::Sender<ReservationRequest>,
+    /// Yields the slot once `requests` is dropped. It is empty if the reservation has expired.
+    slot: oneshot::Receiver<Slot>,
+}
+
+pub(super) struct ReservationRequest {
+    pub(super) reply: ReplyTo,
+    pub(super) response: InstallSnapshotResponse,
+}
+
+impl ReservationRequest {
+    fn grant(self) {
+        self.reply.send(Ok(RaftResponse::InstallSnapshot(self.response)));
     }
-    *slot = None;
-    operation.await
 }
 
 impl NodeImpl {
@@ -73,43 +78,104 @@ impl NodeImpl {
         job_id: JobId,
         kind: SnapshotKind,
     ) -> JobGuard {
-        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id, kind));
-        let slots: fn(&Self) -> &Slots = match kind {
-            SnapshotKind::Full => |node| &node.event_loop.limits.saves,
-            SnapshotKind::Checkpoint => |node| &node.event_loop.limits.checkpoints,
+        let limits = Arc::clone(&self.event_loop.limits);
+        let slot = async move {
+            match kind {
+                SnapshotKind::Full => limits.saves.acquire(/* peer */ None).await,
+                SnapshotKind::Checkpoint => limits.checkpoints.acquire(/* peer */ None).await,
+            }
         };
-        self.start_job_in_slot(job_id, slots, /* peer */ None, start)
+        let start = move |node: &Self| node.fsm.push(FsmCommand::SaveSnapshot(job_id, kind));
+        self.start_job_in_slot(job_id, slot, start)
     }
 
-    /// Returns how many bytes the current or most recent snapshot job has written.
-    pub(super) fn snapshot_bytes_written(&self) -> u64 {
-        self.snapshot_worker().written_bytes.load(Ordering::Relaxed)
+    /// Renews the `current` reservation, or makes a new one.
+    pub(super) fn reserve_fetch_slot(
+        self: &Arc<Self>,
+        current: Option<Reservation>,
+        leader: Endpoint,
+        request: ReservationRequest,
+    ) -> Reservation {
+        let is_valid = |old: &Reservation| old.leader == leader && !old.requests.is_closed();
+        let reservation = current.filter(is_valid).unwrap_or_else(|| {
+            let (requests, receiver) = mpsc::channel(MAX_QUEUED_RENEWALS);
+            let (sender, slot) = oneshot::channel();
+            let (node, from) = (Arc::clone(self), leader.clone());
+            self.env.spawn_on_loop("snapshot reservation", async move {
+                drop(sender.send(node.hold_reservation(&from, receiver).await));
+            });
+            Reservation { leader, requests, slot }
+        });
+        // If the request is dropped, the leader queues the transfer again.
+        drop(reservation.requests.try_send(request));
+        reservation
     }
 
-    /// Starts to fetch a snapshot once a slot is free.
+    /// Waits for a fetch slot, and then grants each request. Returns the slot when `requests` is
+    /// closed, unless the leader has stopped sending them.
+    async fn hold_reservation(
+        &self,
+        leader: &Endpoint,
+        mut requests: mpsc::Receiver<ReservationRequest>,
+    ) -> Slot {
+        let mut acquire = pin!(self.event_loop.limits.fetches.acquire(Some(leader)));
+        let mut latest_request = None;
+        let slot = loop {
+            tokio::select! {
+                biased;
+                request = requests.recv() => match request {
+                    Some(request) => latest_request = Some(request),
+                    None => return Slot::default(),
+                },
+                slot = &mut acquire => break slot,
+            }
+        };
+        latest_request.into_iter().for_each(ReservationRequest::grant);
+        loop {
+            tokio::select! {
+                biased;
+                request = requests.recv() => match request {
+                    Some(request) => request.grant(),
+                    None => return slot,
+                },
+                () = self.env.sleep(STALL_TIMEOUT) => return Slot::default(),
+            }
+        }
+    }
+
+    /// Starts to fetch a snapshot. With a reservation, even an expired one, the download starts at
+    /// once, because the leader already retains entries for it. Otherwise it waits for a slot.
     pub(super) fn fetch_snapshot_in_slot(
         self: &Arc<Self>,
         job_id: JobId,
+        reservation: Option<Reservation>,
         from: Endpoint,
         fetch: SnapshotWork,
     ) -> JobGuard {
+        let limits = Arc::clone(&self.event_loop.limits);
+        let reserved_slot = reservation.map(|reservation| reservation.slot);
+        let slot = async move {
+            match reserved_slot {
+                Some(slot) => slot.await.unwrap_or_default(),
+                None => limits.fetches.acquire(Some(&from)).await,
+            }
+        };
         let start = move |node: &Self| {
             node.snapshot_worker().thread.push(SnapshotCommand::Work(job_id, fetch));
         };
-        self.start_job_in_slot(job_id, |node| &node.event_loop.limits.fetches, Some(from), start)
+        self.start_job_in_slot(job_id, slot, start)
     }
 
     fn start_job_in_slot(
         self: &Arc<Self>,
         job_id: JobId,
-        slots: fn(&Self) -> &Slots,
-        peer: Option<Endpoint>,
+        slot: impl Future<Output = Slot> + Send + 'static,
         start: impl FnOnce(&Self) + Send + 'static,
     ) -> JobGuard {
         let (sender, mut cancellations) = mpsc::channel(1);
         let node = Arc::clone(self);
         self.env.spawn_on_loop("snapshot slot", async move {
-            let slot = tokio::select! {
+            let mut slot = tokio::select! {
                 biased;
                 // If the job has ended instead, the node ignores this event.
                 _ = cancellations.recv() => {
@@ -117,13 +183,20 @@ impl NodeImpl {
                     let failed = SnapshotEvent::Failed(Status::new(RaftError::ECANCELED, message));
                     return node.inbox.send(Event::Snapshot(job_id, failed));
                 }
-                slot = slots(&node).acquire(peer.as_ref()) => slot,
+                slot = slot => slot,
             };
             start(&node);
             let job_ended = async { while cancellations.recv().await.is_some() {} };
-            let progress = || node.snapshot_bytes_written();
-            hold_while_progressing(&node.env, &mut Some(slot), progress, job_ended).await;
+            let progress = || node.snapshot_worker().processed_bytes();
+            tokio::select! {
+                biased;
+                () = job_ended => {}
+                () = slot.release_when_stalled(&node.env, progress) => {}
+            }
         });
         JobGuard(sender)
     }
 }
+
+/// Renewals arrive a second apart, unless the network has delayed them.
+const MAX_QUEUED_RENEWALS: usize = 16;

@@ -55,6 +55,12 @@ impl Database {
         self.lock().rows = rows;
     }
 
+    /// Makes the state machine behave as one whose state is in memory.
+    pub(super) fn set_in_memory(&self, is_in_memory: bool) {
+        let mut contents = self.lock();
+        (contents.lacks_on_open, contents.ignores_positions) = (is_in_memory, is_in_memory);
+    }
+
     pub(super) fn machine(&self) -> Machine {
         Machine { database: self.clone(), pending_ticks: 0 }
     }

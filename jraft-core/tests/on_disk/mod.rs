@@ -6,6 +6,7 @@ mod database;
 mod second_faults;
 mod snapshots;
 mod startup;
+mod transfers;
 
 use std::fs;
 use std::path::PathBuf;

@@ -107,6 +107,31 @@ fn backup_outlives_checkpoints_and_restores_group() {
 }
 
 #[test]
+fn backup_outlives_later_snapshots_until_next_backup() {
+    for is_in_memory in [true, false] {
+        in_virtual_time(async {
+            let mut cluster = Cluster::stopped("sum");
+            cluster.checkpoint_interval_secs = 1;
+            cluster.databases.iter().for_each(|database| database.set_in_memory(is_in_memory));
+            cluster.start(&ALL).await;
+            cluster.make_leader(A).await;
+            cluster.add(A, 1).await;
+            cluster.stop(&[C]).await;
+            cluster.node(A).snapshot().await.unwrap();
+            let backup = cluster.saved(A, "snapshot_").remove(0);
+            cluster.add(A, 4).await;
+            sleep_ms(5000).await;
+            cluster.start(&[C]).await;
+            cluster.assert_sum(5).await;
+            sleep_ms(70_000).await;
+            assert!(backup.join("rows").exists(), "in memory: {is_in_memory}");
+            cluster.node(A).snapshot().await.unwrap();
+            wait_until(|| !backup.exists()).await;
+        });
+    }
+}
+
+#[test]
 fn failed_sync_stops_node_before_compaction() {
     in_virtual_time(async {
         let mut cluster = Cluster::stopped("sum");

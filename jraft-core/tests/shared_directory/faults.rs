@@ -1,14 +1,14 @@
-//! A full, hung or corrupt disk, and the size limit of a directory.
+//! A full, hung or corrupt disk.
 
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use jraft_core::Task;
 use jraft_core::members::{ConfigurationChange, GroupId};
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
-use jraft_core::{NodeOptions, Task};
 use jraft_storage::Disk;
 use jraft_storage::sim_disk::Crash;
 use tokio::sync::watch;
@@ -264,60 +264,5 @@ fn group_that_has_not_bootstrapped_starts_after_losses_in_shared_log() {
         }
         let services = [a.start("new").await, b.start("new").await];
         assert_eq!(add(leader(&[&services[0], &services[1]]).await, 1).await, 1);
-    });
-}
-
-const MIB: usize = 1 << 20;
-
-const fn limit_to_8_mib(options: &mut NodeOptions) {
-    options.raft.log_dir_bytes = 8 << 20;
-    options.raft.wal_segment_bytes = 1 << 20;
-}
-
-/// Writes 4 MiB a second until it has written `mib` MiB or a command is rejected. Returns the
-/// largest size of the group's log in MiB.
-async fn write_steadily(service: &RaftGroupService, mib: usize) -> usize {
-    service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
-    let mut max_bytes = 0;
-    for _ in 0..mib * 2 {
-        if service.node().propose::<usize>(vec![7; MIB / 2]).await.is_err() {
-            break;
-        }
-        sleep_ms(125).await;
-        max_bytes = max_bytes.max(service.node().report().log.disk_bytes);
-    }
-    max_bytes as usize / MIB
-}
-
-#[test]
-fn budget_limits_log_only_if_directory_is_shared() {
-    in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
-        let builder = host.builder("busy").configure(limit_to_8_mib);
-        let busy = builder.start(ByteCount::default()).await.unwrap();
-        assert!(write_steadily(&busy, 15).await >= 14);
-        let _idle = host.start("idle").await;
-        sleep_ms(3000).await;
-        // The log is checked once a second.
-        assert!(write_steadily(&busy, 20).await <= 8 + 4 + 1);
-        assert_eq!(add(&busy, 1).await, 35 * MIB + 1, "no command must have been rejected");
-    });
-}
-
-#[test]
-fn group_without_snapshots_does_not_fill_disk_for_others() {
-    in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
-        let start = |group| {
-            let machine = ByteCount { total: 0, lacks_snapshots: true };
-            host.builder(group).configure(limit_to_8_mib).start(machine)
-        };
-        let (large, small) = (start("large").await.unwrap(), start("small").await.unwrap());
-        assert!((8..=14).contains(&write_steadily(&large, 20).await));
-        let error = large.node().propose::<usize>("x").await.unwrap_err();
-        assert!(error.is_rejected() && error.to_string().contains("`log_dir_bytes`"), "{error}");
-        assert_eq!(add(&small, MIB).await, MIB);
-        large.destroy().await.unwrap();
-        assert_eq!(add(&small, 5 * MIB).await, 6 * MIB);
     });
 }

@@ -1,10 +1,12 @@
 //! Several groups in one data directory, mostly on a simulated disk.
 #![cfg(all(feature = "wal", feature = "bolt", feature = "sim"))]
 
+mod budget;
 mod destroy;
 mod faults;
 mod opening;
 mod restore;
+mod snapshots;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -112,7 +112,7 @@ fn rejects_second_member_and_warns_about_conflicting_options() {
 
 /// Collects log messages.
 #[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<String>>>);
+pub(super) struct Lines(pub(super) Arc<Mutex<Vec<String>>>);
 
 impl slog::Drain for Lines {
     type Ok = ();

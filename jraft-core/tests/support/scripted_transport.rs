@@ -159,6 +159,7 @@ impl RemoteSnapshot {
     /// Returns the InstallSnapshot request that `leader` would send.
     pub(crate) fn request(&self, leader: &str, term: u64) -> RaftRequest {
         RaftRequest::InstallSnapshot(InstallSnapshotRequest {
+            is_reservation: false,
             cluster_id: Default::default(),
             group: "scripted".parse().unwrap(),
             server: leader.parse().unwrap(),

@@ -22,6 +22,7 @@ pub(super) fn encode_install(install: &InstallSnapshotRequest) -> EncodedRequest
             term: Some(install.term.0.cast_signed()),
             meta: Some(snapshot_meta(&install.last)),
             uri: Some(install.uri.to_string()),
+            is_reservation: install.is_reservation.then_some(true),
             cluster_id: install.cluster_id.to_wire().collect(),
         },
     )
@@ -45,6 +46,7 @@ pub(super) fn decode_install(content: &Bytes) -> Result<InstallSnapshotRequest, 
         server: parse_peer("server_id", install.server_id.as_deref())?,
         term: parse_term("term", install.term)?,
         cluster_id: ClusterId::from_wire(&install.cluster_id),
+        is_reservation: install.is_reservation.unwrap_or_default(),
         last: read_snapshot_meta(&meta)
             .map_err(|reason| DecodeError::invalid(format!("invalid snapshot metadata: {reason}")))?
             .into(),

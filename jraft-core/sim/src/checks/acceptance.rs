@@ -107,7 +107,7 @@ impl Check for Acceptance {
                 request: RaftRequest::InstallSnapshot(request),
                 response: RaftResponse::InstallSnapshot(response),
                 ..
-            } if response.success => {
+            } if response.success && !request.is_reservation => {
                 return check_install(*node, request.last.id, response.term, facts);
             }
             _ => {}

@@ -184,7 +184,8 @@ impl CoverageTracker {
             Observation::Receives { node, request } => {
                 if let RaftRequest::InstallSnapshot(install) = request {
                     let node_facts = &facts.nodes[*node];
-                    let is_new = install.last.id.index > node_facts.committed;
+                    let is_new =
+                        !install.is_reservation && install.last.id.index > node_facts.committed;
                     self.nodes[*node].is_installing |= is_new && install.term >= node_facts.term;
                 }
                 self.count_request(request, &facts.nodes[*node]);

@@ -118,7 +118,8 @@ impl Check for Databases {
                 ));
             }
             Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
-                if !self.0[node].full_snapshots.contains(&install.last.id.index) =>
+                if !install.is_reservation
+                    && !self.0[node].full_snapshots.contains(&install.last.id.index) =>
             {
                 let last = install.last.id;
                 return Err(format!(

@@ -43,7 +43,7 @@ impl Installs {
     ) {
         let (peer, term, last) = match request {
             RaftRequest::InstallSnapshot(install) => {
-                (&install.peer, install.term, Some(install.last.id))
+                (&install.peer, install.term, (!install.is_reservation).then_some(install.last.id))
             }
             RaftRequest::AppendEntries(append) => (&append.peer, append.term, None),
             _ => return,
@@ -113,7 +113,9 @@ impl Check for Installs {
             Observation::ResponseReceived { node, request, response } => {
                 self.record_response(*node, request, response, facts);
             }
-            Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) } => {
+            Observation::Sends { node, request: RaftRequest::InstallSnapshot(install) }
+                if !install.is_reservation =>
+            {
                 return self.check_send(*node, install, facts);
             }
             _ => {}

@@ -325,6 +325,7 @@ pub(super) fn append_response(term: u64) -> RaftResponse {
 pub(super) fn install(leader: usize, term: u64, last: (u64, u64)) -> RaftRequest {
     let endpoint = peer(leader).endpoint().clone();
     RaftRequest::InstallSnapshot(InstallSnapshotRequest {
+        is_reservation: false,
         cluster_id: Default::default(),
         group: group(),
         server: peer(leader),

@@ -347,6 +347,10 @@ pub struct InstallSnapshotRequest {
     pub last: Box<ConfigurationEntry>,
     /// Where to fetch the files.
     pub uri: SnapshotUri,
+    /// Whether the request only reserves one of the receiver's download slots, before the leader
+    /// chooses a snapshot (extension). It succeeds once the slot is reserved. The receiver ignores
+    /// `last` and the reader ID.
+    pub is_reservation: bool,
 }
 
 /// The response to an [`InstallSnapshotRequest`].

@@ -104,13 +104,14 @@ options! {
         /// in SOFAJRaft).
         log_retention_secs: u64 = 3600, 0..=JAVA_INT_MAX;
         /// The maximum amount of log retained for a follower that is fetching a snapshot or
-        /// catching up. A follower that needs more receives another snapshot (bytes; not in
+        /// catching up, counted from the start of the transfer. The size of the snapshot applies if
+        /// it is larger. A follower that needs more receives another snapshot (bytes; not in
         /// SOFAJRaft).
         log_retention_for_peer_bytes: u64 = 1024 * 1024 * 1024, 0..=i64::MAX;
         /// The target size of the entries of all groups in a data directory; no effect on a
         /// directory with one group. Above it, each group compacts its log to an equal share of at
-        /// least 4 MiB, or rejects entries if it cannot. Each group applies its own value, so give
-        /// all groups the same (bytes; not in SOFAJRaft).
+        /// least 4 MiB. A group that falls far behind with that rejects entries. Each group applies
+        /// its own value, so give all groups the same (bytes; not in SOFAJRaft).
         log_dir_bytes: u64 = 4 * 1024 * 1024 * 1024, 1..=i64::MAX;
     }
 }

@@ -271,6 +271,8 @@ pub struct InstallSnapshotRequest {
     pub meta: ::core::option::Option<SnapshotMeta>,
     #[prost(string, optional, tag = "6")]
     pub uri: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(bool, optional, tag = "100")]
+    pub is_reservation: ::core::option::Option<bool>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }

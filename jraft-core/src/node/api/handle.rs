@@ -25,9 +25,9 @@ use crate::node_status::{NodeStatus, Role};
 use crate::raft::handler::inspect::Inspector;
 use crate::raft::handler::replication::append::validate_append_entries;
 use crate::raft::handler::snapshot::job::validate_install_snapshot;
-use crate::raft::state::checkpoints::SnapshotPurpose;
 use crate::raft::state::effect::ReplyTo;
 use crate::raft::state::event::Event;
+use crate::raft::state::snapshot::SnapshotPurpose;
 
 /// A handle to one member of a Raft group.
 ///
@@ -225,12 +225,12 @@ impl Node {
 
     /// Saves a snapshot of the applied state, and returns the ID of its last entry.
     ///
-    /// Entries continue to be applied meanwhile. If a snapshot is already being saved, the call
-    /// waits for that snapshot. If nothing was applied since the latest snapshot, the call returns
-    /// the ID of that snapshot's last entry.
+    /// Entries continue to be applied meanwhile. If nothing was applied since the latest snapshot,
+    /// the call returns the ID of that snapshot's last entry. If the state machine is
+    /// [on disk](crate::guide::on_disk), this is a full snapshot and not a checkpoint.
     ///
-    /// If the state machine is [on disk](crate::guide::on_disk), this is a full snapshot and not a
-    /// checkpoint. It is deleted after an hour, or at the next start.
+    /// The snapshot can be copied as a backup. Later snapshots and checkpoints do not replace it
+    /// until an hour has passed, this method is called again, or the node stops.
     ///
     /// # Examples
     /// ```

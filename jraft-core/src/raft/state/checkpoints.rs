@@ -46,26 +46,6 @@ pub(crate) enum SnapshotKind {
     Checkpoint,
 }
 
-/// Why a snapshot is requested.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SnapshotPurpose {
-    /// The application or an operator has requested it.
-    Backup,
-    /// A transfer to a peer is about to start, and the state is on disk.
-    Peer,
-    /// The node is shutting down, and the state is on disk.
-    Shutdown,
-}
-
-impl SnapshotPurpose {
-    pub(crate) const fn kind(self) -> SnapshotKind {
-        match self {
-            Self::Backup | Self::Peer => SnapshotKind::Full,
-            Self::Shutdown => SnapshotKind::Checkpoint,
-        }
-    }
-}
-
 /// The checkpoint state of a node whose state machine is on disk.
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
@@ -77,7 +57,7 @@ pub(crate) struct Checkpoints {
     /// Whether the latest snapshot is a full one, which a checkpoint must replace.
     pub(crate) is_due: bool,
     /// The latest full snapshot, while it is kept.
-    pub(crate) full: Option<FullSnapshot>,
+    pub(crate) full: Option<KeptSnapshot>,
     /// The size of the last full snapshot, even after it was deleted. A peer that has installed it
     /// may still be catching up.
     pub(crate) full_bytes: u64,
@@ -85,9 +65,9 @@ pub(crate) struct Checkpoints {
     pub(crate) no_full_before: MonoTime,
 }
 
-/// A full snapshot that is kept beside the checkpoints.
+/// A full snapshot that is kept although a later snapshot or checkpoint exists.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FullSnapshot {
+pub(crate) struct KeptSnapshot {
     pub(crate) last: LogId,
     pub(crate) keep_until: MonoTime,
 }
@@ -101,7 +81,7 @@ impl Checkpoints {
             replay_until: database.index,
             committed_at_start: if is_in_log { database.index } else { LogIndex::ZERO },
             is_due: is_full,
-            full: is_full.then_some(FullSnapshot { last, keep_until: now }),
+            full: is_full.then_some(KeptSnapshot { last, keep_until: now }),
             full_bytes: if is_full { bytes } else { 0 },
             no_full_before: now,
         }

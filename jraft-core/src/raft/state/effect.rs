@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{AppendEntriesResponse, RaftRequest, RaftResponse};
+use jraft_spi::message::{
+    AppendEntriesResponse, InstallSnapshotResponse, RaftRequest, RaftResponse,
+};
 use jraft_spi::rpc::Replier;
 use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::storage::{RaftMeta, ReadLimit};
 use jraft_spi::{
-    ClusterId, Configuration, ConfigurationEntry, LogId, LogIndex, PeerId, ReadOnlyOption, Status,
-    Term,
+    ClusterId, Configuration, ConfigurationEntry, Endpoint, LogId, LogIndex, PeerId,
+    ReadOnlyOption, Status, Term,
 };
 use tokio::sync::oneshot;
 
@@ -72,10 +74,15 @@ pub(crate) enum Effect {
     ReadLog { peer: PeerId, version: Version, from: LogIndex, limit: ReadLimit },
     /// Sends a request. Completes with `Event::Response`.
     Send { to: PeerId, request: RaftRequest, timeout: Duration, sent: SentRequest },
-    /// Sends InstallSnapshot for the latest snapshot. Completes with `Event::Response`.
-    SendSnapshot { to: PeerId, timeout: Duration, sent: SentRequest, cluster_id: ClusterId },
+    /// Queues a snapshot transfer. Completes with `Event::Response`. `reserves_slot` is unset for a
+    /// peer that may run SOFAJRaft, which does not know reservations.
+    SendSnapshot { sent: SentRequest, cluster_id: ClusterId, reserves_slot: bool },
+    /// Reserves a slot for a download from this leader, and then sends the response.
+    ReserveFetchSlot { leader: Endpoint, reply: ReplyTo, response: InstallSnapshotResponse },
     /// Makes the state machine save a snapshot. Completes with `Event::Snapshot`.
     SaveSnapshot(JobId, SnapshotKind),
+    /// Like `SaveSnapshot`, for a transfer. That has its own slot, so the save needs none.
+    SaveSnapshotForTransfer(JobId),
     /// Makes the state machine load the latest snapshot. Completes with `Event::Snapshot`.
     LoadSnapshot(JobId),
     /// Cancels a download, or a save that still waits for a slot. A save that has started
@@ -137,6 +144,8 @@ impl Effect {
             Self::Send { .. } => ("before send", "after send"),
             Self::SendSnapshot { .. } => ("before send snapshot", "after send snapshot"),
             Self::SaveSnapshot(..)
+            | Self::SaveSnapshotForTransfer(_)
+            | Self::ReserveFetchSlot { .. }
             | Self::LoadSnapshot(_)
             | Self::CancelSnapshot(_)
             | Self::Snapshot(..) => ("before snapshot effect", "after snapshot effect"),
@@ -241,6 +250,10 @@ pub(crate) enum SnapshotWork {
     ClearInstallMarker,
     /// Stops keeping the full snapshot that ends at this index beside the checkpoints.
     Release(LogIndex),
+    /// Keeps the latest full snapshot as the backup, in place of the previous one.
+    KeepBackup,
+    /// Stops keeping the backup.
+    ReleaseBackup,
     /// Deletes all checkpoints and snapshots.
     Clear,
 }

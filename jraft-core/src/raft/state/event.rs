@@ -10,7 +10,6 @@ use jraft_spi::{
     Term,
 };
 
-use super::checkpoints::SnapshotPurpose;
 use super::effect::{
     ChangeResponder, ReadResponder, ReplyTo, Responder, SentRequest, SnapshotEvent,
     SnapshotResponder, TimerKind,
@@ -18,6 +17,7 @@ use super::effect::{
 use super::ids::{JobId, Version, WriteId};
 use super::log::LogShare;
 use super::replication::batch::CommandBatch;
+use super::snapshot::SnapshotPurpose;
 use crate::node_status::Halted;
 
 /// An input that the node driver handles in its next iteration.

@@ -149,6 +149,12 @@ pub(crate) enum LogEvent {
     /// A file of the latest snapshot could not be served to a peer.
     #[error("snapshot is corrupt, saving another; reason={0}")]
     SnapshotCorrupt(String),
+    #[error(
+        "compacted entries that a lagging peer needs, so it must install a snapshot. If that \
+         repeats, the peer is too slow: raise log_retention_for_peer_bytes or log_dir_bytes; \
+         peer={peer} retained_bytes={max_bytes}"
+    )]
+    RetentionExceeded { peer: PeerId, max_bytes: u64 },
     #[error("peer installed snapshot; peer={peer} last={last}")]
     SnapshotSent { peer: PeerId, last: LogIndex },
     /// A call of the named state machine method is still running after the given duration.

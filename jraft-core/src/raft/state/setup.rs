@@ -60,7 +60,6 @@ pub(crate) struct Timing {
     pub(crate) heartbeat_interval: Duration,
     pub(crate) leader_lease: Duration,
     pub(crate) rpc_timeout: Duration,
-    pub(crate) install_snapshot_timeout: Duration,
     /// Timeout for a linearizable read. It is the same as in SOFAJRaft.
     pub(crate) read_timeout: Duration,
     /// Delay before the commit index is broadcast to idle followers.
@@ -79,9 +78,6 @@ impl Timing {
                 election_ms * u64::from(options.leader_lease_time_ratio) / 100,
             ),
             rpc_timeout: Duration::from_millis(options.rpc.rpc_default_timeout),
-            install_snapshot_timeout: Duration::from_millis(
-                options.rpc.rpc_install_snapshot_timeout,
-            ),
             read_timeout: Duration::from_secs(2),
             commit_broadcast_delay: Duration::from_millis(10),
         }

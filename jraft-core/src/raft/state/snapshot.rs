@@ -10,9 +10,9 @@ use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::checkpoints::{
-    Checkpoints, Database, DatabaseState, FullSnapshot, LostDatabase, SnapshotKind, SnapshotPurpose,
+    Checkpoints, Database, DatabaseState, KeptSnapshot, LostDatabase, SnapshotKind,
 };
-use super::effect::{ReplyTo, SnapshotResponder};
+use super::effect::{ReplyTo, SentRequest, SnapshotResponder};
 use super::ids::JobId;
 use super::log::{LogShare, Retention};
 use crate::node_status::SnapshotProgress;
@@ -81,6 +81,8 @@ pub(crate) struct Snapshots {
     pub(crate) supported: bool,
     /// `Some` if the state machine is on disk.
     pub(crate) checkpoints: Option<Checkpoints>,
+    /// The snapshot that was last requested by the application or an operator, while it is kept.
+    pub(crate) backup: Option<KeptSnapshot>,
     pub(crate) job: Option<Job>,
     job_count: u64,
     /// Callers that requested a snapshot and are waiting for the result.
@@ -114,6 +116,17 @@ pub(crate) enum InterruptedInstall {
     LogMatches,
     /// The log ends before the snapshot, or conflicts with it.
     LogNeedsReset,
+}
+
+/// Why a snapshot is requested.
+#[derive(Debug)]
+pub(crate) enum SnapshotPurpose {
+    /// The application or an operator has requested it.
+    Backup,
+    /// This queued transfer has got its slots.
+    Transfer(Box<SentRequest>),
+    /// The node is shutting down, and the state is on disk.
+    Shutdown,
 }
 
 /// A caller that waits for a snapshot.
@@ -169,6 +182,7 @@ impl Snapshots {
             is_corrupt: false,
             older_indexes: opened.older_indexes,
             supported: opened.supported,
+            backup: None,
             job: None,
             job_count: 0,
             requests: Vec::new(),
@@ -190,8 +204,7 @@ impl Snapshots {
             assert!(last.index >= self.last.index, "a snapshot must not precede the previous one");
             let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
             if is_full {
-                let keep_until = checkpoints.full.map_or(MonoTime::ZERO, |full| full.keep_until);
-                checkpoints.full = Some(FullSnapshot { last, keep_until });
+                checkpoints.full = Some(KeptSnapshot { last, keep_until: MonoTime::ZERO });
                 checkpoints.full_bytes = bytes;
             }
             // At the same index, the checkpoint counts as the latest.
@@ -218,6 +231,10 @@ impl Snapshots {
         self.job.is_none()
     }
 
+    pub(crate) fn is_installing(&self) -> bool {
+        self.job.as_ref().is_some_and(|job| job.install.is_some())
+    }
+
     /// Returns the running job, for the node status.
     pub(crate) fn progress(&self) -> Option<SnapshotProgress> {
         self.job.as_ref().map(|job| SnapshotProgress::new(job.install.is_some()))
@@ -227,6 +244,11 @@ impl Snapshots {
     pub(crate) fn last_full(&self) -> LogId {
         let Some(checkpoints) = &self.checkpoints else { return self.last };
         checkpoints.full.map_or(LogId::NONE, |full| full.last)
+    }
+
+    /// Returns the size of the last full snapshot.
+    pub(crate) fn full_bytes(&self) -> u64 {
+        self.checkpoints.as_ref().map_or(self.bytes, |checkpoints| checkpoints.full_bytes)
     }
 
     /// Returns whether the state at `applied` can be captured. A database can be ahead of the

@@ -71,7 +71,9 @@ impl Group {
             Effect::CampaignEarly { .. } => self.early_campaigners.push(i),
             Effect::LogEvent(..) => {}
             Effect::SendSnapshot { .. }
+            | Effect::ReserveFetchSlot { .. }
             | Effect::SaveSnapshot(..)
+            | Effect::SaveSnapshotForTransfer(_)
             | Effect::LoadSnapshot(_)
             | Effect::CancelSnapshot(_)
             | Effect::Snapshot(..)

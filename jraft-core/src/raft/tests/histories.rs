@@ -106,6 +106,7 @@ fn empty_node_rejects_other_group_during_snapshot_install() {
         let last =
             ConfigurationEntry::new(at(5, 1), "a:1,b:1".parse().unwrap(), Default::default());
         let request = InstallSnapshotRequest {
+            is_reservation: false,
             group: "g".parse().unwrap(),
             server: peer(0),
             peer: peer(1),

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
-use crate::raft::state::checkpoints::{SnapshotKind, SnapshotPurpose};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{
     Effect, LogChange, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
@@ -23,7 +23,7 @@ use crate::raft::state::ids::{JobId, WriteId};
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::node_state::{NodeState, RecoveredState};
 use crate::raft::state::setup::Setup;
-use crate::raft::state::snapshot::OpenedSnapshot;
+use crate::raft::state::snapshot::{OpenedSnapshot, SnapshotPurpose};
 
 /// A single node whose effects the test inspects instead of executing them.
 struct SingleNode {
@@ -114,6 +114,7 @@ impl SingleNode {
     fn install(&mut self, index: u64) -> (Vec<Effect>, ResponseReceiver) {
         let (reply, response) = reply_to();
         let request = InstallSnapshotRequest {
+            is_reservation: false,
             cluster_id: Default::default(),
             group: "g".parse().unwrap(),
             server: peer(1),
@@ -214,7 +215,7 @@ fn publishing_snapshot_waits_for_durable_log() {
     let effects =
         node.on_event(job_id, SnapshotEvent::Published { last: snapshot_meta(4, 3), bytes: 9 });
     assert!(
-        matches!(&effects[..], [Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
+        matches!(&effects[..], [_, Effect::RespondSnapshot { result: Ok(last), .. }] if *last == at(4, 3))
     );
     assert_eq!(node.state.last_snapshot_id(), at(4, 3));
     assert!(

@@ -116,12 +116,16 @@ impl RuntimeBuilder {
         self
     }
 
-    /// Sets how many snapshots are saved at a time, how many are sent, and how many are fetched.
-    /// Further groups wait in FIFO order. Default: 2. A value of 0 counts as 1.
+    /// Sets how many snapshots are saved at a time, and how many are fetched. Further groups wait
+    /// in FIFO order. Default: 2. A value of 0 counts as 1.
     ///
-    /// The transfers to or from one peer may use half of this number, rounded up, so that a slow
-    /// peer does not delay the others. An operation that has made no progress for a few seconds no
-    /// longer counts, so that a stuck state machine or a hung peer blocks no other group.
+    /// Half of this number, rounded up, may be sent to each peer, and fetched from each peer. A
+    /// save for a peer is part of that transfer, and does not count as a save. A leader chooses the
+    /// snapshot only once both sides are ready, so waiting never causes a second transfer.
+    ///
+    /// An operation that has made no progress for three seconds no longer counts, so that a stuck
+    /// state machine or a hung peer blocks no other group. Neither does a save below 256 KiB/s. A
+    /// download below 2 MiB/s counts only against the limit for its peer.
     pub const fn snapshot_transfers(mut self, count: usize) -> Self {
         self.limits.snapshot_transfers = count;
         self

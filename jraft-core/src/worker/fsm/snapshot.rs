@@ -6,6 +6,9 @@
 //! loaded snapshot covers an orphan's log index, the node cannot determine which entry was
 //! committed at that index, so the orphan's outcome is unknown.
 
+use std::sync::Arc;
+
+use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::{FsmWorker, replaced_by_snapshot_status};
@@ -16,6 +19,7 @@ use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
+use crate::worker::snapshot::load::LoadedSnapshot;
 
 impl FsmWorker {
     /// Captures the state at the applied index, and passes it to the snapshot worker, which writes
@@ -61,7 +65,10 @@ impl FsmWorker {
     /// snapshot, because that would hide the error from the operator. The installation still
     /// succeeds, so that the node keeps replicating and counts toward the quorum.
     pub(super) fn load_snapshot(&mut self, job_id: JobId) {
-        let snapshot = self.snapshots.as_ref().and_then(|handle| handle.newest());
+        let snapshot = self
+            .snapshots
+            .clone()
+            .and_then(|worker| Some(Arc::new(LoadedSnapshot { files: worker.newest()?, worker })));
         // `error` is set once the whole node has failed or shut down.
         if self.error.is_some() {
             return;

@@ -9,11 +9,11 @@
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
 
-use std::io;
+use std::io::{self, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use jraft_spi::env::{Env, SpawnTarget};
+use jraft_spi::env::{Clock, Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage, SnapshotTable, SnapshotUri,
@@ -60,8 +60,8 @@ pub(crate) type RenderRecords = Box<dyn FnOnce() -> (String, String) + Send>;
 impl Work for SnapshotCommand {}
 
 /// A handle to the snapshot worker and its progress.
-#[derive(Default)]
 pub(crate) struct SnapshotThread {
+    clock: Arc<dyn Clock>,
     pub(crate) thread: WorkerThread<SnapshotCommand>,
     newest: Mutex<Option<Arc<dyn SnapshotFiles>>>,
     /// Differs from `newest` only if that is a checkpoint. Holding it keeps it on disk.
@@ -72,6 +72,8 @@ pub(crate) struct SnapshotThread {
     pub(super) stop_download: Notify,
     /// Bytes written for the current or most recent snapshot.
     pub(crate) written_bytes: Arc<AtomicU64>,
+    /// Bytes written or read for all jobs so far. A job keeps its slot while this grows.
+    processed_bytes: AtomicU64,
     /// Slows snapshot I/O while the log is busy.
     throttle: Mutex<Option<Throttle>>,
 }
@@ -79,9 +81,24 @@ pub(crate) struct SnapshotThread {
 impl SnapshotThread {
     /// Starts the snapshot worker in the worker pool.
     pub(crate) fn start(env: &Env, storage: Box<dyn SnapshotStorage>) -> Arc<Self> {
-        let handle = Arc::<Self>::default();
-        let worker =
-            SnapshotWorker { handle: Arc::clone(&handle), storage, draft: None, attached: None };
+        let handle = Arc::new(Self {
+            clock: Arc::clone(&env.clock),
+            thread: WorkerThread::default(),
+            newest: Mutex::default(),
+            newest_full: Mutex::default(),
+            cancelled_download: Mutex::default(),
+            stop_download: Notify::default(),
+            written_bytes: Arc::default(),
+            processed_bytes: AtomicU64::default(),
+            throttle: Mutex::default(),
+        });
+        let worker = SnapshotWorker {
+            handle: Arc::clone(&handle),
+            storage,
+            draft: None,
+            backup: None,
+            attached: None,
+        };
         handle.thread.start(env, "snapshots", &SpawnTarget::Pool, worker);
         handle
     }
@@ -129,10 +146,19 @@ impl SnapshotThread {
         self.thread.queue.is_closed()
     }
 
+    pub(crate) fn processed_bytes(&self) -> u64 {
+        self.processed_bytes.load(Ordering::Relaxed)
+    }
+
+    fn record_progress(&self, bytes: usize) {
+        self.processed_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
     /// Counts `bytes` as written, and pauses if the throttle requires it. Returns an error during
     /// shutdown, so that the code that is writing the snapshot stops early.
     pub(super) fn record_write(&self, bytes: usize) -> io::Result<()> {
         self.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.record_progress(bytes);
         self.pause_after(bytes)
     }
 
@@ -174,6 +200,8 @@ struct SnapshotWorker {
     handle: Arc<SnapshotThread>,
     storage: Box<dyn SnapshotStorage>,
     draft: Option<(JobId, Draft)>,
+    /// Holding the backup keeps it on disk.
+    backup: Option<Arc<dyn SnapshotFiles>>,
     /// Set by [`SnapshotCommand::Attach`].
     attached: Option<(Arc<Inbox>, Fetcher)>,
 }
@@ -238,6 +266,14 @@ impl SnapshotWorker {
                 let mut full = self.handle.newest_full.lock();
                 let released = full.take_if(|files| files.table().last.id.index == index);
                 drop((full, released));
+                self.prune();
+            }
+            SnapshotWork::KeepBackup => {
+                self.backup = self.handle.newest_full();
+                self.prune();
+            }
+            SnapshotWork::ReleaseBackup => {
+                self.backup = None;
                 self.prune();
             }
             SnapshotWork::Clear => self.clear(),
@@ -318,8 +354,7 @@ impl SnapshotWorker {
         // has.
         if self.attached.as_ref().is_some_and(|(_, fetcher)| fetcher.reuse_files) {
             for file in &mut files {
-                let hash =
-                    sha256(|hasher| io::copy(&mut draft.read(&file.name)?, hasher).map(drop));
+                let hash = sha256(|hasher| self.copy_from_draft(&*draft, &file.name, hasher));
                 file.sha256 = Some(hash.map_err(|error| save_error(error.to_string()))?);
             }
         }
@@ -327,6 +362,22 @@ impl SnapshotWorker {
         let table = SnapshotTable { last, files, group: None };
         draft.seal(&table).map_err(|error| storage_error_status(&error))?;
         Ok((table, draft))
+    }
+
+    fn copy_from_draft(
+        &self,
+        draft: &dyn SnapshotDraft,
+        name: &str,
+        writer: &mut dyn io::Write,
+    ) -> io::Result<()> {
+        let mut file = draft.read(name)?;
+        loop {
+            let len = io::copy(&mut file.by_ref().take(1 << 20), writer)?;
+            if len == 0 {
+                return Ok(());
+            }
+            self.handle.record_progress(len as usize);
+        }
     }
 
     async fn fetch(
@@ -372,4 +423,5 @@ impl SnapshotWorker {
     }
 }
 pub(crate) mod fetch;
+pub(crate) mod load;
 pub(crate) mod throttle;

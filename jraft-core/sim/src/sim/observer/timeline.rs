@@ -210,6 +210,9 @@ pub fn format_request(request: &RaftRequest) -> String {
             let (term, committed) = (append.term, append.committed);
             format!("{kind} {} t{term} {prev}{entries} c{committed}", append.peer)
         }
+        RaftRequest::InstallSnapshot(install) if install.is_reservation => {
+            format!("Reserve {} t{}", install.peer, install.term)
+        }
         RaftRequest::InstallSnapshot(install) => {
             let (peer, term, last) = (&install.peer, install.term, format_id(install.last.id));
             format!("Install {peer} t{term} upto {last}")
@@ -249,7 +252,8 @@ fn format_response(request: &RaftRequest, response: &RaftResponse) -> String {
         }
         (RaftRequest::InstallSnapshot(install), RaftResponse::InstallSnapshot(response)) => {
             let (verdict, last) = (verdict(response.success), format_id(install.last.id));
-            format!("install {verdict} to {} t{} upto {last}", install.server, response.term)
+            let kind = if install.is_reservation { "reserve" } else { "install" };
+            format!("{kind} {verdict} to {} t{} upto {last}", install.server, response.term)
         }
         (RaftRequest::ReadIndex(read), RaftResponse::ReadIndex(response)) => {
             format!("index {} to {}", response.index, read.server)

@@ -132,7 +132,7 @@ impl NodeState {
                 }
             }
             if let Some(snapshot_index) = snapshot_index {
-                leadership.send_snapshots(snapshot_index, step);
+                leadership.queue_transfers(snapshot_index, step);
             }
             leadership.schedule_commit_broadcast(&self.log, step);
         }

@@ -10,11 +10,12 @@
 //! be created or renamed, for whatever reason. A failed write or fsync of the current log segment
 //! is fatal, even if the cause is a full disk.
 //!
-//! A group that cannot compact would eventually fill the disk for all groups that share its log. It
-//! therefore behaves as if the disk were full while the log is over budget and the group exceeds
-//! its share (`raft::state::log::LogShare`).
+//! A group that does not compact would eventually fill the disk for all groups that share its log.
+//! It therefore behaves as if the disk were full while the log is over budget and the group has far
+//! more entries after its latest snapshot than its share allows (`raft::state::log::LogShare`). The
+//! cause does not matter. Compaction itself limits the entries that a snapshot covers.
 
-use jraft_spi::{RaftError, Status};
+use jraft_spi::{LogIndex, RaftError, Status};
 
 use crate::raft::state::effect::Step;
 use crate::raft::state::health::disk_watchdog::FullDisk;
@@ -59,23 +60,22 @@ impl NodeState {
         }
     }
 
-    /// Starts or stops rejecting entries, depending on whether the log exceeds its share and cannot
-    /// be compacted. A group that can compact is never limited, because it may need further entries
-    /// in order to commit and apply those that it has.
-    pub(in crate::raft::handler) fn enforce_log_share(&mut self, step: &mut Step) {
+    /// Starts or stops rejecting entries, depending on whether the log exceeds its share.
+    pub(in crate::raft::handler) fn enforce_log_share(
+        &mut self,
+        applied: LogIndex,
+        step: &mut Step,
+    ) {
         let was_rejecting = self.health.disk.over_share.is_some();
-        let cannot_compact = !self.can_save_snapshot(step.now)
-            || self.health.fsm.is_stuck()
-            // The next attempt to save a snapshot may fail too.
-            || (was_rejecting && !self.snapshots.is_idle());
-        let log_bytes = || self.snapshots.retention.bytes_after(self.log.first().prev());
-        match self.snapshots.log_share.filter(|share| cannot_compact && log_bytes() > share.bytes) {
-            Some(share) if !was_rejecting => {
+        // The compactions of other groups do not end the backpressure while the log is over budget.
+        let share = self.snapshots.log_share.filter(|share| share.is_exhausted || was_rejecting);
+        let max_bytes = share.map(|share| share.max_bytes_after_snapshot(self.snapshots.bytes));
+        match max_bytes.filter(|max_bytes| self.bytes_awaiting_snapshot(applied) > *max_bytes) {
+            Some(max_bytes) if !was_rejecting => {
                 let message = format!(
-                    "the data directory exceeds `log_dir_bytes`, and this group has more than its \
-                     share of {} bytes but cannot save a snapshot; this node rejects new entries \
-                     until there is space",
-                    share.bytes
+                    "the data directory exceeds `log_dir_bytes`, and this group has more than \
+                     {max_bytes} bytes of entries that no snapshot covers; this node rejects new \
+                     entries until it has saved one"
                 );
                 let reason = Status::new(RaftError::EBUSY, message);
                 step.record(LogEvent::DiskFull(reason.clone()));
@@ -87,6 +87,18 @@ impl NodeState {
             }
             _ => {}
         }
+    }
+
+    /// Returns the size of the entries that a snapshot could free without any further entry.
+    /// Backpressure for the others could deadlock: uncommitted entries may need an entry of a later
+    /// term, and a database that is ahead of the log needs the entries up to its position.
+    fn bytes_awaiting_snapshot(&self, applied: LogIndex) -> u64 {
+        if !self.snapshots.can_capture(self.committed()) {
+            return 0;
+        }
+        let covered = self.snapshots.last.index.min(applied).max(self.log.first().prev());
+        let retention = &self.snapshots.retention;
+        retention.bytes_after(covered).saturating_sub(retention.bytes_after(self.committed()))
     }
 
     /// Returns the error if the disk is currently full, or this group has used up its share of it.

@@ -48,7 +48,8 @@ impl NodeState {
         report.last = self.log.last().index.0;
         report.committed = self.log.committed().0;
         report.snapshot = self.last_snapshot_id().index.0;
-        report.full_snapshot = Some(self.snapshots.last_full().index.0);
+        let backup = self.snapshots.backup.map(|backup| backup.last);
+        report.full_snapshot = Some(backup.unwrap_or_else(|| self.snapshots.last_full()).index.0);
         report.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
         report.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
         report.memory_bytes = self.log.bytes_in_memory() as u64;

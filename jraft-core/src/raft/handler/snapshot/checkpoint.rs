@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
+use jraft_spi::{LogId, LogIndex};
 
-use crate::raft::state::checkpoints::SnapshotPurpose;
 use crate::raft::state::effect::{Effect, SnapshotWork, Step};
 use crate::raft::state::ids::JobId;
 use crate::raft::state::node_state::NodeState;
 
 /// How long a full snapshot is kept after its last transfer, for a retry or another peer.
 const KEEP_FOR_PEERS: Duration = Duration::from_secs(60);
-/// How long a requested full snapshot is kept, so that the operator can copy it.
-const KEEP_FOR_BACKUP: Duration = Duration::from_secs(3600);
 
 impl NodeState {
     /// Returns the last index of the snapshot to send to the peers that need one. Zero means that
@@ -26,17 +23,21 @@ impl NodeState {
         applied: LogIndex,
         step: &Step,
     ) -> Option<LogIndex> {
-        let Some(checkpoints) = &self.snapshots.checkpoints else {
+        if !self.is_state_on_disk() {
             return Some(self.snapshots.last.index);
-        };
-        // A peer could not continue from a snapshot that the log does not follow.
-        let is_followed_by_log = |end: &LogIndex| end.next() >= self.log.first();
-        let existing = checkpoints.full.map(|full| full.last.index).filter(is_followed_by_log);
+        }
+        let existing = self.sendable_snapshot().map(|last| last.index);
         if self.can_save_full_snapshot(step.now) && self.snapshots.can_capture(applied) {
             Some(existing.filter(|_| !self.peer_awaits_snapshot(applied, step)).unwrap_or(applied))
         } else {
-            existing.or_else(|| Some(LogIndex::ZERO).filter(is_followed_by_log))
+            existing.or_else(|| (self.log.first() == LogIndex(1)).then_some(LogIndex::ZERO))
         }
+    }
+
+    /// Returns the latest full snapshot, if a peer could continue from it with the log.
+    pub(super) fn sendable_snapshot(&self) -> Option<LogId> {
+        let last = self.snapshots.last_full();
+        (last != LogId::NONE && last.index.next() >= self.log.first()).then_some(last)
     }
 
     /// Like [`Self::can_save_snapshot`]. A full snapshot of a database can fail, for example for
@@ -47,28 +48,23 @@ impl NodeState {
             && checkpoints.is_none_or(|checkpoints| now >= checkpoints.no_full_before)
     }
 
-    /// Keeps the full snapshot for as long as `purpose` requires.
-    pub(super) fn keep_full_snapshot(&mut self, purpose: SnapshotPurpose, step: &Step) {
-        let duration = match purpose {
-            SnapshotPurpose::Backup => KEEP_FOR_BACKUP,
-            SnapshotPurpose::Peer => KEEP_FOR_PEERS,
-            SnapshotPurpose::Shutdown => return,
-        };
-        if let Some(full) =
-            self.snapshots.checkpoints.as_mut().and_then(|state| state.full.as_mut())
-        {
-            full.keep_until = full.keep_until.max(step.now + duration);
+    /// Keeps the full snapshot for at least [`KEEP_FOR_PEERS`] from now.
+    pub(super) fn keep_snapshot_for_peers(&mut self, now: MonoTime) {
+        let checkpoints = self.snapshots.checkpoints.as_mut();
+        if let Some(full) = checkpoints.and_then(|checkpoints| checkpoints.full.as_mut()) {
+            full.keep_until = now + KEEP_FOR_PEERS;
         }
     }
 
-    /// Deletes the full snapshot once a checkpoint covers it and its retention has expired.
+    /// Deletes the full snapshot once a checkpoint covers it and nobody needs it.
     pub(super) fn release_unused_snapshot(&mut self, step: &mut Step) {
         let Some(checkpoints) = &self.snapshots.checkpoints else { return };
+        let Some(full) = checkpoints.full else { return };
         if self.leadership.as_ref().is_some_and(|leader| leader.is_sending_snapshot(step.now)) {
-            return self.keep_full_snapshot(SnapshotPurpose::Peer, step);
+            return self.keep_snapshot_for_peers(step.now);
         }
-        let has_expired = checkpoints.full.is_some_and(|full| full.keep_until <= step.now);
-        if has_expired && !checkpoints.is_due {
+        let is_backup = self.snapshots.backup.is_some_and(|backup| backup.last == full.last);
+        if full.keep_until <= step.now && !is_backup && !checkpoints.is_due {
             self.release_full_snapshot(step);
         }
     }

@@ -31,31 +31,35 @@ impl NodeState {
             let kind = if is_on_disk { SnapshotKind::Checkpoint } else { SnapshotKind::Full };
             self.save_snapshot(kind, step);
         }
+        self.release_expired_backup(step);
         self.release_unused_snapshot(step);
         if self.snapshots.supported {
             self.compact(applied, step);
         }
-        self.enforce_log_share(step);
+        self.enforce_log_share(applied, step);
     }
 
     /// Returns whether to save a snapshot now, which is a checkpoint if the state is on disk.
     fn should_save(&self, applied: LogIndex, step: &Step) -> bool {
         let snapshots = &self.snapshots;
-        let can_save = snapshots.is_idle()
-            && snapshots.can_capture(applied)
-            && self.can_save_snapshot(step.now);
-        let has_new_entries = applied > snapshots.last.index;
-        let is_needed = match &snapshots.checkpoints {
-            Some(checkpoints) => checkpoints.is_due,
-            None => {
-                has_new_entries
-                    && (snapshots.is_corrupt || self.peer_awaits_snapshot(applied, step))
-            }
-        };
-        can_save
-            && (is_needed
-                || (snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
-                || (has_new_entries && self.is_snapshot_due(applied, step)))
+        if !snapshots.is_idle()
+            || !snapshots.can_capture(applied)
+            || !self.can_save_snapshot(step.now)
+        {
+            return false;
+        }
+        if snapshots.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.is_due) {
+            return true;
+        }
+        if applied <= snapshots.last.index {
+            return false;
+        }
+        snapshots.is_corrupt
+            || (!self.is_state_on_disk() && self.peer_awaits_snapshot(applied, step))
+            || (snapshots.last.index.next()..=applied).contains(&snapshots.corrupt_entry)
+            // The node rejects entries, so it cannot wait for `snapshot_log_index_margin`.
+            || self.health.disk.over_share.is_some()
+            || self.is_snapshot_due(applied, step)
     }
 
     /// Handles a corrupt entry that the log engine has found before anyone needed it. Once the
@@ -149,12 +153,11 @@ impl NodeState {
     }
 
     /// Compacts the log, at most up to the last entry of the oldest snapshot that this node still
-    /// stores.
+    /// stores, or of the latest one if the log's budget is exhausted.
     ///
     /// Three kinds of entries are kept even if that snapshot covers them:
     /// - recent entries, up to the configured retention size and age;
-    /// - entries that a lagging peer still needs, unless they exceed
-    ///   `log_retention_for_peer_bytes` and the size of a database's full snapshot;
+    /// - entries that a lagging peer still needs, up to [`Self::max_bytes_for_peer`];
     /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
     ///   entries.
     ///
@@ -162,25 +165,12 @@ impl NodeState {
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let covered = self.snapshots.oldest_index().min(applied);
-        let mut upto = compactable.min(covered);
-        let max_compaction_index_for_peers = self
-            .leadership
-            .as_ref()
-            .and_then(|leadership| leadership.max_compaction_index_for_peers(step.now));
-        if let Some(max_compaction_index_for_peers) = max_compaction_index_for_peers
-            .filter(|max_compaction_index_for_peers| *max_compaction_index_for_peers < upto)
-        {
-            let share = self.snapshots.log_share.filter(|share| share.limits_peers);
-            let max_bytes = share.map_or(u64::MAX, |share| share.bytes);
-            let full_bytes =
-                self.snapshots.checkpoints.as_ref().map_or(0, |state| state.full_bytes);
-            let limit = self.setup.options.raft.log_retention_for_peer_bytes;
-            let limit = limit.max(full_bytes).min(max_bytes);
-            if self.snapshots.retention.bytes_after(max_compaction_index_for_peers) <= limit {
-                upto = max_compaction_index_for_peers;
-            }
-        }
+        let snapshot_index = match self.snapshots.log_share {
+            Some(share) if share.is_exhausted => self.snapshots.last.index,
+            _ => self.snapshots.oldest_index(),
+        };
+        let covered = snapshot_index.min(applied);
+        let mut upto = self.retain_for_peers(compactable.min(covered), step);
         if self.snapshots.corrupt_entry <= covered {
             upto = upto.max(self.snapshots.corrupt_entry);
         }
@@ -194,6 +184,40 @@ impl NodeState {
             }
             step.push(Effect::Compact { first_kept: upto.next() });
         }
+    }
+
+    /// Lowers `upto`, the last index to compact, so that the responsive peers keep the entries that
+    /// they need. Warns about each peer that needs too many.
+    fn retain_for_peers(&self, upto: LogIndex, step: &mut Step) -> LogIndex {
+        let Some(leadership) = &self.leadership else { return upto };
+        let (base, max_bytes) = (self.log.first().prev(), self.max_bytes_for_peer());
+        let mut upto = upto;
+        let mut exceeding_peers = Vec::new();
+        for peer in leadership.responsive_peers(step.now) {
+            let Some(index) = peer.log_needed_after().filter(|index| *index >= base) else {
+                continue;
+            };
+            // The log had the entries up to the start of a transfer anyway.
+            let counted_after = index.max(peer.last_log_at_transfer());
+            if self.snapshots.retention.bytes_after(counted_after) <= max_bytes {
+                upto = upto.min(index);
+            } else {
+                exceeding_peers.push((&peer.peer, index));
+            }
+        }
+        for (peer, _) in exceeding_peers.into_iter().filter(|(_, index)| *index < upto) {
+            step.record(LogEvent::RetentionExceeded { peer: peer.clone(), max_bytes });
+        }
+        upto
+    }
+
+    /// Returns how much log is retained for one peer. Entries that are smaller than a snapshot are
+    /// cheaper to send than that snapshot.
+    fn max_bytes_for_peer(&self) -> u64 {
+        let configured = self.setup.options.raft.log_retention_for_peer_bytes;
+        let max_bytes = configured.max(self.snapshots.full_bytes());
+        let share = self.snapshots.log_share.filter(|share| share.limits_peers);
+        share.map_or(max_bytes, |share| max_bytes.min(share.bytes))
     }
 }
 

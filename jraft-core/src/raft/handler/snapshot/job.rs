@@ -7,18 +7,18 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::message::{InstallSnapshotRequest, InstallSnapshotResponse, RaftResponse};
-use jraft_spi::{ConfigurationEntry, LogId, LogIndex, RaftError, Status, Term};
+use jraft_spi::{ConfigurationEntry, Endpoint, LogId, LogIndex, RaftError, Status, Term};
 
-use crate::raft::state::checkpoints::{SnapshotKind, SnapshotPurpose};
+use crate::raft::state::checkpoints::SnapshotKind;
 use crate::raft::state::effect::{
-    Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
+    Effect, LogChange, ReplyTo, SnapshotEvent, SnapshotWork, Step, Write,
 };
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::after_persist::Deferred;
-use crate::raft::state::snapshot::{Install, Job, SnapshotRequest, Stage};
+use crate::raft::state::snapshot::{Install, Job, Stage};
 
 /// Rejects a snapshot whose last term exceeds the leader's term. After installing it, the node
 /// would fail to restart, because its log would be newer than its term.
@@ -36,52 +36,15 @@ pub(crate) fn validate_install_snapshot(request: &InstallSnapshotRequest) -> Res
 }
 
 impl NodeState {
-    /// Handles a request for a snapshot that covers the index `applied`.
-    pub(in crate::raft) fn on_snapshot_request(
-        &mut self,
-        purpose: SnapshotPurpose,
-        responder: SnapshotResponder,
-        applied: LogIndex,
-        step: &mut Step,
-    ) {
-        if let Some(reason) = self.halt_reason().or_else(|| self.lost_database_reason()) {
-            return step.push(Effect::RespondSnapshot { responder, result: Err(reason) });
-        }
-        let snapshots = &self.snapshots;
-        let is_full = purpose.kind() == SnapshotKind::Full;
-        let last = if is_full { snapshots.last_full() } else { snapshots.last };
-        let is_installing = snapshots.job.as_ref().is_some_and(|job| job.install.is_some());
-        let is_checkpoint_due = snapshots.checkpoints.as_ref().is_some_and(|state| state.is_due);
-        let is_covered = applied <= last.index && (is_full || !is_checkpoint_due);
-        // A peer's index may be that of an existing snapshot, which is older than the checkpoint.
-        let can_capture = purpose == SnapshotPurpose::Peer || snapshots.can_capture(applied);
-        let result = match () {
-            () if !self.role.is_active() => Err(Reason::NotActive(self.id().clone(), self.role)),
-            () if !snapshots.supported => Err(Reason::SnapshotsUnsupported),
-            // A shutdown does not wait for another job.
-            () if !is_full && (!can_capture || !snapshots.is_idle()) => Ok(last),
-            () if is_installing => Err(Reason::InstallingSnapshot),
-            () if !can_capture => Err(Reason::Replaying),
-            () if is_covered && snapshots.is_idle() => {
-                self.keep_full_snapshot(purpose, step);
-                Ok(last)
-            }
-            () => {
-                // A save can take long, so forget the callers that have stopped waiting for it.
-                self.snapshots.requests.retain(|request| !request.responder.0.is_closed());
-                self.snapshots.requests.push(SnapshotRequest { purpose, applied, responder });
-                if self.snapshots.is_idle() {
-                    self.save_snapshot(purpose.kind(), step);
-                }
-                return;
-            }
-        };
-        step.push(Effect::RespondSnapshot { responder, result });
-    }
-
     pub(in crate::raft) fn save_snapshot(&mut self, kind: SnapshotKind, step: &mut Step) {
         let job_id = self.snapshots.start_job(kind, /* install */ None, step.now);
         step.push(Effect::SaveSnapshot(job_id, kind));
+    }
+
+    pub(super) fn save_snapshot_for_transfer(&mut self, step: &mut Step) {
+        let job_id =
+            self.snapshots.start_job(SnapshotKind::Full, /* install */ None, step.now);
+        step.push(Effect::SaveSnapshotForTransfer(job_id));
     }
 
     fn complete_save(&mut self, kind: SnapshotKind, last: LogId, step: &mut Step) {
@@ -90,17 +53,7 @@ impl NodeState {
             SnapshotKind::Full => LogEvent::SnapshotSaved(last),
             SnapshotKind::Checkpoint => LogEvent::CheckpointSaved(last),
         });
-        for request in std::mem::take(&mut self.snapshots.requests) {
-            let SnapshotRequest { purpose, applied, responder } = request;
-            // A request may have arrived during the job. Only a peer needs its index covered.
-            let index = if purpose == SnapshotPurpose::Peer { applied } else { last.index };
-            if purpose.kind() == kind && index <= last.index {
-                self.keep_full_snapshot(purpose, step);
-                step.push(Effect::RespondSnapshot { responder, result: Ok(last) });
-            } else {
-                self.on_snapshot_request(purpose, responder, index, step);
-            }
-        }
+        self.retry_snapshot_requests(last.index, step);
     }
 
     /// Advances the current job. Events of earlier jobs are ignored.
@@ -212,12 +165,6 @@ impl NodeState {
         }
     }
 
-    fn reject_snapshot_requests(&mut self, reason: &Reason, step: &mut Step) {
-        for SnapshotRequest { responder, .. } in std::mem::take(&mut self.snapshots.requests) {
-            step.push(Effect::RespondSnapshot { responder, result: Err(reason.clone()) });
-        }
-    }
-
     /// Handles InstallSnapshot. The checks and their order follow SOFAJRaft.
     pub(in crate::raft) fn on_install_snapshot(
         &mut self,
@@ -238,6 +185,9 @@ impl NodeState {
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
         let Some(reply) = self.start_repair_if_database_lost(reply, step) else { return };
+        if request.is_reservation {
+            return self.on_reservation(request.uri.endpoint, reply, step);
+        }
         let last = request.last.id;
         if last.index <= self.committed()
             && self.log.term_at(last.index).is_some_and(|local_term| local_term != last.term)
@@ -260,6 +210,20 @@ impl NodeState {
         }
     }
 
+    /// Reserves a slot for a download, unless the install would be rejected. The leader then saves
+    /// no snapshot in vain.
+    fn on_reservation(&self, leader: Endpoint, reply: ReplyTo, step: &mut Step) {
+        match &self.snapshots.job {
+            _ if !self.snapshots.supported => step.reject(reply, Reason::SnapshotsUnsupported),
+            Some(job) if job.install.is_some() => step.reject(reply, Reason::InstallingSnapshot),
+            Some(job) => reject_install_during_save(job, reply, step),
+            None => {
+                let response = InstallSnapshotResponse { term: self.term, success: true };
+                step.push(Effect::ReserveFetchSlot { leader, reply, response });
+            }
+        }
+    }
+
     /// Returns `reply` if no job is running, so that the caller can start an install. If the same
     /// snapshot is already being installed, attaches `reply` to that install. Otherwise rejects the
     /// request.
@@ -273,11 +237,7 @@ impl NodeState {
         let job_id = job.job_id;
         let stage = job.stage;
         let Some(install) = &mut job.install else {
-            step.reject(reply, Reason::SavingSnapshot);
-            // A save that has not started is obsolete, and would delay the leader's retry.
-            if stage == Stage::WritingFiles {
-                step.push(Effect::CancelSnapshot(job_id));
-            }
+            reject_install_during_save(job, reply, step);
             return None;
         };
         if install.last == last {
@@ -336,6 +296,14 @@ impl NodeState {
             step.reject(install.reply, Reason::Stopped);
         }
         self.reject_snapshot_requests(&Reason::Stopped, step);
+    }
+}
+
+fn reject_install_during_save(save: &Job, reply: ReplyTo, step: &mut Step) {
+    step.reject(reply, Reason::SavingSnapshot);
+    // A save that has not started is obsolete, and would delay the leader's retry.
+    if save.stage == Stage::WritingFiles {
+        step.push(Effect::CancelSnapshot(save.job_id));
     }
 }
 

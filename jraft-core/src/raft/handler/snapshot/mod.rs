@@ -2,7 +2,7 @@
 //!
 //! A node runs one snapshot job at a time (module `job`): it either saves its own state, or
 //! installs a snapshot from the leader. The module `send` implements the leader's side of an
-//! installation.
+//! installation, and `request` serves the callers that wait for a snapshot.
 //!
 //! | stage | save | install |
 //! | --- | --- | --- |
@@ -25,8 +25,10 @@
 //!
 //! Compaction (module `compaction`) retains some entries before the snapshot for slightly lagging
 //! followers. It also retains the entries needed by a peer that is catching up or installing a
-//! snapshot, so the peer does not need a second snapshot right after the first. On a full disk,
-//! compaction runs ahead of earlier log writes, because those writes need the space that it frees.
+//! snapshot, so the peer does not need a second snapshot right after the first. A transfer may wait
+//! long for its slots (`node/snapshot_slots.rs`), so its snapshot is chosen, and retention begins,
+//! only when it starts. On a full disk, compaction runs ahead of earlier log writes, because those
+//! writes need the space that it frees.
 //!
 //! # State machines on disk
 //!
@@ -41,4 +43,5 @@
 mod checkpoint;
 mod compaction;
 pub(crate) mod job;
+mod request;
 mod send;

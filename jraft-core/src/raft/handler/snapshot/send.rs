@@ -2,9 +2,9 @@
 //! SOFAJRaft).
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::message::{InstallSnapshotResponse, RaftResponse};
+use jraft_spi::message::{ApplyProgress, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{LogEntry, LogId, LogIndex, PeerId};
+use jraft_spi::{LogEntry, LogId, LogIndex, RaftError, Status};
 
 use crate::node_status::Role;
 use crate::raft::handler::replication::responses::back_off;
@@ -17,9 +17,9 @@ use crate::raft::state::reason::Reason;
 use crate::raft::state::replication::replicator::Replicator;
 
 impl Leadership {
-    /// Sends the latest snapshot, which ends at `snapshot_index`, to each responsive peer that
-    /// needs it.
-    pub(in crate::raft::handler) fn send_snapshots(
+    /// Queues a transfer for each responsive peer that a snapshot up to `snapshot_index` would
+    /// repair. [`NodeState::start_snapshot_transfer`] chooses the snapshot that is sent.
+    pub(in crate::raft::handler) fn queue_transfers(
         &mut self,
         snapshot_index: LogIndex,
         step: &mut Step,
@@ -34,10 +34,15 @@ impl Leadership {
                 // There is no snapshot: the one that the peer waited for could not be saved.
                 // Nothing has been compacted either, so replicate the log instead.
                 replicator.reset(version);
-            } else {
-                replicator.start_install(snapshot_index, version);
-                self.send_snapshot(peer, version, snapshot_index, step);
+                continue;
             }
+            replicator.queue_install(version);
+            let kind = RequestKind::Snapshot { version, last: snapshot_index };
+            let sent = SentRequest { peer, term: self.outbound.term, at: step.now, kind };
+            // SOFAJRaft does not report the progress of its state machine.
+            let reserves_slot = replicator.state_machine != ApplyProgress::Unknown;
+            let cluster_id = self.outbound.cluster_id;
+            step.push(Effect::SendSnapshot { sent, cluster_id, reserves_slot });
         }
     }
 
@@ -46,32 +51,16 @@ impl Leadership {
         &self,
         now: MonoTime,
     ) -> impl Iterator<Item = &Replicator> {
-        let is_responsive = self.responsive_filter(now);
-        self.replicators
-            .values()
-            .filter(move |peer| peer.wants_snapshot(now) && is_responsive(peer))
+        self.responsive_peers(now).filter(move |peer| peer.wants_snapshot(now))
     }
 
     pub(super) fn is_sending_snapshot(&self, now: MonoTime) -> bool {
-        let is_responsive = self.responsive_filter(now);
-        self.replicators.values().any(|peer| peer.is_installing() && is_responsive(peer))
+        self.responsive_peers(now).any(Replicator::is_installing)
     }
 
-    fn send_snapshot(&self, peer: PeerId, version: Version, last: LogIndex, step: &mut Step) {
-        let kind = RequestKind::Snapshot { version, last };
-        let sent = SentRequest { peer: peer.clone(), term: self.outbound.term, at: step.now, kind };
-        let timeout = self.outbound.setup.timing.install_snapshot_timeout;
-        let cluster_id = self.outbound.cluster_id;
-        step.push(Effect::SendSnapshot { to: peer, timeout, sent, cluster_id });
-    }
-
-    /// Returns the highest index that can be compacted without removing entries that a responsive
-    /// peer needs. Returns `None` if no peer limits compaction.
-    pub(super) fn max_compaction_index_for_peers(&self, now: MonoTime) -> Option<LogIndex> {
+    pub(super) fn responsive_peers(&self, now: MonoTime) -> impl Iterator<Item = &Replicator> {
         let is_responsive = self.responsive_filter(now);
-        let responsive_peers =
-            self.replicators.values().filter(|replicator| is_responsive(replicator));
-        responsive_peers.filter_map(Replicator::log_needed_after).min()
+        self.replicators.values().filter(move |peer| is_responsive(peer))
     }
 
     /// Returns a predicate for peers that responded within two election timeouts.
@@ -133,6 +122,40 @@ impl Leadership {
 }
 
 impl NodeState {
+    /// Starts the queued transfer `sent`, which has got its slots: returns the snapshot to send,
+    /// and retains the entries after it. Returns `None` if a snapshot must be saved first. Nothing
+    /// needs to be retained meanwhile, because the save delays the next checkpoint.
+    pub(super) fn start_snapshot_transfer(
+        &mut self,
+        sent: &SentRequest,
+        applied: LogIndex,
+        step: &Step,
+    ) -> Result<Option<LogId>, Reason> {
+        let existing = self.sendable_snapshot();
+        let can_save = self.is_state_on_disk()
+            && !self.snapshots.is_installing()
+            && self.can_save_full_snapshot(step.now)
+            && self.snapshots.can_capture(applied);
+        let is_in_flight = self.is_install_in_flight(sent);
+        let leadership = self.leadership.as_mut().filter(|_| is_in_flight);
+        let leadership = leadership.ok_or(Reason::NotLeader)?;
+        let is_responsive = leadership.responsive_filter(step.now);
+        let replicator = leadership.replicators.get_mut(&sent.peer).ok_or(Reason::NotLeader)?;
+        let min_index = leadership.outbound.min_snapshot_index_for(replicator);
+        match existing.filter(|last| last.index >= min_index) {
+            Some(last) => {
+                replicator.start_install(last.index, self.log.last().index);
+                self.keep_snapshot_for_peers(step.now);
+                Ok(Some(last))
+            }
+            None if can_save && applied >= min_index && is_responsive(replicator) => Ok(None),
+            None => {
+                let message = "there is no snapshot for the peer, and none can be saved now";
+                Err(Reason::SnapshotFailed(Status::new(RaftError::EBUSY, message)))
+            }
+        }
+    }
+
     /// Marks the latest snapshot as corrupt if it ends at `index`. The node then saves another.
     pub(in crate::raft) fn on_snapshot_corrupt(
         &mut self,

@@ -2,12 +2,16 @@
 //!
 //! While the log is within its budget, each group follows its own options, so a busy group can use
 //! the space that idle groups do not need. Above the budget, each group is limited to an equal
-//! share. `raft::handler::snapshot::compaction` enforces it.
+//! share, to which it compacts its log (`raft::handler::snapshot::compaction`). That takes time, so
+//! backpressure begins only when the log exceeds the budget by a margin
+//! (`raft::handler::health::full_disk`).
 
 use jraft_spi::RaftOptions;
 
 /// The minimum share. A smaller one would cause very frequent snapshots.
 const MIN_SHARE_BYTES: u64 = 4 << 20;
+/// The margin is a quarter of the budget, but at least this.
+const MIN_MARGIN_BYTES: u64 = 8 << 20;
 
 /// The options that limit the entries of all groups in a log.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +28,8 @@ pub(crate) struct LogShare {
     pub(crate) bytes: u64,
     /// Whether the limit also applies to the entries that are retained for lagging peers.
     pub(crate) limits_peers: bool,
+    /// Whether the log has used up the margin above its budget too.
+    pub(crate) is_exhausted: bool,
 }
 
 impl LogBudget {
@@ -37,6 +43,7 @@ impl LogBudget {
         (groups > 1 && live_bytes > self.dir_bytes).then(|| LogShare {
             bytes: (self.dir_bytes / groups as u64).max(MIN_SHARE_BYTES),
             limits_peers: live_bytes - self.dir_bytes > self.peer_bytes,
+            is_exhausted: live_bytes - self.dir_bytes > (self.dir_bytes / 4).max(MIN_MARGIN_BYTES),
         })
     }
 }
@@ -51,5 +58,12 @@ impl LogShare {
     /// leader lets its log grow by twice that option.
     pub(crate) const fn snapshot_log_bytes(self) -> u64 {
         (self.bytes - self.retention_bytes()) / 2
+    }
+
+    /// Returns the size of the entries after the latest snapshot above which the group gets
+    /// backpressure. The next snapshot is due at least one share earlier, even on a leader, which
+    /// lets its log grow by twice the size of the latest one.
+    pub(crate) const fn max_bytes_after_snapshot(self, snapshot_bytes: u64) -> u64 {
+        self.bytes.saturating_add(snapshot_bytes).saturating_mul(2)
     }
 }

@@ -30,6 +30,9 @@ pub(crate) enum ReplicatorState {
     /// The entries that the peer needs are compacted, or replaying them could make its state
     /// machine halt or diverge (see `Sender::min_snapshot_index_for`).
     NeedsSnapshot,
+    /// The peer needs a snapshot, and the transfer waits for a slot or for a save.
+    /// No entries are retained for the peer yet.
+    Queued,
     /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),
 }
@@ -105,6 +108,8 @@ pub(crate) struct Replicator {
     min_snapshot_index: LogIndex,
     /// The peer gets the entries up to this index as a snapshot, because reading them failed.
     unreadable_upto: LogIndex,
+    /// The leader's last index when the latest snapshot transfer started, or zero.
+    last_log_at_transfer: LogIndex,
 }
 
 impl Replicator {
@@ -137,6 +142,7 @@ impl Replicator {
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
             unreadable_upto: LogIndex::ZERO,
+            last_log_at_transfer: LogIndex::ZERO,
         }
     }
 
@@ -237,7 +243,9 @@ impl Replicator {
         match self.state {
             ReplicatorState::Probe => ReplicationState::Probe,
             ReplicatorState::Replicate => ReplicationState::Replicate,
-            ReplicatorState::NeedsSnapshot => ReplicationState::NeedsSnapshot,
+            ReplicatorState::NeedsSnapshot | ReplicatorState::Queued => {
+                ReplicationState::NeedsSnapshot
+            }
             ReplicatorState::Installing(_) => ReplicationState::InstallingSnapshot,
         }
     }
@@ -257,8 +265,6 @@ impl Replicator {
     /// Returns why the peer is unhealthy, as far as the leader can observe that without the peer's
     /// own report. See `raft::handler::health::readiness`.
     pub(crate) fn problem(&self, timing: &Timing, now: MonoTime) -> Option<&'static str> {
-        let needs_snapshot =
-            matches!(self.state, ReplicatorState::NeedsSnapshot | ReplicatorState::Installing(_));
         let problems = [
             (
                 !self.contact.has_responded_within(timing.leader_lease, now),
@@ -268,7 +274,7 @@ impl Replicator {
                 self.pending_incarnation != 0,
                 "lost its data; excluded from the quorum until readmitted",
             ),
-            (needs_snapshot, "must install a snapshot before it can store new entries"),
+            (self.needs_snapshot(), "must install a snapshot before it can store new entries"),
             (
                 !self.progress.is_caught_up(timing.election_timeout, now),
                 "has not caught up with the leader's log",
@@ -282,7 +288,11 @@ impl Replicator {
         self.state = ReplicatorState::NeedsSnapshot;
     }
 
-    /// Returns whether to send a snapshot now.
+    const fn needs_snapshot(&self) -> bool {
+        !matches!(self.state, ReplicatorState::Probe | ReplicatorState::Replicate)
+    }
+
+    /// Returns whether to queue a snapshot transfer now.
     pub(crate) fn wants_snapshot(&self, now: MonoTime) -> bool {
         self.state == ReplicatorState::NeedsSnapshot && !self.is_paused(now)
     }
@@ -297,12 +307,22 @@ impl Replicator {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
-    /// Records that a snapshot ending at `last` was sent, and moves the next index past `last`. If
-    /// the response is lost, the next probe then shows whether the peer has installed the snapshot.
-    pub(crate) fn start_install(&mut self, last: LogIndex, version: Version) {
+    /// Records that a snapshot transfer is queued.
+    pub(crate) fn queue_install(&mut self, version: Version) {
         self.reset(version);
+        self.state = ReplicatorState::Queued;
+    }
+
+    /// Records that a snapshot ending at `last` is sent, and moves the next index past `last`. If
+    /// the response is lost, the next probe then shows whether the peer has installed the snapshot.
+    pub(crate) fn start_install(&mut self, last: LogIndex, last_log: LogIndex) {
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
+        self.last_log_at_transfer = last_log;
+    }
+
+    pub(crate) const fn last_log_at_transfer(&self) -> LogIndex {
+        self.last_log_at_transfer
     }
 
     /// Records that the peer has persisted a snapshot ending at `last`. Replication resumes with a
@@ -320,7 +340,7 @@ impl Replicator {
     /// snapshot.
     pub(crate) fn log_needed_after(&self) -> Option<LogIndex> {
         match self.state {
-            ReplicatorState::NeedsSnapshot => None,
+            ReplicatorState::NeedsSnapshot | ReplicatorState::Queued => None,
             ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
                 let oldest_request = self
@@ -374,7 +394,7 @@ impl Replicator {
     /// Returns whether the peer needs a snapshot or entries that are no longer in memory, or has
     /// failed to accept the entries up to `last`.
     pub(crate) fn is_catching_up(&self, first_in_memory: LogIndex, last: LogIndex) -> bool {
-        matches!(self.state, ReplicatorState::NeedsSnapshot | ReplicatorState::Installing(_))
+        self.needs_snapshot()
             || self.next_index < first_in_memory
             || (self.errors > 0 && self.matched < last)
     }

@@ -65,8 +65,11 @@ fn backup_requested_during_checkpoint_follows_it_and_is_kept_for_an_hour() {
     assert!(node.request_backup(20).is_empty());
     let full = node.publish(&checkpoint);
     assert!(matches!(full[..], [Effect::SaveSnapshot(_, SnapshotKind::Full)]), "{full:?}");
-    assert!(matches!(node.publish(&full)[..], [Effect::RespondSnapshot { result: Ok(_), .. }]));
+    assert!(matches!(node.publish(&full)[..], [_, Effect::RespondSnapshot { result: Ok(_), .. }]));
     assert_eq!(snapshot_actions(&node.iterate_after(3599, 20)), ["compact 21"]);
-    assert_eq!(snapshot_actions(&node.iterate_after(1, 20)), ["release(logindex(20))"]);
+    assert_eq!(
+        snapshot_actions(&node.iterate_after(1, 20)),
+        ["releasebackup", "release(logindex(20))"]
+    );
     assert_eq!(saved_kind(&node.request_backup(20)), Some(SnapshotKind::Full));
 }

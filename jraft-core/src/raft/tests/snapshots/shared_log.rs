@@ -6,17 +6,24 @@ use crate::raft::state::log::LogShare;
 
 /// Returns a follower with 20 committed entries of 1 MiB, and the default retention of 64 MiB.
 fn follower() -> SingleNode {
+    follower_with(20, |_| {})
+}
+
+fn follower_with(committed: u64, configure: impl FnOnce(&mut NodeOptions)) -> SingleNode {
     let mut recovered = Recovered::empty();
     (1..=20).for_each(|index| recovered.push(&data(index, 3)));
     recovered.bytes = 20 << 20;
-    let mut node = SingleNode::without_snapshot(recovered, |options| *options = Default::default());
+    let mut node = SingleNode::without_snapshot(recovered, |options| {
+        *options = Default::default();
+        configure(options);
+    });
     node.step(NodeState::on_start);
-    node.step(|state, step| state.commit_as_follower(LogIndex(20), step));
+    node.step(|state, step| state.commit_as_follower(LogIndex(committed), step));
     node
 }
 
 fn share(mib: u64) -> Event {
-    Event::LogShare(Some(LogShare { bytes: mib << 20, limits_peers: false }))
+    Event::LogShare(Some(LogShare { bytes: mib << 20, limits_peers: false, is_exhausted: true }))
 }
 
 impl SingleNode {
@@ -44,18 +51,45 @@ fn group_over_its_share_saves_and_retains_a_quarter() {
     assert_eq!(snapshot_actions(&node.check_after(Event::LogShare(None), 20)), [""; 0]);
     assert_eq!(snapshot_actions(&node.check_after(share(64), 20)), [""; 0]);
     let save = node.check_after(share(8), 20);
-    assert!(node.state.disk_full_status().is_none(), "it can compact, so it must accept entries");
+    assert!(node.state.is_log_full());
     assert_eq!(node.finish_save(&save), ["compact 19"]);
+    assert!(!node.state.is_log_full());
 }
 
 #[test]
-fn group_that_cannot_compact_rejects_entries_while_over_its_share() {
+fn group_rejects_entries_at_twice_its_share_once_margin_is_used_up() {
+    let within_margin = || {
+        Event::LogShare(Some(LogShare { bytes: 8 << 20, limits_peers: false, is_exhausted: false }))
+    };
     let mut node = follower();
-    node.state.snapshots.supported = false;
-    for (event, is_full) in [(share(32), false), (share(8), true), (Event::LogShare(None), false)] {
+    for (event, is_full) in [
+        (share(10), false),
+        (within_margin(), false),
+        (share(8), true),
+        (within_margin(), true),
+        (Event::LogShare(None), false),
+    ] {
         node.check_after(event, 20);
         assert_eq!(node.state.is_log_full(), is_full);
     }
+}
+
+#[test]
+fn uncommitted_entries_cause_no_backpressure() {
+    let mut node = follower_with(5, |_| {});
+    node.check_after(share(4), 5);
+    assert!(!node.state.is_log_full());
+}
+
+#[test]
+fn backpressure_does_not_wait_for_margin_of_entries_or_for_older_snapshots() {
+    let mut node = follower_with(20, |options| {
+        (options.snapshot_log_index_margin, options.raft.max_snapshots) = (1000, 2);
+    });
+    node.state.snapshots.push(at(1, 3), /* bytes */ 0, /* max_snapshots */ 2);
+    node.check_after(share(8), 20);
+    let save = node.check_after(Event::Tasks, 20);
+    assert_eq!(node.finish_save(&save), ["compact 19"]);
 }
 
 #[test]
