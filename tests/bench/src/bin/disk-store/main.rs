@@ -2,6 +2,7 @@
 //!
 //! It prints a line of JSON once it has started, and one for each [`Request`] on stdin.
 
+mod groups;
 mod store;
 
 use std::error::Error;
@@ -16,7 +17,7 @@ use clap::Parser;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jraft_core::members::Configuration;
 use jraft_core::task::RawHandle;
-use jraft_core::{NodeOptions, PeerId, ProposeError, RaftGroupService, Runtime};
+use jraft_core::{NodeOptions, PeerId, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime};
 use jraft_example::logging::{exit_status, to_stderr};
 use jraft_example::real_time;
 use jraft_example::settings::{Settings, parse_member, parse_members};
@@ -40,8 +41,21 @@ struct Arguments {
     /// Initial members [default: wait to be added]
     #[arg(value_parser = parse_members)]
     peers: Option<Configuration>,
+    /// Run this many groups under a constant load, instead of reading requests
+    #[arg(long)]
+    groups: Option<u32>,
     #[command(flatten)]
     settings: Settings,
+}
+
+impl Arguments {
+    fn builder(&self, group: &str, runtime: &Runtime) -> Result<RaftGroupBuilder, Box<dyn Error>> {
+        Ok(RaftGroupService::builder(group, self.me.clone())
+            .runtime(runtime)
+            .initial_conf(self.peers.clone().unwrap_or_default())
+            .data_dir(self.dir.join("raft"))
+            .options(self.settings.apply_to(NodeOptions::default())?))
+    }
 }
 
 #[derive(Deserialize)]
@@ -68,6 +82,11 @@ async fn main() -> ExitCode {
 
 async fn run(args: Arguments) -> Result<ExitCode, Box<dyn Error>> {
     fs_err::create_dir_all(&args.dir)?;
+    let runtime = Runtime::builder().logger(to_stderr(Level::Info)).build()?;
+    if let Some(count) = args.groups {
+        groups::run(&args, count, &runtime).await?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let started = real_time::now();
     let file =
         fs_err::File::options().read(true).write(true).create(true).open(args.dir.join("redb"))?;
@@ -76,14 +95,8 @@ async fn run(args: Arguments) -> Result<ExitCode, Box<dyn Error>> {
     let database =
         Arc::new(Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?);
     let open_time = started.elapsed();
-    let runtime = Runtime::builder().logger(to_stderr(Level::Info)).build()?;
-    let builder = RaftGroupService::builder("store", args.me)
-        .runtime(&runtime)
-        .initial_conf(args.peers.unwrap_or_default())
-        .data_dir(args.dir.join("raft"))
-        .options(args.settings.apply_to(NodeOptions::default())?);
     let store = Store::new(Arc::clone(&database), Arc::clone(&calls));
-    let service = builder.start_forwarding(store).await?;
+    let service = args.builder("store", &runtime)?.start_forwarding(store).await?;
     let (store, out) = (service.handle(), &mut io::stdout());
     let start_time = started.elapsed() - open_time;
     writeln!(

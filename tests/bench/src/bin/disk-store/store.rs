@@ -38,8 +38,8 @@ pub(crate) struct Calls {
     /// The total time in `on_apply`.
     apply_us: AtomicU64,
     syncs: AtomicU64,
-    saves: AtomicU64,
-    loads: AtomicU64,
+    pub(crate) saves: AtomicU64,
+    pub(crate) loads: AtomicU64,
     /// The longest time from `on_sync` to the next `on_apply`. It includes the capture of the
     /// library's state, and any time without a committed command.
     pub(crate) max_capture_us: AtomicU64,

@@ -1,0 +1,65 @@
+# Deletes the data of a process with 100 busy groups whose state is on disk, and restarts it.
+#
+#   busy-repair
+#
+# Each group has its own redb database, and gets 20 writes of 1 KiB a second throughout. A transfer
+# takes 2 s, or up to 4 s with fewer groups. The log of about 12 s is retained for a peer, so
+# most groups wait for longer than that. Passes if:
+# - While the last groups wait, their leaders compact more entries than they retain for a peer.
+# - All members of all groups are healthy again within 300 s, and have the same rows.
+# - Each group saves, downloads and loads exactly one snapshot.
+# - Each group acknowledges writes during the repair.
+
+groups=${requested_groups:-100} retained_entries=256
+transfer_secs=$(calc "$groups < 50 ? 4 : 200 / $groups" 2)
+
+start_store() { # MEMBER
+  ip netns exec "${ns[$1]}" "$programs/disk-store" "$work_dir/data$1" "${host[$1]}" "$peers" --groups "$groups" \
+    --set snapshot_log_bytes=65536 --set log_retention_bytes=0 --set log_retention_for_peer_bytes=$((retained_entries * 1024)) \
+    --set max_byte_count_per_rpc=32768 --set snapshot_bytes_per_sec="$(calc "256 * 1024 / $transfer_secs")" \
+    >>"$work_dir/$1.out" 2>>"$work_dir/$1.err" &
+  pid[$1]=$!
+}
+# Prints a line for each group, from members 1 and 2: the lowest first index, the highest last
+# index, the acknowledged writes and the saves. The last column is the loads of member 3.
+status() {
+  paste "$work_dir"/data{1,2,3}/status 2>/dev/null |
+    awk '{print ($1 < $6 ? $1 : $6), ($2 > $7 ? $2 : $7), $3 + $8, $4 + $9, $15 + 0}'
+}
+# Counts the groups for which an awk condition holds. Columns 6 to 10 are those before the restart.
+count_groups() { status | paste - "$work_dir/before" | awk "$1" | wc -l; } # CONDITION
+has_groups() { [ "$(count_groups "$2")" -ge "$1" ]; } # MIN_COUNT CONDITION
+
+begin_case "busy repair"
+set_up_shared_host
+: >"$work_dir/before"
+for i in 1 2 3; do start_store "$i"; done
+retry_for 120 has_groups "$groups" '$1 > 256' || abort "the logs are not compacted after 120 s: $(tail -qn 1 "$work_dir"/*.err)"
+kill_member 3
+rm -rf "$work_dir/data3"
+mv "$work_dir/3.err" "$work_dir/3.before.out"
+sleep 3
+mkdir "$work_dir/data3" && : >"$work_dir/data3/status"
+status >"$work_dir/before"
+
+start=$EPOCHREALTIME
+start_store 3
+retry_for 300 has_groups $((groups * 3 / 4)) '$5 > 0'
+waiting=$(count_groups '$5 == 0') compacted=$(count_groups "\$5 == 0 && \$1 > \$7 + $retained_entries")
+check "groups that still wait after $(seconds_since "$start") s: $waiting; compacted past the retention: $compacted" \
+  "$waiting > 0 && $compacted == $waiting"
+check_within 300 "all members are healthy" is_healthy "$peers"
+log "  repair time: $(seconds_since "$start") s"
+# A group that needs a second snapshot shows that at its next checkpoint.
+sleep 10
+
+log "  groups by snapshots loaded: $(status | awk '{print $5}' | sort -n | uniq -c | awk '{printf "%s with %s; ", $1, $2}')"
+check "each group loads one snapshot" "$(count_groups '$5 == 1') == $groups"
+check "each group saves one snapshot" "$(count_groups '$4 - $9 == 1') == $groups"
+downloads=$(grep -c 'fetching snapshot' "$work_dir/3.err")
+check "each group starts one download: $downloads" "$downloads == $groups"
+writes=$(status | paste - "$work_dir/before" | awk '{sum += $3 - $8} END {print sum}')
+check "each group acknowledges writes: $(calc "$writes / $(seconds_since "$start")") a second in total" \
+  "$(count_groups "\$3 - \$8 > $retained_entries") == $groups"
+has_equal_rows() { admin_all "$peers" check-hash >"$work_dir/hash.out" 2>&1; }
+check_within 120 "all members have the same rows" has_equal_rows
