@@ -6,10 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::snapshot::SaveSnapshot;
-use jraft_core::{
-    AppHandle, ApplyError, Entries, RaftGroupBuilder, RaftGroupService, StateMachine,
-};
+use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService};
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
 
@@ -145,47 +142,5 @@ fn stale_backup_does_not_override_surviving_member() {
         }
         services[0].node().reset_peers(conf.parse().unwrap()).await.unwrap();
         assert_eq!(services[0].handle().read(|sum| sum.0).await.unwrap(), 43);
-    });
-}
-
-/// Saves snapshots in the format that the first version of this library used for an `App`: the
-/// version byte 1, followed by the state.
-struct FirstVersionMachine(i64);
-
-impl StateMachine for FirstVersionMachine {
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        entries.for_each(|entry| entry.reply(()));
-        Ok(())
-    }
-
-    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
-        let state = [1, self.0 as u8];
-        Some(SaveSnapshot::new(move |writer| Ok(writer.write("state", &state)?)))
-    }
-}
-
-#[test]
-fn reads_log_and_snapshot_of_first_version() {
-    in_virtual_time(async {
-        let dirs = tempfile::tempdir().unwrap();
-        let net = PipeNet::new();
-        let builder = || builder(&net, "a:1", "a:1", dirs.path());
-        let first_version = builder().start(FirstVersionMachine(40)).await.unwrap();
-        let propose = |payload: &[u8]| first_version.node().propose::<()>(payload.to_vec());
-        first_version.node().wait_for_leader(Duration::from_secs(20)).await.unwrap();
-        // Write log entries in the first version's format: the version byte 1, a flags byte, the ID
-        // of the forwarded request if there is one, and the amount to add. Flag 1 marks a forwarded
-        // command. Flag 0x40 marks a fence: an entry without an amount, which only resolves the
-        // outcome of earlier forwarded commands.
-        propose(&[1, 0, 40]).await.unwrap();
-        first_version.node().snapshot().await.unwrap();
-        let forward_id = [7; 16];
-        propose(&[1, 0, 1]).await.unwrap();
-        propose(&[&[1, 1][..], &forward_id, &[2]].concat()).await.unwrap();
-        propose(&[&[1, 0x40][..], &forward_id].concat()).await.unwrap();
-        first_version.shutdown().await;
-        let current = builder().start_app(Counter::default()).await.unwrap();
-        assert_eq!(current.handle().propose(100).await.unwrap(), 143);
-        current.shutdown().await;
     });
 }

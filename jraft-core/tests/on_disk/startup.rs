@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_core::{ApplyError, Entries, Position, ProposeError, StateMachine};
 
 use super::*;
-use crate::support::{Sum, in_virtual_time};
+use crate::support::in_virtual_time;
 
 #[test]
 fn resumes_at_checkpoint_that_ends_after_last_command() {
@@ -279,14 +279,26 @@ impl StateMachine for WithoutSync {
     }
 }
 
+impl jraft_core::ForwardingStateMachine for WithoutSync {}
+
+struct InMemory;
+
+impl StateMachine for InMemory {
+    fn on_apply(&mut self, _: &mut Entries<'_>) -> Result<(), ApplyError> {
+        Ok(())
+    }
+}
+
+impl jraft_core::ForwardingStateMachine for InMemory {}
+
 #[test]
 fn refuses_unsafe_setups() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(1).await;
         cluster.stop(&[B]).await;
-        let error = cluster.builder(B).start(Sum::default()).await.unwrap_err().to_string();
+        let error = cluster.builder(B).start_forwarding(InMemory).await.unwrap_err().to_string();
         assert!(error.contains("`on_open` returned `None`"), "{error}");
-        let error = cluster.builder(B).start(WithoutSync).await.unwrap_err().to_string();
+        let error = cluster.builder(B).start_forwarding(WithoutSync).await.unwrap_err().to_string();
         assert!(error.contains("`on_sync` must be implemented"), "{error}");
         let without_sync = cluster.builder(B).configure(|options| options.raft.sync = false);
         let error = cluster.try_start(B, without_sync).await.unwrap_err();

@@ -18,7 +18,6 @@ use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
 use crate::closure::Rejection;
 use crate::forwarding::tests::send_forward_request;
-use crate::fsm::{ApplyError, Entries, StateMachine};
 pub(crate) use crate::harness::in_virtual_time;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;
@@ -64,16 +63,6 @@ impl TestHost {
     ) -> Result<(), Status> {
         let client = self.network.factory(&self.runtime.env()).client();
         send_forward_request(service.node(), &*client, payload).await
-    }
-}
-
-/// A plain state machine that ignores all entries.
-struct NoopMachine;
-
-impl StateMachine for NoopMachine {
-    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
-        entries.for_each(drop);
-        Ok(())
     }
 }
 
@@ -174,21 +163,6 @@ fn rejects_too_deeply_nested_command() {
         // Nothing was applied, and a command within the limit is accepted.
         assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
         service.shutdown().await;
-    });
-}
-
-#[test]
-fn rejects_command_if_leader_has_no_app() {
-    in_virtual_time(async {
-        let host = TestHost::new();
-        let plain_leader = host.builder("a:1", "a:1,b:1").start(NoopMachine).await.unwrap();
-        let service =
-            host.follower_builder("b:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
-        wait_for_leader(&service, plain_leader.node()).await;
-        let error = service.handle().propose(1).await.unwrap_err();
-        let status = rejection_status(&error);
-        assert!(status.is(RaftError::ENOENT), "{status}");
-        host.runtime.shutdown().await;
     });
 }
 

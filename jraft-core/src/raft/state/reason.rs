@@ -242,7 +242,6 @@ impl Reason {
             | Self::Campaigning
             | Self::QuorumLost { .. } => RaftError::ERAFTTIMEDOUT,
             Self::VotedFor(_) => RaftError::EVOTEFORCANDIDATE,
-            Self::VoteTimeout => RaftError::ETIMEDOUT,
             Self::HigherTermRequest(_) => RaftError::EHIGHERTERMREQUEST,
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
@@ -254,14 +253,13 @@ impl Reason {
             | Self::NoLeader(_)
             | Self::CannotRead(_)
             | Self::ReadFromNonMember(..) => RaftError::EPERM,
-            Self::ReadTimedOut | Self::ApplyTimedOut(..) | Self::LeaderUnreachable(_) => {
-                RaftError::ETIMEDOUT
-            }
+            Self::ReadTimedOut | Self::ApplyTimedOut(..) => RaftError::ETIMEDOUT,
+            Self::VoteTimeout | Self::LeaderUnreachable(_) => RaftError::ETIMEDOUT,
+            Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
             Self::NotConfirmed | Self::Replaying => RaftError::EAGAIN,
             Self::ReadLagExceeded | Self::NoSuccessor => RaftError::UNKNOWN,
             Self::DiskStalled { .. } => RaftError::EIO,
             Self::TransferringTo(..) => RaftError::ETRANSFERLEADERSHIP,
-            Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
             | Self::VoterHalted(..)

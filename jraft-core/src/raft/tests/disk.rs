@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use jraft_spi::message::StartMethod;
 use jraft_spi::storage::{RaftMeta, ReadLimit, Recovered};
 use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
 
@@ -153,5 +154,7 @@ impl Disk {
 
 /// Returns metadata with this term and vote.
 pub(super) fn meta_with_vote(term: u64, candidate: Option<&PeerId>) -> RaftMeta {
-    RaftMeta::new(Term(term), candidate.cloned())
+    let mut meta = RaftMeta::new(Term(term), candidate.cloned());
+    meta.start_method = Some(StartMethod::Start);
+    meta
 }
