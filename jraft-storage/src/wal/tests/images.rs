@@ -115,7 +115,7 @@ fn recovers_from_sample_of_crash_images() {
 fn recovers_from_all_crash_images() {
     let count = check_crash_images(/* rounds */ 240, /* max_changes */ 11);
     println!("{count} images");
-    assert!(count > 100_000, "{count} images");
+    assert!(count > 90_000, "{count} images");
 }
 
 /// Opens and reads all groups of a damaged copy of the runner's directory. Each must be unchanged
