@@ -186,7 +186,7 @@ impl DedupTable {
     }
 
     fn max_future_ids(&self) -> usize {
-        self.trimmed_future_limit.map_or(max_requests() / 4, |limit| limit as usize)
+        self.trimmed_future_limit.map_or_else(|| max_requests() / 4, |limit| limit as usize)
     }
 
     /// Returns whether [`trim`](Self::trim) would free memory, or stop the growth of future IDs.
