@@ -7,24 +7,23 @@ connections never read a response. Passes if no member changes its role, every w
 no member's peak memory exceeds its peak under the write load alone by more than 64 MiB.
 
 Uses loopback only, and needs Linux and OpenSSL 3 but not root. Build the programs first:
-cargo build --release -p jraft-example -p jraft-admin --bins
+cargo build --release -p jraft-example --bins
 """
 
 import argparse
+import asyncio
 import collections
 import contextlib
 import importlib
 import json
+import logging
 import pathlib
 import re
-import socket
-import ssl
 import struct
 import subprocess
 import sys
 import tempfile
 import threading
-import time
 
 sys.dont_write_bytecode = True
 shared = importlib.import_module("connection-flood")
@@ -33,6 +32,8 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 MAX_FRAME_BYTES, MAX_PART_BYTES, MAX_GROWTH_MIB = 64 << 20, 32767, 64
 # In MessagePack, each of these bytes is an empty string.
 FILLER = memoryview(b"\xa0" * MAX_FRAME_BYTES)
+# A port limits the rate of handshakes, so hundreds at once would all time out.
+HANDSHAKES = asyncio.Semaphore(32)
 
 
 def parse_arguments():
@@ -51,7 +52,7 @@ def request_names(address):
     source = (ROOT / "jraft-rpc/src/bolt/class_names.rs").read_text()
     names = ["com.alipay.sofa.jraft.rpc." + name for name in re.findall(r'"(\w+\$\w+Request)"', source)]
     names += [f"jraft.{name}" for name in ["Report", "Records", "Clock", "ListGroups"]]
-    names += [f"jraft.{name}/counter/{address}" for name in ["Batch", "HashCheck"]]
+    names += [f"jraft.{name}/counter/{address}" for name in ["Batch", "HashCheck", "Trim"]]
     return names + ["jraft.Client/counter", "jraft.example.Stats/counter", "x" * MAX_PART_BYTES]
 
 
@@ -59,46 +60,62 @@ def frame_start(name, header_len, content_len):
     return struct.pack(">BBHBiBihhi", 1, 1, 1, 1, 7, 1, 60_000, len(name), header_len, content_len) + name.encode()
 
 
-def send_requests(stream, name, reads):
-    def send(data):
-        for offset in range(0, len(data), 1 << 20):
-            stream.sendall(data[offset:offset + (1 << 20)])
-            if reads:
-                stream.setblocking(False)
-                with contextlib.suppress(ssl.SSLWantReadError):
-                    while stream.recv(65536):
-                        pass
-                stream.settimeout(30)
-
-    for header_len, content_len in [(0, 4 << 10), (0, 1 << 20), (MAX_PART_BYTES, MAX_FRAME_BYTES)]:
-        send(frame_start(name, header_len, content_len) + FILLER[:header_len])
-        if content_len == MAX_FRAME_BYTES:
-            yield
-        send(FILLER[:content_len])
-    empty = frame_start(name, 0, 0)
-    send(empty * ((1 << 20) // len(empty)))
+async def send(writer, data):
+    for offset in range(0, len(data), 1 << 16):
+        writer.write(data[offset:offset + (1 << 16)])
+        await writer.drain()
+        await asyncio.sleep(0)
 
 
-def flood(context, port, number, started):
-    """Cycles through all request types, until the process exits. Counts the largest frames."""
-    names, reads = request_names(f"{shared.HOST}:{port}"), number % 2 == 0
+async def discard(reader):
+    with contextlib.suppress(OSError):
+        while await reader.read(1 << 16):
+            pass
+
+
+async def flood(context, port, number, started):
+    """Cycles through all request types. Every other connection sends frames of the maximum size, and
+    counts them in `started`."""
+    names = request_names(f"{shared.HOST}:{port}")
+    number, sends_largest = divmod(number, 2)
+    reads = number % 2 == 0
     while True:
-        with contextlib.suppress(OSError), socket.create_connection((shared.HOST, port), timeout=30) as plain, \
-                context.wrap_socket(plain, server_hostname=shared.HOST) as stream:
+        with contextlib.suppress(OSError):
+            async with HANDSHAKES:
+                reader, writer = await asyncio.open_connection(shared.HOST, port, ssl=context)
+            # The event loop keeps no strong reference to a task.
+            _task = asyncio.create_task(discard(reader)) if reads else None
             while True:
                 number += 1
-                for _ in send_requests(stream, names[number % len(names)], reads):
+                name = names[number % len(names)]
+                if sends_largest:
+                    await send(writer, frame_start(name, MAX_PART_BYTES, len(FILLER)) + FILLER[:MAX_PART_BYTES])
                     started[number % len(names)] += 1
-        time.sleep(0.1)
+                    await send(writer, FILLER)
+                    continue
+                empty = frame_start(name, 0, 0)
+                await send(writer, empty * (1 + (1 << 16) // len(empty)))
+                for length in [4 << 10, 1 << 20]:
+                    await send(writer, frame_start(name, 0, length) + FILLER[:length])
+        await asyncio.sleep(0.1)
 
 
-def flood_status_port(context, port):
+async def flood_status_port(context, port):
     while True:
-        with contextlib.suppress(OSError), socket.create_connection((shared.HOST, port), timeout=30) as plain, \
-                context.wrap_socket(plain, server_hostname=shared.HOST) as stream:
-            stream.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(FILLER))
-            stream.sendall(FILLER)
-        time.sleep(0.01)
+        with contextlib.suppress(OSError):
+            _, writer = await asyncio.open_connection(shared.HOST, port, ssl=context)
+            writer.write(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % len(FILLER))
+            await send(writer, FILLER)
+        await asyncio.sleep(0.01)
+
+
+async def flood_members(group, indexes, connections, started):
+    """Floods on one thread until the process exits, so that the members keep their share of the CPU."""
+    group.tls.load_cert_chain(f"{group.directory}/guest.pem", f"{group.directory}/guest.key")
+    floods = [flood_status_port(group.tls, group.status_ports[index]) for index in indexes]
+    floods += [flood(group.tls, group.raft_ports[index], number, started)
+               for number in range(connections) for index in indexes]
+    await asyncio.gather(*floods)
 
 
 def peak_mib(group):
@@ -106,8 +123,10 @@ def peak_mib(group):
     return [int(re.search(r"VmHWM:\s*(\d+)", text)[1]) / 1024 for text in texts]
 
 
-def role_changes(group):
-    return sum(log.read_text().count(" role changed ") for log in pathlib.Path(group.directory).glob("*.log"))
+def roles(group):
+    """Returns the roles that each member has had so far."""
+    logs = [pathlib.Path(f"{group.directory}/{index}.log").read_text() for index in range(3)]
+    return [re.findall(r" role changed from .* to (\w+)", log) for log in logs]
 
 
 def run_load(group, seconds):
@@ -123,23 +142,19 @@ def run(group, args):
     group.client("counter-client", "add", "1")
     print("without the flood", flush=True)
     run_load(group, args.seconds)
-    peaks_before, changes_before = peak_mib(group), role_changes(group)
-    assert changes_before > 0, "the logs must show the first election"
+    peaks_before, roles_before = peak_mib(group), roles(group)
+    leader = [history[-1:] for history in roles_before].index(["leader"])
 
     print("with the flood", flush=True)
-    context, started = group.tls, collections.Counter()
-    context.load_cert_chain(f"{group.directory}/guest.pem", f"{group.directory}/guest.key")
-    leader = group.addresses.index(group.client("jraft-admin", "leader"))
-    for index in [leader, (leader + 1) % 3]:
-        for number in range(args.connections):
-            arguments = (context, group.raft_ports[index], number, started)
-            threading.Thread(target=flood, args=arguments, daemon=True).start()
-        threading.Thread(target=flood_status_port, args=(context, group.status_ports[index]), daemon=True).start()
+    started = collections.Counter()
+    floods = flood_members(group, [leader, (leader + 1) % 3], args.connections, started)
+    threading.Thread(target=asyncio.run, args=(floods,), daemon=True).start()
     load = run_load(group, args.seconds)
 
     growth = [round(after - before) for before, after in zip(peaks_before, peak_mib(group))]
-    changes, types = role_changes(group) - changes_before, len(request_names(""))
-    print(f"  frames of 64 MiB: {started.total()}, of {len(started)} of {types} types; role changes: {changes}; "
+    changes = sum(len(after) - len(before) for before, after in zip(roles_before, roles(group)))
+    types = len(request_names(""))
+    print(f"  frames of 64 MiB started: {started.total()}, of {len(started)} of {types} types; role changes: {changes}; "
           f"additional memory: {growth} MiB (leader: member {leader})")
     return (len(started) == types and changes == 0 and max(growth) <= MAX_GROWTH_MIB
             and load["acked"] > 0 and load["unknown"] + load["failed"] == 0)
@@ -147,6 +162,7 @@ def run(group, args):
 
 def main():
     args = parse_arguments()
+    logging.disable()  # asyncio reports each connection that a member closes
     with tempfile.TemporaryDirectory(prefix="jraft-flood.") as directory:
         group = shared.Group(args, directory)
         try:

@@ -147,6 +147,10 @@ impl UserProcessor for TrimProcessor {
         Access::Member
     }
 
+    fn max_body_bytes(&self) -> usize {
+        4 << 10
+    }
+
     fn handle(&self, request: UserRequest, reply: Replier) {
         let Some(sizes) = TableSizes::decode(&request.body) else {
             let message = format!("malformed trim request of {} bytes", request.body.len());
