@@ -63,7 +63,7 @@ groups:
       description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
 
   - alert: JraftMemberWithoutLeader
-    expr: (jraft_has_leader == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_has_leader) == 1
+    expr: (jraft_has_leader == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_has_leader) == 1
     for: 1m
     labels: {severity: page}
     annotations:
@@ -98,7 +98,7 @@ groups:
       summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. Members will then be unable to connect."
       description: "Replace the certificate file. No restart is needed."
 
-  # The same, for processes with more than 16 groups, which export only totals.
+  # The same, for processes that export only totals (`MetricsLevel::Totals`).
   #
   # None of these replaces JraftSplitBrain: two leaders of one group give the same totals as the
   # leaders of two groups. Run `jraft-admin --all-groups PEERS status` periodically, or scrape
@@ -178,7 +178,7 @@ groups:
       description: "The process has exited, is hung, or is unreachable."
 
   - alert: JraftFsyncSlow
-    expr: histogram_quantile(0.99, sum by (group, node, dir, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
+    expr: histogram_quantile(0.99, sum by (node, dir, le) (rate(jraft_wal_fsync_duration_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout
     for: 10m
     labels: {severity: ticket}
     annotations:
@@ -241,7 +241,7 @@ groups:
       description: "It is too slow for the load, or a command has halted it. See 'Halted state machines' in docs/operations.md."
 
   - alert: JraftMemberNotReady
-    expr: (jraft_ready == 0 and jraft_voters > 0) and on (group) max by (group) (jraft_ready) == 1
+    expr: (jraft_ready == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_ready) == 1
     for: 10m  # a large state takes minutes to load
     labels: {severity: ticket}
     annotations:

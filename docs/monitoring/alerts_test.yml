@@ -19,10 +19,10 @@ tests:
   - {series: 'jraft_failure_tolerance{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_failed{group="orders",node="a"}', values: '0x60'}
   - {series: 'jraft_disk_full{group="orders",node="a"}', values: '0x60'}
-  - {series: 'jraft_disk_stall_seconds{group="orders",node="a"}', values: '0.01x60'}
+  - {series: 'jraft_disk_stall_seconds{dir="data",node="a"}', values: '0.01x60'}
   - {series: 'up{job="jraft",instance="a:9090"}', values: '1x60'}
-  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.001"}', values: '0+990x60'}
-  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+1000x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{dir="data",node="a",le="0.001"}', values: '0+990x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{dir="data",node="a",le="+Inf"}', values: '0+1000x60'}
   - {series: 'jraft_leader_changes_total{group="orders",node="a"}', values: '1x20 2x39'}
   - {series: 'jraft_peer_lag_entries{group="orders",node="a",peer="b"}', values: '200x60'}
   - {series: 'jraft_log_first_index{group="orders",node="a"}', values: '1000x60'}
@@ -41,13 +41,18 @@ tests:
     eval_time: 30m
     exp_samples: []
 
-- name: single-voter group, and a node waiting to be added
+- name: single-voter group, a node waiting to be added, and a removed node
   interval: 30s
   input_series:
   - {series: 'jraft_has_leader{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_has_leader{group="orders",node="b"}', values: '0x60'}
   - {series: 'jraft_voters{group="orders",node="a"}', values: '1x60'}
   - {series: 'jraft_voters{group="orders",node="b"}', values: '0x60'}
+  - {series: 'jraft_ready{group="orders",node="a"}', values: '1x60'}
+  - {series: 'jraft_has_leader{group="orders",node="c"}', values: '0x60'}
+  - {series: 'jraft_ready{group="orders",node="c"}', values: '0x60'}
+  - {series: 'jraft_voters{group="orders",node="c"}', values: '1x60'}
+  - {series: 'jraft_is_removed{group="orders",node="c"}', values: '1x60'}
   - {series: 'jraft_failure_tolerance{group="orders",node="a"}', values: '0x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -198,7 +203,7 @@ tests:
 - name: stalled disk
   interval: 30s
   input_series:
-  - {series: 'jraft_disk_stall_seconds{group="orders",node="a"}', values: '0x10 2+30x49'}
+  - {series: 'jraft_disk_stall_seconds{dir="data",node="a"}', values: '0x10 2+30x49'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 5m
@@ -224,9 +229,9 @@ tests:
 - name: 2% of fsyncs exceed 128 ms
   interval: 30s
   input_series:
-  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.128"}', values: '0+98x60'}
-  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="0.256"}', values: '0+100x60'}
-  - {series: 'jraft_wal_fsync_duration_seconds_bucket{group="orders",node="a",le="+Inf"}', values: '0+100x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{dir="data",node="a",le="0.128"}', values: '0+98x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{dir="data",node="a",le="0.256"}', values: '0+100x60'}
+  - {series: 'jraft_wal_fsync_duration_seconds_bucket{dir="data",node="a",le="+Inf"}', values: '0+100x60'}
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 9m

@@ -12,6 +12,9 @@ pub(crate) const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command that changes the group waits for a leader. Longer than for a query, because
 /// the previous command may have triggered an election.
 const CHANGE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
+/// ten election timeouts.
+const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Administer a Raft group of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
 #[derive(Parser, Debug)]
@@ -34,8 +37,8 @@ pub(crate) struct CommonArgs {
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// How long to wait for a membership change or snapshot. If this time expires, the operation is
-    /// not cancelled
+    /// How long to wait for a membership change or snapshot, or (at most 30 s) for a leader after
+    /// `reset-peers`. If this time expires, the operation is not cancelled
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 86_400)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=86_400))]
     wait: u32,
@@ -61,6 +64,11 @@ impl CommonArgs {
     /// Returns how long to wait for a membership change or snapshot (`--wait`).
     pub(crate) fn operation_timeout(&self) -> Duration {
         Duration::from_secs(self.wait.into())
+    }
+
+    /// Returns how long `reset-peers` waits for a leader.
+    pub(crate) fn election_wait(&self) -> Duration {
+        self.operation_timeout().min(RESET_LEADER_TIMEOUT)
     }
 
     pub(crate) fn runtime(&self) -> Result<Runtime, StartError> {
@@ -299,7 +307,8 @@ const RESET_PEERS: &str = "\
 Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
 
 A group without a quorum cannot commit entries, including membership changes. This command sets the
-voters on one surviving node without consensus. PEERS must be that node only.
+voters on all of VOTERS without consensus, removes the learners, and waits for a leader. All VOTERS
+must be running.
 
 Writes that were stored only on the missing members are lost, even if they were acknowledged. If
 those members are still running and elect a leader, the group splits in two, so make sure that they
@@ -312,7 +321,7 @@ const EXAMPLES: &str = "\
 Exit status:
   0  success
   1  rejected, no leader, an unhealthy member (`status`, `top`), a member that returned no
-     records (`why`), or a failed `check-hash`
+     records (`why`), a failed `check-hash`, or a snapshot that may lack writes
   2  invalid arguments
   3  outcome unknown: the change may have taken effect or still be in progress; check `peers`
 
@@ -337,7 +346,7 @@ Examples for a three-node group named `counter`:
   jraft-admin counter $PEERS snapshot 127.0.0.1:8081
   jraft-admin counter $PEERS check-hash                               (detect diverged replicas)
   jraft-admin orders $PEERS rebalance users stock                     (three groups)
-  jraft-admin counter 127.0.0.1:8081 reset-peers 127.0.0.1:8081       (the other two are lost)
+  jraft-admin counter $PEERS reset-peers 127.0.0.1:8081               (the other two are lost)
 
 Processes with many groups (`jraft-admin --all-groups --help` has the details):
   jraft-admin groups $PEERS                                           (one line per group)

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use jraft_core::admin::{CliService, check_same_group, leader_with_quorum};
+use jraft_core::admin::{CliService, check_same_group};
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::storage::LogIndex;
 use jraft_core::{PeerId, RaftError, Runtime, Status};
 use serde_json::json;
 
@@ -20,6 +19,8 @@ pub(crate) struct Admin {
     pub(crate) group: GroupId,
     /// The PEERS argument from the command line, which may differ from the group's configuration.
     pub(crate) peers: Configuration,
+    /// How long `reset-peers` waits for a leader.
+    pub(crate) election_wait: Duration,
 }
 
 impl Admin {
@@ -167,9 +168,13 @@ impl Admin {
         // `contains` matches only voters, not learners.
         if !members.contains(old) {
             return match members.contains(new) {
-                true => Ok(members.peers().to_vec()),
+                true => self.check_change_committed().await.map(|()| members.peers().to_vec()),
                 false => Err(Failure::invalid(format!("{old} is not a voter of {group}"))),
             };
+        }
+        if old != new && members.contains(new) {
+            let message = format!("{new} is already a voter, so the group would lose a member");
+            return Err(Failure::invalid(message).hint("If that is intended, use `remove`."));
         }
         if members.is_learner(new) {
             self.check_learner_responds(new).await?;
@@ -181,12 +186,28 @@ impl Admin {
         // from the quorum when that voter loses its data, and treats an unchanged list as a request
         // to readmit it. The leader responds once the voter has caught up.
         if old != new {
-            voters.retain(|voter| voter != old && voter != new);
+            voters.retain(|voter| voter != old);
             voters.push(new.clone());
         }
         let voters = cli.change_peers(group, peers, &voters).await;
         let hint = format!("Retry `replace {old} {new}`.");
         voters.map_err(|error| Failure::from_admin_error(error).hint(hint))
+    }
+
+    /// Fails during a joint configuration, in which the leader already lists the new voters
+    /// although the change may still be reverted.
+    async fn check_change_committed(&self) -> Result<(), Failure> {
+        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        match self.cli.node_status(&self.group, &leader).await {
+            Ok(status) if status.old_conf.is_empty() => Ok(()),
+            Ok(_) => {
+                let message = "the membership change has not committed yet";
+                Err(Failure::unknown(Status::new(RaftError::EBUSY, message)))
+            }
+            // SOFAJRaft does not implement the status request.
+            Err(error) if error.is(RaftError::ENOENT) => Ok(()),
+            Err(error) => Err(Failure::rejected(error)),
+        }
     }
 
     async fn remove_learner(&self, peer: PeerId) -> Result<Vec<PeerId>, Failure> {
@@ -215,7 +236,7 @@ impl Admin {
         let Self { cli, group, peers, .. } = self;
         let members = self.members().await?;
         if members.contains(peer) {
-            return Ok(members.peers().to_vec());
+            return self.check_change_committed().await.map(|()| members.peers().to_vec());
         }
         if !members.is_learner(peer) {
             return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
@@ -238,64 +259,9 @@ impl Admin {
         result.map_err(|error| Failure::from_admin_error(error).hint(text.clone()))?;
         Ok(Output::new(text, json!({ "leaders": leaders })))
     }
-
-    async fn reset_peers(
-        &self,
-        voters: &Configuration,
-        is_confirmed: bool,
-    ) -> Result<Output, Failure> {
-        reject_learners(voters)?;
-        let [survivor] = self.peers.peers() else {
-            return Err(Failure::invalid(
-                "PEERS must name exactly one surviving member: jraft-admin GROUP SURVIVOR \
-                 reset-peers VOTERS",
-            ));
-        };
-        let status = match self.cli.node_status(&self.group, survivor).await {
-            Ok(status) => Some(status),
-            // SOFAJRaft nodes do not implement the status RPC.
-            Err(error) if error.is(RaftError::ENOENT) => None,
-            // Fail on any other error, because the safety checks below need the status.
-            Err(error) => return Err(Failure::rejected(error)),
-        };
-        let conf = status.as_ref().map_or(&self.peers, |status| &status.conf);
-        let statuses = self.cli.get_member_statuses(&self.group, conf).await;
-        if let Some(leader) = leader_with_quorum(&statuses, status.as_ref()) {
-            // A leader's `members` is the group's current configuration.
-            if leader.members.as_ref().is_some_and(|members| same_voters(members, voters)) {
-                let message = format!("the voters are already {voters}: nothing changed");
-                return Ok(Output::message(message));
-            }
-            let leader = &leader.peer;
-            return Err(Failure::invalid(format!(
-                "the group has a leader, {leader}: use `change`"
-            )));
-        }
-        // Forcing a configuration on a member that lost its data would make its empty log the log
-        // of the group.
-        if status.is_some_and(|status| status.last_log.index == LogIndex::ZERO) {
-            return Err(Failure::invalid(format!(
-                "{survivor} has no data: choose another member; `status` shows each last index"
-            )));
-        }
-        let prompt = format!(
-            "This sets the voters of {survivor} to {voters} without consensus. Writes that only \
-             the other members stored will be lost. If those members are still running, there \
-             will be two groups.\n\
-             Type yes if they are permanently lost:"
-        );
-        confirm(is_confirmed, &prompt)?;
-        let result = self.cli.reset_peer(&self.group, survivor, voters.peers()).await;
-        result.map_err(Failure::from_admin_error)?;
-        Ok(Output::message(format!("set the voters of {survivor} to {voters} without consensus")))
-    }
 }
 
-fn same_voters(a: &Configuration, b: &Configuration) -> bool {
-    a.diff(b) == (Vec::new(), Vec::new())
-}
-
-fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
+pub(crate) fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
     if voters.learners().is_empty() {
         return Ok(());
     }

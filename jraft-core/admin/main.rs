@@ -5,6 +5,7 @@ mod all_groups;
 mod args;
 mod commands;
 mod output;
+mod reset;
 mod snapshot;
 mod status;
 mod top;
@@ -18,19 +19,25 @@ use jraft_core::Runtime;
 use jraft_core::admin::CliService;
 
 use all_groups::args::ClusterArgs;
+use all_groups::cluster::Cluster;
 use args::{Args, CommonArgs};
 use commands::Admin;
-use output::{EXIT_FAILURE, EXIT_UNKNOWN, Failure, Output, print};
+use output::{EXIT_UNKNOWN, Failure, Output, print};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     if let Some(ClusterArgs { peers, command, common, .. }) = ClusterArgs::parse_if_requested() {
-        let command = async |cli, runtime| all_groups::run(cli, runtime, peers.0, command).await;
+        let election_wait = common.election_wait();
+        let command = async |cli, runtime| {
+            all_groups::run(Cluster { cli, runtime, seeds: peers.0, election_wait }, command).await
+        };
         return run(&common, command).await;
     }
     let Args { group, peers, command, common } = Args::parse();
     let may_mean_all_groups = group.as_str() == "groups";
-    let command = async |cli, runtime| Admin { cli, runtime, group, peers }.run(command).await;
+    let election_wait = common.election_wait();
+    let command =
+        async |cli, runtime| Admin { cli, runtime, group, peers, election_wait }.run(command).await;
     let exit_code = run(&common, command).await;
     if may_mean_all_groups && exit_code != ExitCode::SUCCESS {
         eprintln!("`groups` was taken as a group name. For all groups, write `--all-groups`.");
@@ -43,15 +50,13 @@ async fn run(
     args: &CommonArgs,
     command: impl AsyncFnOnce(CliService, Runtime) -> Result<Output, Failure>,
 ) -> ExitCode {
-    let runtime = match args.runtime() {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            eprintln!("{error}");
-            return ExitCode::from(EXIT_FAILURE);
+    let result = match args.runtime() {
+        Ok(runtime) => {
+            let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
+            command(cli, runtime).await
         }
+        Err(error) => Err(Failure::invalid(error.to_string())),
     };
-    let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
-    let result = command(cli, runtime).await;
     // Write whole lines, so that they do not interleave with the output of other processes that
     // share stderr.
     let mut err = io::LineWriter::new(io::stderr());

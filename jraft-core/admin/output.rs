@@ -52,9 +52,12 @@ impl Output {
         Self { hint: Some(hint), ..output }
     }
 
-    /// Sets the exit status to [`EXIT_FAILURE`] if `failed` is true.
-    pub(crate) fn fail_if(self, failed: bool) -> Self {
-        Self { exit_code: if failed { EXIT_FAILURE } else { self.exit_code }, ..self }
+    /// Turns a success into [`EXIT_FAILURE`] if `failed` is true.
+    pub(crate) fn fail_if(mut self, failed: bool) -> Self {
+        if failed && self.exit_code == 0 {
+            self.exit_code = EXIT_FAILURE;
+        }
+        self
     }
 }
 
@@ -71,6 +74,11 @@ impl Failure {
     /// Creates the failure of a command that changed nothing, such as a query.
     pub(crate) const fn rejected(status: Status) -> Self {
         Self { status, is_unknown: false, hint: None }
+    }
+
+    /// Creates the failure of a command that has changed something, and may still succeed.
+    pub(crate) const fn unknown(status: Status) -> Self {
+        Self { status, is_unknown: true, hint: None }
     }
 
     /// Creates the failure of a command that is not valid in the group's current state.

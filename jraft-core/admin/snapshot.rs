@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, MemberStatus, leader_with_quorum};
 use jraft_core::members::{Configuration, GroupId};
-use jraft_core::{PeerId, Runtime};
+use jraft_core::{PeerId, Runtime, Status};
 use serde_json::json;
 
 use super::commands::Admin;
@@ -29,11 +29,7 @@ impl Admin {
             wait_until_applied(&self.cli, &self.runtime, (&self.group, peer), required_index).await;
         }
         self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_admin_error)?;
-        let conf = Configuration::new(vec![peer.clone()], Vec::new());
-        let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let report = find_member(&statuses, peer).and_then(|member| member.report.as_ref());
-        // A state machine on disk may already have a later checkpoint, which is not a backup.
-        let index = report.map(|report| report.log.full_snapshot.unwrap_or(report.log.snapshot));
+        let index = snapshot_index(&self.cli, &self.group, peer).await.ok();
         let mut text = format!("{peer} saved a snapshot");
         text.extend(index.map(|index| format!(" at index {index}")));
         let missing_count =
@@ -52,8 +48,7 @@ impl Admin {
             None => text += "; it could not be compared with the leader's log",
         }
         let json = json!({ "message": text, "index": index, "missing": missing_count });
-        let is_incomplete = leader.is_none() || missing_count.is_some_and(|count| count > 0);
-        Ok(Output::new(text, json).fail_if(is_incomplete))
+        Ok(Output::new(text, json).fail_if(missing_count != Some(0)))
     }
 
     /// Returns the leader that `peer` follows, provided that a quorum follows it too. Otherwise a
@@ -69,6 +64,17 @@ impl Admin {
         let leader = leader_with_quorum(&statuses, member.status())?;
         (member.leader == leader.leader).then(|| leader.clone())
     }
+}
+
+/// Returns the index of the newest snapshot of `peer`. A state machine on disk may have a later
+/// checkpoint, which is not a backup.
+pub(crate) async fn snapshot_index(
+    cli: &CliService,
+    group: &GroupId,
+    peer: &PeerId,
+) -> Result<u64, Status> {
+    let report = cli.node_report(group, peer).await?;
+    Ok(report.log.full_snapshot.unwrap_or(report.log.snapshot))
 }
 
 /// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the

@@ -34,7 +34,7 @@ impl Admin {
             records.retain(|record| record.at >= start_time);
             let text = records.iter().map(Record::to_string).collect::<Vec<_>>().join("\n");
             let json = json!({ "records": records, "missing": evidence.missing });
-            return Ok(Output::new(text + &missing, json));
+            return Ok(Output::new(text + &missing, json).fail_if(evidence.is_incomplete));
         }
         let mut changes = explain(records);
         changes.retain(|change| change.at >= start_time);

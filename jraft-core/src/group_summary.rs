@@ -6,7 +6,7 @@ use jraft_spi::{ClusterId, Configuration, GroupId, LogIndex, PeerId, Term};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::Role;
-use crate::report::{Check, NodeReport};
+use crate::report::{Check, NodeReport, is_quorum};
 
 /// The maximum length of a text in a summary. An error can quote input of any length.
 const MAX_TEXT_BYTES: usize = 400;
@@ -35,6 +35,8 @@ pub struct GroupSummary {
     pub leader_age_ms: u64,
     /// The configuration in effect on the node. Empty while it waits to be added.
     pub conf: Configuration,
+    /// See [`NodeStatus::old_conf`](crate::status::NodeStatus::old_conf).
+    pub old_conf: Configuration,
     /// The cluster ID, which distinguishes groups with the same name.
     pub cluster_id: ClusterId,
     /// The index of the last log entry, which may not be durable yet.
@@ -74,6 +76,7 @@ impl GroupSummary {
             leader: status.leader,
             leader_age_ms: report.leader_age_ms,
             conf: status.conf,
+            old_conf: status.old_conf,
             cluster_id: status.cluster_id,
             last_index: status.last_log.index,
             committed: status.committed,
@@ -91,6 +94,19 @@ impl GroupSummary {
             lost_data: report.lost_data,
             warning: report.warnings.into_iter().next().map(truncate),
         }
+    }
+
+    /// Returns the voters and learners, followed by those that a change in progress removes.
+    pub fn members(&self) -> impl Iterator<Item = &PeerId> {
+        let is_leaving = |peer: &&PeerId| !self.conf.contains(peer) && !self.conf.is_learner(peer);
+        let leaving = self.old_conf.peers().iter().chain(self.old_conf.learners());
+        self.conf.peers().iter().chain(self.conf.learners()).chain(leaving.filter(is_leaving))
+    }
+
+    /// Returns whether the voters for which `counts` holds form a quorum. In a joint configuration,
+    /// that takes a majority of both the new and the old voters.
+    pub fn is_quorum(&self, counts: impl Fn(&PeerId) -> bool) -> bool {
+        is_quorum(&self.conf, &self.old_conf, counts)
     }
 
     /// Returns whether the node considers itself the leader.

@@ -208,6 +208,7 @@ pub mod status {
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
     pub use crate::node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
+    pub use crate::service::MetricsLevel;
 }
 
 /// Log entries, and the traits for a custom log or metadata storage.

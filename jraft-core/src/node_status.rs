@@ -72,8 +72,11 @@ pub struct NodeStatus {
     pub term: Term,
     /// The leader known to this node.
     pub leader: Option<PeerId>,
-    /// The configuration in effect.
+    /// The configuration in effect. In a joint configuration, these are the new members.
     pub conf: Configuration,
+    /// The old members of a joint configuration, of whose voters the group also needs a majority.
+    /// Empty unless a membership change is in progress.
+    pub old_conf: Configuration,
     /// The cluster ID stored in the log, which distinguishes groups with the same name.
     pub cluster_id: ClusterId,
     /// The minimum election priority that a member currently needs to campaign, or -1 if the
@@ -118,6 +121,7 @@ impl NodeStatus {
             term: Term::ZERO,
             leader: None,
             conf: Configuration::default(),
+            old_conf: Configuration::default(),
             cluster_id: ClusterId::UNKNOWN,
             target_priority: PeerId::PRIORITY_DISABLED,
             last_log: LogId::NONE,

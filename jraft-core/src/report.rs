@@ -25,6 +25,19 @@ pub(crate) fn spare_voters(conf: &Configuration, is_healthy: impl Fn(&PeerId) ->
     healthy_count.saturating_sub(conf.quorum()) as u64
 }
 
+/// Returns whether `counts` holds for a majority of the voters of `conf`, and also of `old_conf`
+/// unless that is empty.
+pub(crate) fn is_quorum(
+    conf: &Configuration,
+    old_conf: &Configuration,
+    counts: impl Fn(&PeerId) -> bool,
+) -> bool {
+    let has_majority = |conf: &Configuration| {
+        conf.peers().iter().filter(|peer| counts(peer)).count() >= conf.quorum()
+    };
+    has_majority(conf) && (old_conf.is_empty() || has_majority(old_conf))
+}
+
 /// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
 // Nodes and tools of different library versions exchange reports, so give each new field
 // `#[serde(default)]`.
@@ -60,6 +73,9 @@ pub struct NodeReport {
     pub state_divergence: Option<String>,
     /// Whether the node has lost data, and is excluded from the quorum until a leader readmits it.
     pub lost_data: bool,
+    /// Whether the node was removed from its group. It is then not ready, but does not affect the
+    /// readiness of its process.
+    pub removed: bool,
     /// The readiness checks. The node is ready if none of them reports a problem.
     pub checks: Vec<Check>,
     /// Log, snapshot and disk metrics.
@@ -93,6 +109,7 @@ impl NodeReport {
             warnings: Vec::new(),
             state_divergence: None,
             lost_data: false,
+            removed: false,
             checks: Vec::new(),
             log: LogReport::default(),
             proposals: ProposalReport::default(),

@@ -84,3 +84,39 @@ fn member_that_replays_its_log_is_unhealthy() {
         assert_eq!(Signals::read(&cluster).await, Signals::with_healthy([true; 3]));
     });
 }
+
+#[test]
+fn member_that_was_down_during_its_removal_detects_it() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.stop(2).await;
+        cluster.node(0).remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
+        cluster.start_node(2).await;
+        wait_until(|| cluster.node(2).report().removed).await;
+        cluster.node(0).add_peer(PEERS[2].parse().unwrap()).await.unwrap();
+        wait_until(|| cluster.node(2).report().is_ready()).await;
+    });
+}
+
+/// The log that the new member receives ends with the removal of an earlier one at its address.
+#[test]
+fn new_member_that_catches_up_is_not_removed() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.stop(2).await;
+        cluster.node(0).remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
+        cluster.disks[2] = Default::default();
+        cluster.start_node(2).await;
+        *cluster.disks[2].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
+        let catching_up = async {
+            wait_until(|| cluster.node(2).status().conf.peers().len() == 2).await;
+            sleep_ms(3000).await;
+            cluster.node(2).report()
+        };
+        tokio::select! {
+            biased;
+            result = cluster.node(0).add_peer(PEERS[2].parse().unwrap()) => panic!("{result:?}"),
+            report = catching_up => assert!(!report.removed && !report.is_ready(), "{report:?}"),
+        }
+    });
+}

@@ -209,6 +209,8 @@ fn lists_groups_of_one_port_in_pages() {
         let names = nodes.iter().map(|node| node.group.to_string());
         assert!(names.eq((0..600).map(|number| format!("g{number:03}"))), "{} nodes", nodes.len());
         assert_eq!(nodes[0].failed_check.as_ref().unwrap().name, "member");
+        let inventory = cluster.cli.inventory(&[endpoint("a:1")], Duration::from_secs(1)).await;
+        assert_eq!(inventory.hidden, [(endpoint("a:1"), 1)].into());
         for (address, code) in [("b:1", RaftError::EACCES), ("c:1", RaftError::EHOSTDOWN)] {
             assert_eq!(
                 cluster.cli.list_groups(&endpoint(address)).await.unwrap_err().error(),

@@ -172,6 +172,7 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::wait_for_leader(cli, group, unreachable, SHORT_TIMEOUT * 10);
         CliService::leader_known_to(cli, group, peer);
         CliService::node_status(cli, group, peer);
+        CliService::node_report(cli, group, peer);
         CliService::get_members(cli, group, conf);
         CliService::get_peers(cli, group, conf);
         CliService::get_learners(cli, group, conf);

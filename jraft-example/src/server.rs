@@ -11,6 +11,7 @@ use clap::Parser;
 use futures_util::future::{join_all, select_all, try_join_all};
 use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
 use jraft_core::rpc::Access;
+use jraft_core::status::MetricsLevel;
 use jraft_core::task::RawHandle;
 use jraft_core::{
     AppHandle, NodeOptions, PeerId, RaftError, RaftGroupBuilder, RaftGroupService, Rejection,
@@ -42,7 +43,7 @@ pub struct ServerArgs {
     pub peers: Configuration,
     /// Run this many groups, which share the port and the data directory: GROUP, GROUP-1, GROUP-2
     /// and so on
-    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with = "recover_from", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub groups: u16,
     /// Listen on this address instead of SELF, e.g. 0.0.0.0:8081 behind NAT or in a container
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse().and_then(Endpoint::validate_port))]
@@ -55,8 +56,12 @@ pub struct ServerArgs {
     /// certificate
     #[arg(long, value_name = "ADDRESS")]
     pub status: Option<Endpoint>,
+    /// Export totals instead of Prometheus series for each group
+    #[arg(long, requires = "status")]
+    pub metrics_totals: bool,
     /// Bootstrap a new group from a snapshot backup after all nodes were lost. Every node needs the
-    /// same backup, and no data of this group
+    /// same backup, and no data of this group. With --groups, this is a directory with one snapshot
+    /// for each group, under the group's name
     #[arg(long, value_name = "SNAPSHOT")]
     pub recover_from: Option<PathBuf>,
     /// Arguments for a counter on disk.
@@ -110,7 +115,8 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     // open.
     let signal = real_time::shutdown_signal()?;
     let runtime = args.certificates.runtime_builder_with_access(&args.access);
-    let runtime = runtime.logger(logging::to_stderr(Level::Info)).build()?;
+    let metrics = if args.metrics_totals { MetricsLevel::Totals } else { MetricsLevel::PerGroup };
+    let runtime = runtime.logger(logging::to_stderr(Level::Info)).metrics(metrics).build()?;
     // Serve the status port first, so that a long log recovery can be monitored.
     let status_port = match &args.status {
         Some(endpoint) if args.certificates.cert.is_some() => {
@@ -229,6 +235,7 @@ pub fn builder(args: &ServerArgs, options: NodeOptions, runtime: &Runtime) -> Ra
         None => builder,
     };
     match &args.recover_from {
+        Some(backups) if args.groups > 1 => builder.recover_from(backups.join(args.group.as_str())),
         Some(snapshot) => builder.recover_from(snapshot),
         None => builder,
     }

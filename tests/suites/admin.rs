@@ -110,6 +110,8 @@ fn commands_change_members_and_leadership() {
     assert_eq!(admin.change_members(&["change", &admin.peers]), peers);
     let (exit, _, err) = admin.run(&["change", &leader]);
     assert!(exit == 1 && err.contains("lowers its failure tolerance from 1 to 0"), "{err}");
+    let (exit, _, err) = admin.run(&["replace", &peers[0], &peers[1]]);
+    assert!(exit == 1 && err.contains("is already a voter"), "{err}");
     assert_eq!(admin.run_ok(&["peers"]), peers);
 
     // Replace one of the original members with the new one. The second run checks that the command
@@ -285,6 +287,8 @@ fn failed_commands_report_reason_and_exit_code() {
     for arguments in [&["leader", "x"][..], &["add", "nonsense"], &[], &["peers", "--wait", "0"]] {
         assert_eq!(admin.run(arguments).0, 2, "{arguments:?}");
     }
+    let missing_files = ["leader", "--cert", "none", "--key", "none", "--ca", "none"];
+    assert_eq!(admin.json(&missing_files).1["outcome"], "rejected");
     let (exit, out, err) = admin.run(&["remove", &unused]);
     assert_eq!((exit, &out[..]), (1, ""));
     assert_eq!(err, format!("rejected: {unused} not found in current configuration (EINVAL)"));
@@ -334,18 +338,12 @@ fn failed_commands_report_reason_and_exit_code() {
         "the status must list all known members"
     );
     let reset = ["reset-peers", &survivor];
-    assert_eq!(
-        admin.json(&[&reset[..], &["--yes"]].concat()).1["code"],
-        "EINVAL",
-        "the command must reject a PEERS argument with three members"
-    );
-    let admin = survivor_admin;
     let (exit, _, err) = admin.run(&reset);
     assert!(exit == 1 && err.contains("there will be two groups"), "{err}");
     assert!(err.contains("Run it again and type yes, or add --yes"), "{err}");
     assert_eq!(cluster.node(0).status().conf.peers().len(), 3);
     admin.run_ok(&[&reset[..], &["--yes"]].concat());
-    assert_eq!(cluster.await_leader(), 0);
+    assert!(cluster.node(0).is_leader());
     assert_eq!(admin.run_ok(&["peers"]), [&survivor[..]]);
     // Repeating the command succeeds without confirmation, because it changes nothing.
     admin.run_ok(&reset);
@@ -488,5 +486,6 @@ fn admin_tool_explains_leader_changes() {
     let (exit, text, _) = admin.run(&["why"]);
     assert!(exit == 1 && text.contains("it was asked to transfer leadership to"), "{text}");
     assert!(text.contains(&format!("no records from {}", cluster.address(old))), "{text}");
+    assert_eq!(admin.run(&["why", "--timeline"]).0, 1);
     cluster.shutdown();
 }

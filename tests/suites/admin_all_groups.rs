@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use jraft_core::{RaftGroupService, Runtime, block_on};
+use jraft_core::{NodeOptions, RaftGroupService, Runtime, block_on};
 use jraft_tests::cluster;
 use jraft_tests::programs::admin_program;
 use jraft_tests::world::World;
@@ -15,18 +15,26 @@ const GROUPS: [&str; 6] = ["groups", "g1", "g2", "g3", "g4", "g5"];
 /// A runtime with all groups in one data directory.
 struct Process {
     runtime: Runtime,
-    _services: Vec<RaftGroupService>,
-    _dir: TempDir,
+    services: Vec<RaftGroupService>,
+    dir: TempDir,
 }
 
 impl Process {
     fn start(world: &World, me: &str, peers: &str, groups: &[&str]) -> Self {
-        let (runtime, dir) = (world.runtime().build().unwrap(), tempfile::tempdir().unwrap());
+        let mut process = Self::without_groups(world, tempfile::tempdir().unwrap());
         let options = cluster::options(/* election_timeout_ms */ 1000);
-        let start = |group: &&str| {
-            cluster::start_on(world, &runtime, group, (me, peers), dir.path(), &options).unwrap().0
-        };
-        Self { _services: groups.iter().map(start).collect(), runtime, _dir: dir }
+        groups.iter().for_each(|group| process.add(world, group, me, peers, &options));
+        process
+    }
+
+    fn without_groups(world: &World, dir: TempDir) -> Self {
+        Self { runtime: world.runtime().build().unwrap(), services: Vec::new(), dir }
+    }
+
+    fn add(&mut self, world: &World, group: &str, me: &str, peers: &str, options: &NodeOptions) {
+        let path = self.dir.path();
+        let started = cluster::start_on(world, &self.runtime, group, (me, peers), path, options);
+        self.services.push(started.unwrap().0);
     }
 
     fn stop(self) {
@@ -74,7 +82,11 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     assert_prints(&format!("{all} top"), 0, "All 6 groups are healthy. 3 of 3 processes reachable");
     assert_prints(&format!("{all} snapshot {b}"), 0, "saved a snapshot of 6 groups");
     // The state machine of these groups does not support hash checks.
-    assert_prints(&format!("{all} check-hash"), 1, "failed in 6 groups (such as g1): ");
+    assert_prints(
+        &format!("{all} check-hash"),
+        1,
+        "failed in 6 groups (g1, g2, g3, g4, g5, groups): ",
+    );
     assert_prints("groups 127.0.0.1:1 status", 1, "`groups` was taken as a group name");
     assert_prints(&format!("groups {a} status"), 0, "groups: Leader is");
     assert_eq!(admin(&format!("groups {a}")).1.lines().count(), 1 + GROUPS.len());
@@ -96,7 +108,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let (dir, options) = (tempfile::tempdir().unwrap(), cluster::options(1000));
     let fourth = Process::start(&world, &d, "", &GROUPS[2..]);
     let replace = format!("{all} replace {c} {d}");
-    assert_prints(&replace, 1, "in 4 groups\nfailed in 2 groups (such as g1): ");
+    assert_prints(&replace, 1, "in 4 groups\nfailed in 2 groups (g1, groups): ");
     let remaining: Value =
         serde_json::from_str(&admin(&format!("groups {a} --on {c} --json")).1).unwrap();
     let start = |row: &Value| {
@@ -125,6 +137,7 @@ fn group_with_conflicting_cluster_ids_fails_instead_of_being_skipped() {
         assert_prints(&format!("{all} {command}"), 1, "belong to different groups");
     };
     ["status", "rebalance", "check-hash"].into_iter().for_each(assert_fails);
+    assert_prints(&format!("{all} why"), 1, "belongs to another group");
     for old in [&a, &b] {
         assert_fails(&format!("replace {old} {new}"));
         assert_fails(&format!("snapshot {old}"));
@@ -170,4 +183,121 @@ fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     wait_until_healthy(&world, &a);
     assert_prints(&reset, 0, "nothing changed");
     first.stop();
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn recovers_group_that_lost_old_voters_of_joint_configuration() {
+    let world = World::with_tcp();
+    let addresses: [String; 3] = world.addresses();
+    let (a, peers) = (&addresses[0], addresses.join(","));
+    let [first, second, third] =
+        addresses.each_ref().map(|me| Process::start(&world, me, &peers, &["g1"]));
+    wait_until_healthy(&world, a);
+    assert_prints(&format!("g1 {peers} transfer {a}"), 0, a);
+    wait_until_healthy(&world, a);
+    [second, third].into_iter().for_each(Process::stop);
+    let node = first.services[0].node();
+    block_on(node.change_peers(vec![a.parse().unwrap()])).unwrap_err();
+    assert_eq!(node.status().conf.to_string(), *a, "the joint configuration must be in the log");
+    assert_prints(&format!("--all-groups {a} reset-peers {a} --yes"), 0, "of 1 group");
+    assert!(node.is_leader());
+    first.stop();
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn reset_that_elects_no_leader_fails() {
+    let world = World::with_tcp();
+    let (addresses, [first, second, third]) = start_three(&world);
+    let ([a, b, _], peers) = (&addresses, addresses.join(","));
+    third.stop();
+    // After the restart, no member campaigns for an hour.
+    let survivors = [(a, first), (b, second)].map(|(me, old)| {
+        block_on(old.runtime.shutdown());
+        (me, Process::without_groups(&world, old.dir))
+    });
+    let survivors = survivors.map(|(me, mut process)| {
+        let options = cluster::options(3_600_000);
+        GROUPS.iter().for_each(|group| process.add(&world, group, me, &peers, &options));
+        process
+    });
+    let reset = format!("reset-peers {a},{b} --yes --wait 1");
+    assert_prints(&format!("--all-groups {a} {reset}"), 1, "no leader");
+    assert_prints(&format!("g1 {a} reset-peers {peers} --yes"), 1, "must be running");
+    assert_prints(&format!("g1 {a} {reset}"), 3, "no leader");
+    survivors.into_iter().for_each(Process::stop);
+}
+
+/// Starts `g0` to `g7`. Group `n` is on all processes except number `n % 4`.
+fn start_eight_groups_on_four(world: &World) -> ([String; 4], [Process; 4]) {
+    let addresses: [String; 4] = world.addresses();
+    let mut processes = addresses.each_ref().map(|me| Process::start(world, me, "", &[]));
+    for number in 0..8 {
+        let hosts = || (0..4).filter(|host| *host != number % 4);
+        let peers = Vec::from_iter(hosts().map(|host| &*addresses[host])).join(",");
+        let (group, options) = (format!("g{number}"), cluster::options(1000));
+        hosts().for_each(|i| processes[i].add(world, &group, &addresses[i], &peers, &options));
+    }
+    wait_until_healthy(world, &addresses[0]);
+    (addresses, processes)
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn snapshot_covers_all_groups_or_names_the_others() {
+    let world = World::with_tcp();
+    let ([a, b, ..], processes) = start_eight_groups_on_four(&world);
+    assert_prints(&format!("--all-groups {a} snapshot {a}"), 1, "failed in 2 groups (g0, g4)");
+    assert_prints(&format!("--all-groups {a} snapshot {a},{b}"), 0, "a snapshot of 8 groups");
+    let (exit, json) = admin(&format!("--all-groups {a} snapshot --json"));
+    let json: Value = serde_json::from_str(&json).unwrap();
+    let saved = json["snapshots"].as_object().unwrap();
+    assert_eq!((exit, saved.len()), (0, 8), "{json}");
+    let nodes = processes.iter().flat_map(|process| &process.services);
+    for status in nodes.map(|service| service.node().status()) {
+        if saved[status.group.as_str()] == status.id.to_string() {
+            assert!(status.snapshot.index.0 > 0, "{status:?}");
+        }
+    }
+    processes.into_iter().for_each(Process::stop);
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn commands_fail_if_a_process_may_host_further_groups() {
+    let world = World::with_tcp();
+    let [a, down] = world.addresses();
+    let process = Process::start(&world, &a, &a, &["g1"]);
+    wait_until_healthy(&world, &a);
+    for command in ["status", "groups", "rebalance", &format!("snapshot {a}")] {
+        assert_prints(&format!("--all-groups {a} {command}"), 0, "");
+        let note = format!("not covered: any group that only {down} hosts");
+        assert_prints(&format!("--all-groups {a},{down} {command}"), 1, &note);
+    }
+    let (_, json) = admin(&format!("groups {a},{down} --json"));
+    assert!(serde_json::from_str::<Value>(&json).unwrap()["not_covered"][&down].is_string());
+    process.stop();
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn rebalance_names_groups_without_leader() {
+    let world = World::with_tcp();
+    let [a] = world.addresses();
+    let mut process = Process::start(&world, &a, &a, &["g1"]);
+    wait_until_healthy(&world, &a);
+    process.add(&world, "g2", &a, "", &cluster::options(1000));
+    assert_prints(&format!("--all-groups {a} rebalance"), 1, "failed in 1 group (g2): no leader");
+    process.stop();
+}
+
+#[test]
+#[ignore = "builds jraft-admin"]
+fn status_fails_until_a_group_has_started() {
+    let world = World::with_tcp();
+    let ([a], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    block_on(runtime.listen(&*a)).unwrap();
+    assert_prints(&format!("--all-groups {a} status"), 1, "No groups found");
+    block_on(runtime.shutdown());
 }

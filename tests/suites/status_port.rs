@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use jraft_core::memory::Network;
-use jraft_core::status::StatusPort;
+use jraft_core::status::{MetricsLevel, StatusPort};
 use jraft_core::{App, RaftGroupService, Runtime, block_on};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::programs::free_addresses;
@@ -119,10 +119,99 @@ fn sample(metrics: &str, series: &str) -> Option<f64> {
     metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
 }
 
+/// Returns the names and labels of the series of the given metrics.
+fn series(runtime: &Runtime, names: &[&str]) -> Vec<String> {
+    let metrics = runtime.prometheus_text();
+    let lines = metrics.lines().filter(|line| names.iter().any(|name| line.starts_with(name)));
+    lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
+}
+
 #[test]
-fn metrics_of_many_groups_are_totals() {
+fn series_keep_their_labels_when_groups_are_added() {
+    let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+    let ([me, down], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    let (peers, options) = (format!("{me},{down}"), cluster::options(1000));
+    let start = |number: usize| {
+        let group = format!("g{number}");
+        cluster::start_on(&world, &runtime, &group, (&me, &peers), dir.path(), &options).unwrap()
+    };
+    let _first = start(0);
+    world.wait(Duration::from_secs(3));
+    let names = ["jraft_is_leader", "jraft_log_entries_total", "jraft_rpc_failures_total"];
+    let mut expected = series(&runtime, &names);
+    assert!(expected.len() > names.len(), "{expected:?}");
+    let _others: Vec<_> = (1..20).map(start).collect();
+    let current = series(&runtime, &names);
+    expected.retain(|series| !current.contains(series));
+    assert_eq!(expected, [""; 0], "these series have disappeared");
+    world.block_on(runtime.shutdown());
+}
+
+#[test]
+fn process_is_not_ready_while_stored_group_is_not_running() {
     let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
-    let ([me], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    let ([me], options) = (world.addresses(), cluster::options(1000));
+    let start = |runtime: &Runtime, group: &str| {
+        cluster::start_on(&world, runtime, group, (&me, &me), dir.path(), &options).unwrap().0
+    };
+    let runtime = world.runtime().build().unwrap();
+    let _services = ["a", "b", "c"].map(|group| start(&runtime, group));
+    block_on(runtime.shutdown());
+
+    let runtime = world.runtime().build().unwrap();
+    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    let _a = start(&runtime, "a");
+    world.until("the group is ready", || get(&port, "/readyz?group=a").0 == 200);
+    let (status, checks) = get(&port, "/readyz");
+    assert!(status == 503 && checks.contains("are not running: b, c."), "{checks}");
+    assert!(checks.contains("destroy_stored_group"), "{checks}");
+    let b = start(&runtime, "b");
+    block_on(runtime.destroy_stored_group(dir.path(), &"c".parse().unwrap())).unwrap();
+    world.until("the process is ready", || get(&port, "/readyz").0 == 200);
+    block_on(b.shutdown());
+    assert!(get(&port, "/readyz").1.contains("are not running: b."));
+    block_on(runtime.shutdown());
+}
+
+#[test]
+fn removed_members_do_not_affect_readiness_of_process() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let ([me, other], options) = (world.addresses(), cluster::options(1000));
+    let start = |runtime: &Runtime, group: &str, address: &str, peers: &str| {
+        let path = dir.path().join(address);
+        cluster::start_on(&world, runtime, group, (address, peers), &path, &options).unwrap().0
+    };
+    let [runtime, other_runtime] = [(); 2].map(|()| world.runtime().build().unwrap());
+    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    let moved = start(&other_runtime, "moved", &other, &other);
+    block_on(moved.node().wait_for_leader(TIMEOUT)).unwrap();
+    let _services = [start(&runtime, "kept", &me, &me), start(&runtime, "moved", &me, "")];
+    world.wait(Duration::from_millis(1500));
+    assert!(get(&port, "/readyz").1.contains("waiting to be added"));
+    block_on(moved.node().add_peer(me.parse().unwrap())).unwrap();
+    world.until("the process is ready", || get(&port, "/readyz").0 == 200);
+
+    block_on(moved.node().remove_peer(me.parse().unwrap())).unwrap();
+    world.until("the removal has arrived", || get(&port, "/readyz?group=moved").0 == 503);
+    let (status, checks) = get(&port, "/readyz");
+    assert!(status == 200 && checks.contains("removed"), "{checks}");
+    block_on(runtime.shutdown());
+
+    let runtime = world.runtime().build().unwrap();
+    let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
+    let kept = start(&runtime, "kept", &me, "");
+    let _moved = start(&runtime, "moved", &me, "");
+    world.until("the restarted process is ready", || get(&port, "/readyz").0 == 200);
+    block_on(kept.destroy()).unwrap();
+    assert_eq!(get(&port, "/readyz").0, 503, "the process is not a member of any group");
+    [runtime, other_runtime].iter().for_each(|runtime| block_on(runtime.shutdown()));
+}
+
+#[test]
+fn totals_replace_series_of_groups() {
+    let (world, dir) = (World::with_tcp(), tempfile::tempdir().unwrap());
+    let [me] = world.addresses();
+    let runtime = world.runtime().metrics(MetricsLevel::Totals).build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     let start = |number: usize| {
         let (group, options) = (format!("g{number}"), cluster::options(1000));
@@ -132,18 +221,15 @@ fn metrics_of_many_groups_are_totals() {
         service
     };
     let mut services = vec![start(0)];
-    let own_log = format!("jraft_log_entries_total{{group=\"g0\",node=\"{me}\"}}");
-    assert!(sample(&runtime.prometheus_text(), &own_log).is_some());
+    assert!(!runtime.prometheus_text().contains("group=\""));
 
-    services.extend((1..16).map(start));
+    services.extend((1..20).map(start));
     let metrics = runtime.prometheus_text();
-    assert_eq!(metrics.matches("\njraft_is_leader{").count(), 16);
     let shared_log =
         format!("jraft_log_entries_total{{node=\"{me}\",dir=\"{}\"}}", dir.path().display());
     assert!(sample(&metrics, &shared_log).is_some(), "{metrics}");
     assert_eq!(metrics.matches("\njraft_log_entries_total{").count(), 1);
 
-    services.extend((16..20).map(start));
     block_on(services.remove(0).shutdown());
     let metrics = get(&port, "/metrics").1;
     assert!(!metrics.contains("group=\""), "{metrics}");

@@ -86,11 +86,12 @@ pub(crate) enum ClusterCommand {
     },
     /// Spread the leaders evenly over the healthy processes
     Rebalance,
-    /// Save a snapshot of each group on one process; exit with 1 if one may lack acknowledged
-    /// writes
+    /// Save a snapshot of each group on one of its members; exit with 1 if a group has none, or
+    /// one that may lack acknowledged writes
     Snapshot {
-        /// The process
-        peer: Endpoint,
+        /// The processes that may save snapshots: host:port,host:port [default: all]
+        #[arg(value_name = "PROCESSES")]
+        on: Option<Addresses>,
     },
     /// Check that the members of each group have the same state, by comparing hashes. Hashing
     /// briefly pauses each state machine
@@ -133,7 +134,7 @@ impl ClusterArgs {
 }
 
 /// The addresses of processes. Accepts any member list, so that one variable serves all commands.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Addresses(pub(crate) Vec<Endpoint>);
 
 impl FromStr for Addresses {
@@ -170,8 +171,9 @@ const RESET_PEERS: &str = "\
 Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
 
 In each group whose surviving voters with data are too few for a quorum, this command makes the
-survivors the only voters, without consensus. Other groups are not changed; use `replace` for them.
-All SURVIVORS must be running. Include processes that were restarted with empty disks.
+surviving voters the only members, without consensus. Other groups are not changed; use `replace`
+for them. It then waits until every group has a leader. All SURVIVORS must be running. Include
+processes that were restarted with empty disks. A group with no member among them is not found.
 
 Writes that were stored only on the missing processes are lost, even if they were acknowledged. If
 those processes are still running and elect leaders, the groups split in two, so make sure that they
@@ -180,7 +182,8 @@ cannot return.";
 const EXAMPLES: &str = "\
 Exit status:
   0  success for all groups
-  1  rejected for some group, an unhealthy member (`status`, `top`), or missing records (`why`)
+  1  rejected for some group, an unhealthy member (`status`, `top`, `rebalance`), missing records
+     (`why`), or an unreachable process that the command does not treat as lost
   2  invalid arguments
   3  outcome unknown for some group: run the command again
 
@@ -191,6 +194,6 @@ Examples:
   jraft-admin --all-groups $PEERS top
   jraft-admin --all-groups $PEERS rebalance                   (after a restart)
   jraft-admin --all-groups $PEERS replace 127.0.0.1:8083 127.0.0.1:8084
-  jraft-admin --all-groups $PEERS snapshot 127.0.0.1:8081     (before a backup)
+  jraft-admin --all-groups $PEERS snapshot                    (before a backup)
   jraft-admin --all-groups $PEERS reset-peers 127.0.0.1:8081  (the other two are lost)
   jraft-admin orders-17 $PEERS status                         (the details of one group)";

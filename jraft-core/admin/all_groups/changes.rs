@@ -2,6 +2,8 @@
 //! and `reset-peers`.
 
 use std::collections::BTreeMap;
+use std::slice;
+use std::time::Duration;
 
 use jraft_core::admin::{GroupResults, GroupSummary, Inventory};
 use jraft_core::members::{Endpoint, GroupId};
@@ -12,7 +14,7 @@ use serde_json::json;
 use super::cluster::{Cluster, count_groups};
 use crate::commands::confirm;
 use crate::output::{EXIT_UNKNOWN, Failure, Output};
-use crate::snapshot::wait_until_applied;
+use crate::snapshot::{snapshot_index, wait_until_applied};
 
 /// The maximum number of snapshots that are requested at a time.
 const CONCURRENT_SNAPSHOTS: usize = 8;
@@ -20,6 +22,9 @@ const CONCURRENT_SNAPSHOTS: usize = 8;
 const CONCURRENT_HASH_CHECKS: usize = 8;
 /// The maximum number of groups whose configuration is forced at a time.
 const CONCURRENT_RESETS: usize = 64;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The maximum number of group names in one line of text. The JSON output has all of them.
+const MAX_NAMES: usize = 20;
 
 impl Cluster {
     pub(super) async fn replace(&self, old: &Endpoint, new: &Endpoint) -> Result<Output, Failure> {
@@ -36,37 +41,62 @@ impl Cluster {
             ),
             _ => "Run the command again to continue with the remaining groups.".to_owned(),
         });
-        Ok(output)
+        let inventory = self.try_inventory(slice::from_ref(new)).await;
+        Ok(self.add_coverage(output, &inventory, slice::from_ref(old)))
     }
 
     pub(super) async fn rebalance(&self) -> Result<Output, Failure> {
-        let results =
+        let mut results =
             self.cli.rebalance_everywhere(&self.seeds).await.map_err(Failure::rejected)?;
+        let inventory = self.try_inventory(&[]).await;
+        let overview = self.overview(&inventory, /* previous */ None);
+        // Groups without a leader and unhealthy members were left out of the balance.
+        for row in &overview.groups {
+            if let Some(problem) = row.problems.first()
+                && let Ok(group) = row.group.parse()
+                && results.get(&group).is_none_or(Result::is_ok)
+            {
+                results.insert(group, Err(rejection(RaftError::EAGAIN, problem.cause.clone())));
+            }
+        }
         let mut output = summarize("transferred the leadership of", &results);
-        let processes = self.overview(/* previous */ None).await.processes;
-        for row in processes.iter().filter(|row| row.groups > 0) {
+        for row in overview.processes.iter().filter(|row| row.groups > 0) {
             output.text +=
                 &format!("\n{} leads {} of {}", row.address, row.leaders, count_groups(row.groups));
         }
-        output.json["processes"] = json!(processes);
-        Ok(output)
+        output.json["processes"] = json!(overview.processes);
+        Ok(self.add_coverage(output, &inventory, &[]))
     }
 
-    pub(super) async fn snapshot(&self, process: &Endpoint) -> Result<Output, Failure> {
-        let inventory = &self.inventory(std::slice::from_ref(process)).await?;
-        check_listed(inventory, process)?;
-        let mut snapshots = Vec::new();
+    /// Saves a snapshot of each group on one of `processes`, or on any member if that is empty.
+    pub(super) async fn snapshot(&self, processes: &[Endpoint]) -> Result<Output, Failure> {
+        let inventory = &self.inventory(processes).await?;
+        for process in processes {
+            check_listed(inventory, process)?;
+            if !inventory.has_member_at(process) {
+                return Err(Failure::rejected(inventory.not_a_member(process)));
+            }
+        }
+        let (mut snapshots, mut members) = (Vec::new(), BTreeMap::new());
         for view in inventory.best_views() {
-            let Some(peer) = inventory.member_at(&view.group, process) else { continue };
+            let member = snapshot_member(inventory, view, processes);
+            members.extend(member.map(|member| (&view.group, member)));
             snapshots.push(async move {
-                (view.group.clone(), self.snapshot_one(inventory, view, peer).await)
+                (view.group.clone(), self.snapshot_one(inventory, view, member).await)
             });
         }
-        if snapshots.is_empty() {
-            return Err(Failure::rejected(inventory.not_a_member(process)));
-        }
         let results = self.cli.run_for_groups(snapshots, CONCURRENT_SNAPSHOTS).await;
-        Ok(summarize(&format!("{process} saved a snapshot of"), &results))
+        members.retain(|group, _| results[*group].is_ok());
+        let mut output = summarize("saved a snapshot of", &results).fail_if(results.is_empty());
+        let mut by_process: BTreeMap<&Endpoint, Vec<&GroupId>> = BTreeMap::new();
+        for (group, member) in &members {
+            by_process.entry(member.endpoint()).or_default().push(group);
+        }
+        for (process, groups) in by_process {
+            output.text += &format!("\non {process}: {}", list_names(&groups));
+        }
+        output.json["snapshots"] = json!(members);
+        Ok(self.add_coverage(output, inventory, &[]))
     }
 
     /// Saves a snapshot. Fails if it may lack acknowledged writes, but saves it even then.
@@ -74,9 +104,13 @@ impl Cluster {
         &self,
         inventory: &Inventory,
         view: &GroupSummary,
-        peer: &PeerId,
+        member: Option<&PeerId>,
     ) -> Result<(), AdminError> {
         let group = &view.group;
+        let Some(peer) = member else {
+            let message = format!("none of the processes runs one of the members {}", view.conf);
+            return Err(rejection(RaftError::ENOENT, message));
+        };
         let same_group = inventory.check_same_group(group);
         let is_current = has_leader_with_quorum(inventory, view) && same_group.is_ok();
         // The commit index of a new leader may not cover all acknowledged writes, but its log does.
@@ -86,13 +120,15 @@ impl Cluster {
         }
         self.cli.snapshot(group, peer).await?;
         same_group.map_err(Rejection::Invalid)?;
-        let status = self.cli.node_status(group, peer).await;
-        let index = status.map_err(|status| AdminError::Unknown { status })?.snapshot.index.0;
+        let index = snapshot_index(&self.cli, group, peer).await;
+        let index = index.map_err(|status| AdminError::Unknown { status })?;
         let message = match required_index.map(|required| required.saturating_sub(index)) {
             Some(0) => return Ok(()),
-            Some(missing) => format!("the snapshot lacks {missing} of the leader's entries"),
-            None => "the snapshot may lack acknowledged writes: no leader with a quorum was found"
-                .to_owned(),
+            Some(missing) => format!("{peer} saved a snapshot that lacks {missing} entries"),
+            None => format!(
+                "{peer} saved a snapshot that may lack acknowledged writes: no leader with a \
+                 quorum was found"
+            ),
         };
         Err(rejection(RaftError::ESTALE, message))
     }
@@ -103,7 +139,8 @@ impl Cluster {
             (view.group.clone(), self.check_hash_of(inventory, view).await)
         });
         let results = self.cli.run_for_groups(checks.collect(), CONCURRENT_HASH_CHECKS).await;
-        Ok(summarize("the hashes match in", &results).fail_if(results.is_empty()))
+        let output = summarize("the hashes match in", &results).fail_if(results.is_empty());
+        Ok(self.add_coverage(output, inventory, &[]))
     }
 
     async fn check_hash_of(
@@ -144,11 +181,6 @@ impl Cluster {
                 None => {}
             }
         }
-        if resets.is_empty() && results.is_empty() {
-            return Ok(Output::message(
-                "the survivors form a quorum in every group: nothing changed".to_owned(),
-            ));
-        }
         let prompt = format!(
             "This removes all other members from {} without consensus. Writes that only they \
              stored will be lost. If they are still running, the groups will split in two.\n\
@@ -157,7 +189,51 @@ impl Cluster {
         );
         confirm(is_confirmed || resets.is_empty(), &prompt)?;
         results.extend(self.cli.run_for_groups(resets, CONCURRENT_RESETS).await);
-        Ok(summarize("forced the configuration of", &results))
+        self.verify_leaders(inventory, &mut results).await;
+        let mut output = summarize("forced the configuration of", &results);
+        if inventory.groups.is_empty() {
+            output = Output { text: "no groups found".to_owned(), ..output }.fail_if(true);
+        } else if results.is_empty() {
+            output.text = "every group has a leader: nothing changed".to_owned();
+        } else if results.values().any(Result::is_ok) {
+            let hint = "These groups have lost their other voters and their learners: add members.";
+            output.hint = Some(hint.to_owned());
+        }
+        let lost = inventory.processes.keys().filter(|address| !survivors.contains(address));
+        Ok(self.add_coverage(output, inventory, &lost.cloned().collect::<Vec<_>>()))
+    }
+
+    /// Waits until each group in `before` has a leader with a quorum, unless it has an error in
+    /// `results`. Adds an error for each group that still has none at the timeout.
+    async fn verify_leaders(&self, before: &Inventory, results: &mut GroupResults) {
+        let env = self.runtime.env();
+        let deadline = env.clock.now() + self.election_wait;
+        let processes: Vec<Endpoint> = before.processes.keys().cloned().collect();
+        let mut pending: Vec<&GroupId> = before.groups.keys().collect();
+        pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
+        loop {
+            let now = self.try_inventory(&processes).await;
+            pending.retain(|group| {
+                !now.best_view(group).is_some_and(|view| has_leader_with_quorum(&now, view))
+            });
+            if pending.is_empty() || env.clock.now() >= deadline {
+                break;
+            }
+            env.sleep(LEADER_POLL_INTERVAL).await;
+        }
+        for group in pending {
+            let advice = "no leader with a quorum yet; `status` shows the reason";
+            let error = if results.contains_key(group) {
+                let message = format!("the configuration was forced, but there is {advice}");
+                AdminError::Unknown { status: Status::new(RaftError::EAGAIN, message) }
+            } else {
+                rejection(
+                    RaftError::EAGAIN,
+                    format!("enough voters survive, but there is {advice}"),
+                )
+            };
+            results.insert(group.clone(), Err(error));
+        }
     }
 
     async fn reset_one(&self, group: &GroupId, reset: Reset<'_>) -> Result<(), AdminError> {
@@ -199,11 +275,12 @@ fn plan_reset<'a>(
 ) -> Result<Option<Reset<'a>>, Failure> {
     let survives = |peer: &&PeerId| survivors.contains(peer.endpoint());
     let listed = &inventory.groups[&view.group];
-    let lacks_quorum = |node: &GroupSummary| {
-        let voters = node.conf.peers().iter().filter(survives).filter_map(|peer| listed.get(peer));
-        !node.conf.is_empty() && voters.filter(|voter| has_data(voter)).count() < node.conf.quorum()
-    };
-    let voters: Vec<PeerId> = view.conf.peers().iter().filter(survives).cloned().collect();
+    let counts = |peer: &PeerId| survives(&peer) && listed.get(peer).is_some_and(has_data);
+    let lacks_quorum = |node: &GroupSummary| !node.conf.is_empty() && !node.is_quorum(counts);
+    // In a joint configuration, an old voter may have the most complete log.
+    let all_voters =
+        || view.members().filter(|peer| view.conf.contains(peer) || view.old_conf.contains(peer));
+    let voters: Vec<PeerId> = all_voters().filter(survives).cloned().collect();
     // An interrupted run may have forced the configuration on only some of the survivors.
     let nodes = listed.values().filter(|node| {
         voters.contains(&node.id) && node.last_index > LogIndex::ZERO && lacks_quorum(node)
@@ -216,7 +293,7 @@ fn plan_reset<'a>(
         Some(Err(error)) => !error.is(RaftError::EHOSTDOWN) && !error.is(RaftError::ETIMEDOUT),
         _ => true,
     };
-    if let Some(peer) = view.conf.peers().iter().filter(|peer| !survives(peer)).find(is_running) {
+    if let Some(peer) = all_voters().filter(|peer| !survives(peer)).find(is_running) {
         let message = format!("{peer} is a running voter of {}: add it to SURVIVORS", view.group);
         return Err(Failure::invalid(message));
     }
@@ -230,13 +307,27 @@ fn has_data(node: &GroupSummary) -> bool {
 }
 
 fn has_leader_with_quorum(inventory: &Inventory, view: &GroupSummary) -> bool {
-    let follows = |node: &&GroupSummary| {
-        view.conf.contains(&node.id)
-            && has_data(node)
-            && (node.term, &node.leader) == (view.term, &view.leader)
+    let follows = |voter: &PeerId| {
+        let node = inventory.groups[&view.group].get(voter);
+        node.is_some_and(|node| {
+            has_data(node) && node.term == view.term && node.leader == view.leader
+        })
     };
-    view.is_leader()
-        && inventory.groups[&view.group].values().filter(follows).count() >= view.conf.quorum()
+    view.is_leader() && view.is_quorum(follows)
+}
+
+/// Returns the most up-to-date member among those on `processes`, or among all if that is empty.
+fn snapshot_member<'a>(
+    inventory: &'a Inventory,
+    view: &GroupSummary,
+    processes: &[Endpoint],
+) -> Option<&'a PeerId> {
+    let candidates = inventory.groups[&view.group].values().filter(|node| {
+        let process = node.id.endpoint();
+        (processes.is_empty() || processes.contains(process))
+            && inventory.member_at(&view.group, process) == Some(&node.id)
+    });
+    candidates.max_by_key(|node| (node.is_ready(), node.applied)).map(|node| &node.id)
 }
 
 /// Fails unless `process` has listed its groups under that address.
@@ -251,7 +342,7 @@ fn rejection(code: RaftError, message: String) -> AdminError {
 }
 
 /// Counts the groups that succeeded, after the words `action`. Adds one line for each kind of
-/// error.
+/// error, with its groups and the message of the first.
 fn summarize(action: &str, results: &GroupResults) -> Output {
     let (mut succeeded, mut errors) = (Vec::new(), Vec::new());
     for (group, result) in results {
@@ -260,24 +351,31 @@ fn summarize(action: &str, results: &GroupResults) -> Output {
             Err(error) => errors.push((group, error)),
         }
     }
-    let mut kinds: BTreeMap<_, (usize, &GroupId, &AdminError)> = BTreeMap::new();
+    let mut kinds: BTreeMap<_, (Vec<&GroupId>, &str)> = BTreeMap::new();
     let mut failed = BTreeMap::new();
     for (group, error) in &errors {
         let (code, message) = (error.status().error().name(), error.status().message());
         let outcome = if error.is_rejected() { "rejected" } else { "unknown" };
-        kinds.entry((outcome, code)).or_insert((0, group, error)).0 += 1;
+        kinds.entry((outcome, code)).or_insert((Vec::new(), message)).0.push(group);
         failed.insert(group, json!({ "outcome": outcome, "code": code, "message": message }));
     }
     let mut text = format!("{action} {}", count_groups(succeeded.len()));
-    for ((outcome, code), (count, group, error)) in kinds {
-        let example = if count == 1 { group.to_string() } else { format!("such as {group}") };
+    for ((outcome, code), (groups, message)) in kinds {
         let outcome = if outcome == "unknown" { "outcome unknown" } else { "failed" };
-        let message = error.status().message();
-        text += &format!("\n{outcome} in {} ({example}): {message} ({code})", count_groups(count));
+        let (count, names) = (count_groups(groups.len()), list_names(&groups));
+        text += &format!("\n{outcome} in {count} ({names}): {message} ({code})");
     }
     let output = Output::new(text, json!({ "succeeded": succeeded, "failed": failed }));
     if errors.iter().any(|(_, error)| !error.is_rejected()) {
         return Output { exit_code: EXIT_UNKNOWN, ..output };
     }
     output.fail_if(!errors.is_empty())
+}
+
+fn list_names(groups: &[&GroupId]) -> String {
+    let names: Vec<&str> = groups.iter().take(MAX_NAMES).map(|group| group.as_str()).collect();
+    match groups.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more, which --json lists", names.join(", ")),
+    }
 }

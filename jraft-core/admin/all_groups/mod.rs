@@ -2,14 +2,11 @@
 
 pub(crate) mod args;
 mod changes;
-mod cluster;
+pub(crate) mod cluster;
 mod status;
 mod why;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use jraft_core::Runtime;
-use jraft_core::admin::CliService;
-use jraft_core::members::Endpoint;
 
 use crate::output::{Failure, Output};
 use crate::top::serve_dashboard;
@@ -19,21 +16,15 @@ use cluster::Cluster;
 const PROGRESS_TEMPLATE: &str = "{wide_bar} {pos}/{len}, {eta} left";
 
 /// Runs `command`. Shows a progress bar if standard error is a terminal.
-pub(crate) async fn run(
-    cli: CliService,
-    runtime: Runtime,
-    seeds: Vec<Endpoint>,
-    command: ClusterCommand,
-) -> Result<Output, Failure> {
+pub(crate) async fn run(mut cluster: Cluster, command: ClusterCommand) -> Result<Output, Failure> {
     let style = ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid");
     // The bar is drawn only once it has received a position.
     let bar = ProgressBar::no_length().with_style(style);
     let updated_bar = bar.clone();
-    let cli = cli.on_progress(move |finished, total| {
+    cluster.cli = cluster.cli.on_progress(move |finished, total| {
         updated_bar.set_length(total as u64);
         updated_bar.set_position(finished as u64);
     });
-    let cluster = Cluster { cli, runtime, seeds };
     let result = match command {
         ClusterCommand::Status => cluster.status().await,
         ClusterCommand::Groups(filter) => cluster.list(&filter).await,
@@ -45,7 +36,7 @@ pub(crate) async fn run(
         }
         ClusterCommand::Replace { old, new } => cluster.replace(&old, &new).await,
         ClusterCommand::Rebalance => cluster.rebalance().await,
-        ClusterCommand::Snapshot { peer } => cluster.snapshot(&peer).await,
+        ClusterCommand::Snapshot { on } => cluster.snapshot(&on.unwrap_or_default().0).await,
         ClusterCommand::CheckHash => cluster.check_hash().await,
         ClusterCommand::ResetPeers { survivors, yes } => {
             cluster.reset_peers(&survivors.0, yes).await

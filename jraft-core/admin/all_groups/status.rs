@@ -15,7 +15,8 @@ const TOP_GROUPS: usize = 15;
 
 impl Cluster {
     pub(super) async fn status(&self) -> Result<Output, Failure> {
-        let overview = self.overview(/* previous */ None).await;
+        let inventory = self.try_inventory(&[]).await;
+        let overview = self.overview(&inventory, /* previous */ None);
         let mut output = overview_output(format_status(&overview), &overview);
         output.hint = overview.problems.first().map(|SharedProblem { example, .. }| {
             format!(
@@ -23,19 +24,21 @@ impl Cluster {
                  `jraft-admin {example} PEERS status`."
             )
         });
-        Ok(output)
+        Ok(self.add_coverage(output, &inventory, &[]))
     }
 
     /// Redraws the overview until interrupted. If `once` is set or stdout is not a terminal,
     /// returns a single one instead.
     pub(super) async fn top(&self, once: bool) -> Result<Output, Failure> {
         let is_interactive = !once && io::stdout().is_terminal();
-        let mut overview = self.overview(/* previous */ None).await;
+        let mut overview = self.overview(&self.try_inventory(&[]).await, /* previous */ None);
         while !is_interactive || redraw(&format_top(&overview)) {
             self.runtime.env().sleep(REFRESH_INTERVAL).await;
-            overview = self.overview(Some(&overview)).await;
+            let inventory = self.try_inventory(&[]).await;
+            overview = self.overview(&inventory, Some(&overview));
             if !is_interactive {
-                return Ok(overview_output(format_top(&overview), &overview));
+                let output = overview_output(format_top(&overview), &overview);
+                return Ok(self.add_coverage(output, &inventory, &[]));
             }
         }
         Ok(Output::new(String::new(), json!({})))
@@ -44,8 +47,7 @@ impl Cluster {
     /// Lists the groups by name. Unlike `status`, succeeds even if some are unhealthy.
     pub(super) async fn list(&self, filter: &Filter) -> Result<Output, Failure> {
         let inventory = self.inventory(filter.on.as_slice()).await?;
-        let mut groups =
-            ClusterOverview::new(&inventory, self.runtime.env().clock.now(), None).groups;
+        let mut groups = self.overview(&inventory, /* previous */ None).groups;
         groups.retain(|row| !filter.unhealthy || !row.problems.is_empty());
         if let Some(address) = &filter.on {
             // The empty list is a valid result only for an address that is known to be correct.
@@ -77,14 +79,15 @@ impl Cluster {
             ]
         }));
         let text = align(&rows, |column| (2..5).contains(&column)).join("\n");
-        Ok(Output::new(text, json!({ "groups": groups })))
+        let output = Output::new(text, json!({ "groups": groups }));
+        Ok(self.add_coverage(output, &inventory, filter.on.as_slice()))
     }
 }
 
-/// Returns an output that fails if a group is unhealthy, or if no process responded.
+/// Returns an output that fails if a group is unhealthy, or if none was found.
 fn overview_output(text: String, overview: &ClusterOverview) -> Output {
-    let is_unreachable = overview.processes.iter().all(|row| row.error.is_some());
-    Output::new(text, json!(overview)).fail_if(overview.unhealthy_groups > 0 || is_unreachable)
+    let has_failed = overview.unhealthy_groups > 0 || overview.total_groups == 0;
+    Output::new(text, json!(overview)).fail_if(has_failed)
 }
 
 fn format_status(overview: &ClusterOverview) -> String {

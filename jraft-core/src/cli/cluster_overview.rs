@@ -13,7 +13,6 @@ use jraft_spi::{Endpoint, PeerId, RaftError, Status};
 use serde::Serialize;
 
 use super::inventory::Inventory;
-use super::members::all_members;
 use crate::group_summary::GroupSummary;
 use crate::report::spare_voters;
 
@@ -201,7 +200,7 @@ fn assess(
         processes.get_mut(node.id.endpoint()).into_iter().for_each(|row| row.removed += 1);
     }
     let mut healthy = Vec::new();
-    for member in all_members(&view.conf) {
+    for member in view.members() {
         let problem = member_problem(inventory, view, member);
         if let Some(row) = processes.get_mut(member.endpoint()) {
             row.groups += 1;
@@ -229,7 +228,7 @@ fn assess(
 
 /// A node that is being added is not a member either, but it has no log or follows the leader.
 fn is_removed(node: &GroupSummary, view: &GroupSummary) -> bool {
-    all_members(&view.conf).all(|member| *member != node.id)
+    view.members().all(|member| *member != node.id)
         && node.last_index.0 > 0
         && (node.leader.is_none() || node.term != view.term)
 }

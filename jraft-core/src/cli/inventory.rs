@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
-use super::members::all_members;
 use super::service::{CliService, Progress, REQUEST_TIMEOUT, rpc_status};
 use crate::group_summary::GroupSummary;
 use crate::node::AdminError;
@@ -26,6 +25,9 @@ pub type GroupResults = BTreeMap<GroupId, Result<(), AdminError>>;
 pub struct Inventory {
     /// Each process that was queried, and whether it listed its groups.
     pub processes: BTreeMap<Endpoint, Result<(), Status>>,
+    /// For each process that has nodes with the option `disable_cli`, their number. They are not
+    /// in `groups`.
+    pub hidden: BTreeMap<Endpoint, usize>,
     /// The nodes of each group.
     pub groups: BTreeMap<GroupId, BTreeMap<PeerId, GroupSummary>>,
 }
@@ -60,7 +62,7 @@ impl Inventory {
         let view = self.best_view(group)?;
         let has_conflict = self.check_same_group(group).is_err();
         let others = self.groups[group].values().filter(|_| has_conflict);
-        let mut members = [view].into_iter().chain(others).flat_map(|node| all_members(&node.conf));
+        let mut members = [view].into_iter().chain(others).flat_map(GroupSummary::members);
         members.find(|member| member.endpoint() == process)
     }
 
@@ -152,15 +154,11 @@ impl CliService {
     /// # }
     /// ```
     pub async fn list_groups(&self, endpoint: &Endpoint) -> Result<Vec<GroupSummary>, Status> {
-        self.list_pages(endpoint, REQUEST_TIMEOUT).await
+        Ok(self.list_pages(endpoint, REQUEST_TIMEOUT).await?.nodes)
     }
 
-    /// Fetches all pages of a listing. `timeout` applies to each page.
-    async fn list_pages(
-        &self,
-        endpoint: &Endpoint,
-        timeout: Duration,
-    ) -> Result<Vec<GroupSummary>, Status> {
+    /// Fetches and merges all pages of a listing. `timeout` applies to each page.
+    async fn list_pages(&self, endpoint: &Endpoint, timeout: Duration) -> Result<Page, Status> {
         let mut nodes: Vec<GroupSummary> = Vec::new();
         loop {
             let after: Option<NodeKey> =
@@ -175,7 +173,7 @@ impl CliService {
             }
             nodes.extend(page.nodes);
             if !page.has_more {
-                return Ok(nodes);
+                return Ok(Page { nodes, ..page });
             }
         }
     }
@@ -209,7 +207,10 @@ impl CliService {
             match requests.next().await {
                 // A process is recorded under the address of its nodes, which may differ from the
                 // address that was queried.
-                Some((Ok(nodes), _)) if !nodes.is_empty() => {
+                Some((Ok(Page { nodes, hidden, .. }), _)) if !nodes.is_empty() => {
+                    if hidden > 0 {
+                        inventory.hidden.insert(nodes[0].id.endpoint().clone(), hidden);
+                    }
                     discovered = member_endpoints(nodes.iter());
                     inventory.add_nodes(nodes);
                 }
@@ -245,8 +246,7 @@ impl CliService {
 }
 
 fn member_endpoints<'a>(nodes: impl Iterator<Item = &'a GroupSummary>) -> BTreeSet<Endpoint> {
-    let members = nodes.flat_map(|node| all_members(&node.conf));
-    members.map(|member| member.endpoint().clone()).collect()
+    nodes.flat_map(GroupSummary::members).map(|member| member.endpoint().clone()).collect()
 }
 
 /// Explains the response of a process that does not know the request.

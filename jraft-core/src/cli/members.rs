@@ -131,6 +131,7 @@ impl CliService {
             let Some(member) = requests.next().await else { break };
             let leaderless_status = member.status().filter(|_| member.leader.is_err());
             let confs = member.members.iter().chain(leaderless_status.map(|status| &status.conf));
+            let confs = confs.chain(member.status().map(|status| &status.old_conf));
             discovered.extend(member.leader.iter().chain(confs.flat_map(all_members)).cloned());
             members.push(member);
         }

@@ -60,11 +60,18 @@ impl CliService {
     /// per process, and skips a process after its first timeout.
     #[doc(hidden)]
     pub async fn get_cluster_records(&self, inventory: &Inventory) -> ClusterRecords {
+        let mut result = ClusterRecords::default();
         let mut nodes: Vec<&GroupSummary> = Vec::new();
         for view in inventory.best_views() {
-            let is_same_group =
-                |node: &&GroupSummary| !node.cluster_id.conflicts_with(view.cluster_id);
-            nodes.extend(inventory.groups[&view.group].values().filter(is_same_group));
+            for node in inventory.groups[&view.group].values() {
+                if node.cluster_id.conflicts_with(view.cluster_id) {
+                    let message = format!("in {}, {OTHER_GROUP_ERROR}", node.group);
+                    let error = Status::new(RaftError::EINVAL, message);
+                    result.errors.insert(node.id.endpoint().clone(), error);
+                } else {
+                    nodes.push(node);
+                }
+            }
         }
         let one_per_process: BTreeMap<_, _> =
             nodes.iter().map(|node| (node.id.endpoint(), *node)).collect();
@@ -75,7 +82,6 @@ impl CliService {
         }
         let mut offsets: BTreeMap<&Endpoint, Result<i64, Status>> =
             one_per_process.keys().copied().zip(join_all(measurements).await).collect();
-        let mut result = ClusterRecords::default();
         for (position, batch) in nodes.chunks(CONCURRENT_DOWNLOADS).enumerate() {
             self.report_progress(position * CONCURRENT_DOWNLOADS, nodes.len());
             let mut downloads = Vec::new();

@@ -123,7 +123,7 @@ impl Replacement<'_> {
         self.inventory.check_same_group(group).map_err(Rejection::from_remote_status)?;
         let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
         // Members are queried in order, so start with the one that is most likely the leader.
-        let mut peers = view.conf.peers().to_vec();
+        let mut peers: Vec<PeerId> = view.members().cloned().collect();
         peers.sort_by_key(|peer| *peer != view.id);
         let conf = Configuration::new(peers, Vec::new());
         let (mut attempts, mut unknown_outcome) = (0, None);

@@ -137,8 +137,13 @@ impl CliService {
     /// Returns `ENOENT` if there is no such node or it runs SOFAJRaft, `EACCES` if access is
     /// denied, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
     pub async fn node_status(&self, group: &GroupId, peer: &PeerId) -> Result<NodeStatus, Status> {
-        let report: NodeReport = self.query(REPORT_RPC, group, peer, REQUEST_TIMEOUT).await?;
-        Ok(report.status)
+        Ok(self.node_report(group, peer).await?.status)
+    }
+
+    /// Returns the report of one node. Fails as [`node_status`](Self::node_status) does.
+    #[doc(hidden)]
+    pub async fn node_report(&self, group: &GroupId, peer: &PeerId) -> Result<NodeReport, Status> {
+        self.query(REPORT_RPC, group, peer, REQUEST_TIMEOUT).await
     }
 
     pub(super) fn transport(&self) -> &dyn RaftClientService {

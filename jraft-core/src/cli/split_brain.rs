@@ -4,6 +4,7 @@ use jraft_spi::{PeerId, RaftError, Status};
 
 use super::members::{MemberStatus, all_members};
 use crate::node_status::NodeStatus;
+use crate::report::is_quorum;
 
 /// Returns whether the nodes belong to different groups, or `None` if either cluster ID is unknown.
 fn are_in_different_groups(a: Option<&NodeStatus>, b: Option<&NodeStatus>) -> Option<bool> {
@@ -53,10 +54,11 @@ pub fn leader_with_quorum<'a>(
 ) -> Option<&'a MemberStatus> {
     members.iter().find(|leader| {
         let Some(conf) = &leader.members else { return false };
-        let is_follower = |member: &&MemberStatus| {
-            conf.contains(&member.peer) && member.leader.as_ref() == Ok(&leader.peer)
+        let old_conf = leader.status().map(|status| status.old_conf.clone()).unwrap_or_default();
+        let follows = |voter: &PeerId| {
+            members.iter().any(|member| member.peer == *voter && member.leader == leader.leader)
         };
-        members.iter().filter(is_follower).count() >= conf.quorum()
+        is_quorum(conf, &old_conf, follows)
             && are_in_different_groups(leader.status(), survivor) != Some(true)
     })
 }
@@ -75,6 +77,13 @@ mod tests {
         report.status.leader = leader.map(|leader| leader.parse().unwrap());
         report.status.conf = "a:1,b:1,c:1".parse().unwrap();
         MemberStatus::from_report(peer.parse().unwrap(), report)
+    }
+
+    #[test]
+    fn leader_of_joint_configuration_also_needs_old_voters() {
+        let mut members = [member("a:1", Some("a:1"), 1), member("b:1", Some("a:1"), 1)];
+        members[0].report.as_mut().unwrap().status.old_conf = "a:1,d:1,e:1".parse().unwrap();
+        assert!(leader_with_quorum(&members, None).is_none());
     }
 
     #[test]

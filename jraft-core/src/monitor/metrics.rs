@@ -14,7 +14,7 @@ pub(super) struct Metric {
     pub(super) scope: Scope,
 }
 
-/// What a metric describes, which determines its series in a process with many groups.
+/// What a metric describes, which determines its series if groups have none of their own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     /// One group. There is no series for all groups.
@@ -76,6 +76,11 @@ pub(super) const METRICS: &[Metric] = &[
         "is_learner",
         "1 if this node is a learner",
         Gauge(|report| flag(report.status.conf.is_learner(&report.status.id))),
+    ),
+    metric(
+        "is_removed",
+        "1 if this node was removed from its group",
+        Gauge(|report| flag(report.removed)),
     ),
     metric(
         "failed",
@@ -359,7 +364,7 @@ pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
 /// Returns `false` for a node that waits to be added, or that was removed.
 fn is_member(report: &NodeReport) -> bool {
     let NodeStatus { conf, id, .. } = &report.status;
-    conf.contains(id) || conf.is_learner(id)
+    (conf.contains(id) || conf.is_learner(id)) && !report.removed
 }
 
 fn labelled_counts(counts: &std::collections::BTreeMap<String, u64>) -> Vec<(&str, u64)> {

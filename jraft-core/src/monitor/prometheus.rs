@@ -1,10 +1,9 @@
 //! Renders metrics in the Prometheus text exposition format, version 0.0.4.
 //!
-//! A group has about 190 series. Above [`MAX_LABELLED_GROUPS`] groups, they are therefore combined
-//! into one set per address. A log or an RPC client that several nodes share has one set of series,
-//! without the label `group`.
+//! The labels of a series depend only on the runtime's [`MetricsLevel`], never on which groups are
+//! running. Groups can share a log or an RPC client, so those series never have the label `group`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -15,10 +14,7 @@ use super::text::{escape_label, write_header, write_histogram, write_sample};
 use super::{process, traffic};
 use crate::node::Node;
 use crate::report::NodeReport;
-use crate::service::Runtime;
-
-/// The largest number of groups in a runtime for which each group has its own series.
-const MAX_LABELLED_GROUPS: usize = 16;
+use crate::service::{MetricsLevel, Runtime};
 
 /// A report, with the labels of the series that are read from it.
 type Labelled = (String, NodeReport);
@@ -32,29 +28,23 @@ impl Runtime {
     /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
     ///
     /// Use this to export the metrics from your own HTTP server, with the content type
-    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics. With more than
-    /// 16 groups, the result has totals and the number of groups in each state, instead of series
-    /// for each group.
+    /// `text/plain; version=0.0.4`. `docs/monitoring/README.md` lists all metrics.
+    /// [`RuntimeBuilder::metrics`](crate::RuntimeBuilder::metrics) selects between series for each
+    /// group and totals.
     pub fn prometheus_text(&self) -> String {
         let (nodes, removed_counters) = self.node_manager().all_with_removed_counters();
-        let has_group_labels =
-            nodes.iter().map(Node::group).collect::<BTreeSet<_>>().len() <= MAX_LABELLED_GROUPS;
-        let logs = log_reports(&nodes, has_group_labels);
+        let logs = log_reports(&nodes);
         let mut text = String::new();
-        if has_group_labels {
-            write_groups(&mut text, &nodes, &logs);
-            write_group_counts(&mut text, &[]);
-        } else {
-            write_totals(&mut text, &nodes, removed_counters, &logs);
+        match self.metrics_level() {
+            MetricsLevel::PerGroup => {
+                write_groups(&mut text, &nodes, &logs);
+                write_group_counts(&mut text, &[]);
+            }
+            MetricsLevel::Totals => write_totals(&mut text, &nodes, removed_counters, &logs),
         }
         traffic::write_port_metrics(&mut text, &self.port_stats());
-        let client = |node: &Node| Arc::as_ptr(&node.inner().client).addr();
-        let clients = one_node_per(client, &nodes).map(|(node, is_shared)| {
-            match has_group_labels && !is_shared {
-                true => (group_labels(node), node),
-                false => (address_label(node.id().endpoint()), node),
-            }
-        });
+        let clients = one_node_per(|node| Arc::as_ptr(&node.inner().client).addr(), &nodes);
+        let clients = clients.map(|node| (address_label(node.id().endpoint()), node));
         traffic::write_rpc_failures(&mut text, &clients.collect::<Vec<_>>());
         let loop_lags = self.event_loop_lag();
         write_header(
@@ -82,8 +72,7 @@ impl Runtime {
         text
     }
 
-    /// Returns the series of one group in the Prometheus text format, however many groups there
-    /// are.
+    /// Returns the series of one group in the Prometheus text format, at any [`MetricsLevel`].
     ///
     /// Omits what groups share: the metrics of logs, connections and the process. The result has no
     /// samples if this runtime has no node of `group`.
@@ -134,9 +123,7 @@ fn write_totals(
 
 fn write_group_counts(text: &mut String, reports: &[Labelled]) {
     let states = GROUP_STATES.map(|(state, _)| state).join(", ");
-    let help = format!(
-        "Number of groups, if there are more than {MAX_LABELLED_GROUPS}, by `state`: {states}"
-    );
+    let help = format!("Number of groups, if the runtime exports totals, by `state`: {states}");
     write_header(text, "groups", &help, "gauge");
     for (state, is_in_state) in GROUP_STATES {
         let mut counts = BTreeMap::<&str, u32>::new();
@@ -192,18 +179,12 @@ fn write_metric(text: &mut String, metric: &Metric, reports: &[Labelled]) {
 }
 
 /// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.
-fn log_reports(nodes: &[Node], has_group_labels: bool) -> Vec<Labelled> {
+fn log_reports(nodes: &[Node]) -> Vec<Labelled> {
     let mut sums = BTreeMap::new();
-    for (node, is_shared) in
-        one_node_per(|node| Arc::as_ptr(&node.inner().storage.log).addr(), nodes)
-    {
+    for node in one_node_per(|node| Arc::as_ptr(&node.inner().storage.log).addr(), nodes) {
         let metrics = &node.inner().storage.log.metrics;
-        let labels = if has_group_labels && !is_shared {
-            group_labels(node)
-        } else {
-            let directory = metrics.directory.get().map_or("", String::as_str);
-            with_label(&address_label(node.id().endpoint()), "dir", directory)
-        };
+        let directory = metrics.directory.get().map_or("", String::as_str);
+        let labels = with_label(&address_label(node.id().endpoint()), "dir", directory);
         let mut report = NodeReport::new(node.status());
         metrics.add_to_report(node.inner().env.clock.now(), &mut report.log);
         let sum = sums.entry(labels).or_insert_with(|| NodeReport::new(node.status()));
@@ -213,17 +194,11 @@ fn log_reports(nodes: &[Node], has_group_labels: bool) -> Vec<Labelled> {
     sums.into_iter().collect()
 }
 
-/// Returns the first node that uses each `resource`, and whether other nodes use it too.
-fn one_node_per(
-    resource: impl Fn(&Node) -> usize,
-    nodes: &[Node],
-) -> impl Iterator<Item = (&Node, bool)> {
+/// Returns the first node that uses each `resource`.
+fn one_node_per(resource: impl Fn(&Node) -> usize, nodes: &[Node]) -> impl Iterator<Item = &Node> {
     let mut users = BTreeMap::new();
     for node in nodes {
-        users
-            .entry(resource(node))
-            .and_modify(|(_, is_shared)| *is_shared = true)
-            .or_insert((node, false));
+        users.entry(resource(node)).or_insert(node);
     }
     users.into_values()
 }

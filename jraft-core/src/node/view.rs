@@ -134,6 +134,7 @@ impl ViewCell {
         if !Arc::ptr_eq(&data.conf, state.conf()) {
             data.conf = Arc::clone(state.conf());
             data.status.conf = data.conf.conf.clone();
+            data.status.old_conf = data.conf.old_conf.clone();
             data.status.cluster_id = data.conf.cluster_id;
             changed = true;
         }

@@ -367,8 +367,6 @@ impl RaftGroupBuilder {
                 None => Runtime::new()?,
             },
         };
-        #[cfg(feature = "wal")]
-        let data_dir = self.data_dir.clone();
         let plan = self.plan(runtime.clone())?;
         let (sender, receiver) = oneshot::channel();
         let env = plan.env.clone();
@@ -386,13 +384,7 @@ impl RaftGroupBuilder {
             // process may exit next.
             runtime.flush_logger().await;
         }
-        let service = started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)?;
-        #[cfg(feature = "wal")]
-        if let Some(path) = data_dir {
-            let metrics = &service.node().inner().storage.log.metrics;
-            metrics.directory.get_or_init(|| path.display().to_string());
-        }
-        Ok(service)
+        started?.claim().map(RaftGroupService::new).ok_or_else(stopped_error)
     }
 
     /// Validates everything that needs no I/O, and resolves the defaults.

@@ -23,4 +23,4 @@ pub use group_service::RaftGroupService;
 pub use logging::tracing::tracing_logger;
 #[cfg(feature = "tls")]
 pub use runtime::tls::{PlaintextPolicy, TlsFiles};
-pub use runtime::{Runtime, RuntimeBuilder, UserClient};
+pub use runtime::{MetricsLevel, Runtime, RuntimeBuilder, UserClient};

@@ -7,6 +7,7 @@ use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, UserProcessor};
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
+use super::engine::{SharedLogEngine, Workers};
 use super::error::StartError;
 use super::group_service::Member;
 use super::runtime::Runtime;
@@ -71,7 +72,7 @@ impl StartPlan {
     }
 
     /// Completes `storages` from the data directory, and takes the log engine out of it.
-    async fn take_engine(&mut self) -> Result<super::engine::SharedLogEngine, StartError> {
+    async fn take_engine(&mut self) -> Result<SharedLogEngine, StartError> {
         #[cfg(feature = "wal")]
         if let Some(dir) = self.data_dir.take() {
             let node = (&self.id, &self.initial_conf, &self.options.raft);
@@ -81,14 +82,27 @@ impl StartPlan {
         self.storages.engine.take().ok_or(missing)
     }
 
+    /// Takes the log engine, and starts its workers unless another group has.
+    async fn start_log_workers(&mut self) -> Result<(SharedLogEngine, Workers), StartError> {
+        #[cfg(feature = "wal")]
+        let directory = self.data_dir.as_ref().map(|dir| dir.path.given.display().to_string());
+        let engine = self.take_engine().await?;
+        let workers = engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
+        // Set the label before the node is registered, so that its series never change.
+        #[cfg(feature = "wal")]
+        if let Some(directory) = directory {
+            workers.log.metrics.directory.get_or_init(|| directory);
+        }
+        Ok((engine, workers))
+    }
+
     /// Opens the node, adds it to the listener at its address (`listeners.join`), and starts it.
     pub(super) async fn execute(
         mut self,
         machine: Box<dyn HostedMachine>,
     ) -> Result<Arc<Member>, StartError> {
         let client = self.client();
-        let engine = self.take_engine().await?;
-        let workers = engine.workers(&self.env, self.id.group.as_str(), &self.runtime);
+        let (engine, workers) = self.start_log_workers().await?;
         let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
             id: self.id,

@@ -24,8 +24,11 @@ kill_member "$victim"
 rm -rf "$work_dir/data$victim"
 check_within 10 "every group acknowledges a write" add "$others" 2000
 for i in 1 2 3; do
-  [ "$i" = "$victim" ] || admin_all "$others" snapshot "${host[$i]}" >>"$work_dir/admin.out" 2>&1 ||
-    abort "cannot take snapshots: $(tail -1 "$work_dir/admin.out")"
+  [ "$i" = "$victim" ] && continue
+  # The exit status is 1, because one process is down.
+  admin_all "$others" snapshot "${host[$i]}" >"$work_dir/admin.out" 2>&1
+  grep -q "^saved a snapshot of $groups group" "$work_dir/admin.out" ||
+    abort "cannot take snapshots: $(head -2 "$work_dir/admin.out")"
 done
 
 step_downs=$(count_step_downs)

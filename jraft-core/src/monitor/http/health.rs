@@ -8,15 +8,19 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node_status::Role;
+use crate::report::NodeReport;
 use crate::service::Runtime;
 
 /// Whether all checks passed, and a response body with one line per check.
 pub(super) type Health = (bool, String);
 
+/// The name of a check, and the problem if it fails.
+type Check = (String, Option<String>);
+
 /// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The maximum number of failed checks that `/readyz` lists for several groups.
+/// The maximum number of failed checks, and of group names in one check, that `/readyz` lists.
 const MAX_LISTED_FAILURES: usize = 50;
 
 /// Checks liveness. Fails only if an event loop is stalled or all local nodes are in the error
@@ -38,48 +42,102 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
         checks.push((format!("event loop {number}"), problem));
     }
     let nodes = runtime.node_manager().all();
-    let have_all_failed = nodes.iter().all(|node| node.status().role == Role::Error);
+    let has_failed = |node: &&Node| node.status().role == Role::Error;
+    let have_all_failed = nodes.iter().all(|node| has_failed(&node) || node.group_report().removed);
     let reason = |node: &Node| {
         node.group_report().warnings.into_iter().next().unwrap_or_else(|| "failed".into())
     };
-    checks.push(("nodes".to_owned(), nodes.first().filter(|_| have_all_failed).map(reason)));
+    let failed = nodes.iter().find(has_failed).filter(|_| have_all_failed);
+    checks.push(("nodes".to_owned(), failed.map(reason)));
     summarize(checks)
 }
 
-/// Checks whether the local nodes are ready to serve clients. A rolling restart waits for this
-/// before it moves on to the next process. If `group` is given, only the nodes of that group are
-/// checked. For several groups, only failed checks are listed.
-pub(super) fn check_readiness(runtime: &Runtime, group: Option<&GroupId>) -> Health {
-    let manager = runtime.node_manager();
-    let nodes = group.map_or_else(|| manager.all(), |group| manager.nodes_of(group));
+/// Checks whether the local nodes of `group` are ready to serve clients.
+pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Health {
+    let nodes = runtime.node_manager().nodes_of(group);
+    summarize(check_nodes(nodes.iter().map(Node::group_report).collect()))
+}
+
+/// Checks whether the process is ready in all of its groups. A rolling restart waits for this
+/// before it moves on to the next process.
+pub(super) fn check_readiness(runtime: &Runtime) -> Health {
+    let nodes = runtime.node_manager().all();
+    let (removed, members): (Vec<_>, Vec<_>) =
+        nodes.iter().map(Node::group_report).partition(|report| report.removed);
+    let mut checks = Vec::new();
+    #[cfg(feature = "wal")]
+    checks.extend(check_stored_groups(runtime, &nodes));
+    if !removed.is_empty() {
+        let names = list_groups(removed.iter().map(|report| &report.status.group));
+        checks.push((format!("removed from {names}"), None));
+    }
+    checks.extend(check_nodes(members));
+    summarize(checks)
+}
+
+/// Returns a failed check for each data directory that stores a group without a node. The other
+/// members of that group cannot rely on this process.
+#[cfg(feature = "wal")]
+fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<Check> {
+    let running: std::collections::BTreeSet<&GroupId> = nodes.iter().map(Node::group).collect();
+    let mut checks = Vec::new();
+    for (path, log) in runtime.directory_logs() {
+        let name = format!("data directory {}", path.display());
+        let Some(mut groups) = log.stored_groups.lock().clone() else {
+            checks.push((name, Some("its log is being opened".to_owned())));
+            continue;
+        };
+        groups.retain(|group| !running.contains(group));
+        if !groups.is_empty() {
+            let problem = format!(
+                "stores groups that are not running: {}. Start them, or delete those that are no \
+                 longer needed with `Runtime::destroy_stored_group`",
+                list_groups(groups.iter())
+            );
+            checks.push((name, Some(problem)));
+        }
+    }
+    checks
+}
+
+/// Returns the readiness checks of the nodes. For several groups, only failed checks are listed.
+fn check_nodes(reports: Vec<NodeReport>) -> Vec<Check> {
     // A process without groups cannot be distinguished from one that is still recovering them.
-    let Some(first) = nodes.first() else {
-        return (false, "[-]nodes: this process runs no group yet\n".to_owned());
+    let Some(first) = reports.first() else {
+        return vec![(
+            "nodes".to_owned(),
+            Some("this process is not a member of any group".into()),
+        )];
     };
-    let is_one_group = nodes.iter().all(|node| node.group() == first.group());
-    let (mut checks, mut unready_nodes) = (Vec::new(), 0);
-    for node in &nodes {
-        let report = node.group_report();
-        unready_nodes += usize::from(!report.is_ready());
-        for check in report.checks {
+    let is_one_group = reports.iter().all(|report| report.status.group == first.status.group);
+    let mut checks = Vec::new();
+    for NodeReport { status, checks: node_checks, .. } in &reports {
+        for check in node_checks {
             if is_one_group || check.problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
-                checks.push((
-                    format!("{} {} {}", node.group(), node.id(), check.name),
-                    check.problem,
-                ));
+                let name = format!("{} {} {}", status.group, status.id, check.name);
+                checks.push((name, check.problem.clone()));
             }
         }
     }
     if !is_one_group {
-        let problem = (unready_nodes > 0).then(|| format!("{unready_nodes} are not ready"));
-        checks.push((format!("{} nodes", nodes.len()), problem));
+        let unready = reports.iter().filter(|report| !report.is_ready()).count();
+        let problem = (unready > 0).then(|| format!("{unready} are not ready"));
+        checks.push((format!("{} nodes", reports.len()), problem));
     }
-    summarize(checks)
+    checks
 }
 
-fn summarize(checks: Vec<(String, Option<String>)>) -> Health {
+fn list_groups<'a>(mut groups: impl Iterator<Item = &'a GroupId>) -> String {
+    let names: Vec<&str> = groups.by_ref().take(MAX_LISTED_FAILURES).map(GroupId::as_str).collect();
+    match groups.count() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names.join(", ")),
+    }
+}
+
+fn summarize(checks: Vec<Check>) -> Health {
     let is_healthy = checks.iter().all(|(_, problem)| problem.is_none());
-    let line = |(name, problem): (String, Option<String>)| match problem {
+    let line = |(name, problem): Check| match problem {
         None => format!("[+]{name} ok\n"),
         Some(problem) => format!("[-]{name}: {problem}\n"),
     };

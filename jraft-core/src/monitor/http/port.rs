@@ -64,7 +64,9 @@ impl Runtime {
     ///
     /// With several groups, the page and the JSON summarize all of them. Add `?group=NAME` to any
     /// path except `/livez` to select one. The response is 404 if there is no such group. A process
-    /// without groups is not ready, because it may still be recovering them.
+    /// without groups is not ready, because it may still be recovering them. Neither is one whose
+    /// data directory stores a group that is not running. Nodes that were removed from their groups
+    /// do not count.
     ///
     /// `address` has the form `host:port`. With port 0, the operating system chooses a free port.
     /// The server does not authenticate clients. Start it before the groups, so that the probes

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use super::cluster_page;
 use super::group::{Groups, Selection};
-use super::health::{check_liveness, check_readiness};
+use super::health::{check_group_readiness, check_liveness, check_readiness};
 use super::page;
 use crate::cli::ClusterOverview;
 use crate::sync::Mutex;
@@ -118,7 +118,8 @@ impl Routes {
             }
             "/livez" => health(check_liveness(&self.groups.runtime).await),
             "/readyz" | "/health" => match self.local_group(&query) {
-                Ok(group) => health(check_readiness(&self.groups.runtime, group.as_ref())),
+                Ok(Some(group)) => health(check_group_readiness(&self.groups.runtime, &group)),
+                Ok(None) => health(check_readiness(&self.groups.runtime)),
                 Err(reply) => reply,
             },
             _ => reject(

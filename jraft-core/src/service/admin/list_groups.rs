@@ -31,6 +31,8 @@ pub(crate) struct PageRequest {
 pub(crate) struct Page {
     pub(crate) nodes: Vec<GroupSummary>,
     pub(crate) has_more: bool,
+    /// The number of nodes on the port that no page lists, because they have `disable_cli`.
+    pub(crate) hidden: usize,
 }
 
 /// The nodes that use one listener.
@@ -56,8 +58,9 @@ impl PortNodes {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let all = self.0.lock();
         let is_listed = |node: &&Node| !node.options().disable_cli;
+        let hidden = all.values().filter(|node| !is_listed(node)).count();
         // An empty list would mean that the process runs no groups.
-        if !all.values().any(|node| is_listed(&node)) {
+        if hidden == all.len() {
             all.values().try_for_each(Node::check_cli_enabled)?;
         }
         let listed = all.range(range).map(|(_, node)| node).filter(is_listed);
@@ -66,6 +69,7 @@ impl PortNodes {
         let mut page = Page {
             nodes: nodes.iter().take(MAX_PAGE_NODES).map(Node::summary).collect(),
             has_more: nodes.len() > MAX_PAGE_NODES,
+            hidden,
         };
         loop {
             let response = encode(LIST_GROUPS_RPC, &page)?;

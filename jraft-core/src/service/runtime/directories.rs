@@ -51,6 +51,8 @@ pub(in crate::service) struct Directories {
     /// The latest engine of each directory. Its lock is held while an engine is created, so that a
     /// directory never has two.
     engines: Mutex<BTreeMap<PathBuf, Arc<tokio::sync::Mutex<Option<DirEngine>>>>>,
+    /// The log workers of `engines`, for callers that must not wait for their locks.
+    workers: Mutex<BTreeMap<PathBuf, Arc<LogThread>>>,
 }
 
 /// The engine of a directory, and the settings of the group that opened it.
@@ -65,7 +67,11 @@ struct DirEngine {
 
 impl Default for Directories {
     fn default() -> Self {
-        Self { disk: Arc::new(RealDisk::new()), engines: Mutex::default() }
+        Self {
+            disk: Arc::new(RealDisk::new()),
+            engines: Mutex::default(),
+            workers: Mutex::default(),
+        }
     }
 }
 
@@ -87,14 +93,25 @@ impl Directories {
         let disk = Arc::clone(&self.disk);
         let engine = DataDirEngine::new(disk, &path.given, wal_options(options), env.log.clone());
         let engine = SharedLogEngine::for_data_dir(engine.preallocate_on(env.clone()));
+        let worker = engine.workers(env, id.group.as_str(), loop_owner).log;
+        self.workers.lock().insert(path.resolved.clone(), Arc::clone(&worker));
         *latest = Some(DirEngine {
             engine: engine.downgrade(),
-            worker: engine.workers(env, id.group.as_str(), loop_owner).log,
+            worker,
             member: id.peer.endpoint().clone(),
             segment_bytes: options.wal_segment_bytes,
             log_dir_bytes: options.log_dir_bytes,
         });
         Ok(engine)
+    }
+
+    /// Returns the log worker of each directory that is in use.
+    #[cfg(feature = "http")]
+    pub(super) fn workers_in_use(&self) -> BTreeMap<PathBuf, Arc<LogThread>> {
+        use futures_util::FutureExt;
+        let mut workers = self.workers.lock().clone();
+        workers.retain(|_, worker| worker.thread.wait_stopped().now_or_never().is_none());
+        workers
     }
 
     /// Returns the groups that are stored in a directory.

@@ -58,6 +58,7 @@ pub(super) struct Inner {
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
     pub(super) members: Members,
     pub(super) repeats: Arc<Repeats>,
+    metrics: MetricsLevel,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
     /// neither blocks nor needs flushing.
     log: Option<Arc<LogThread>>,
@@ -77,6 +78,18 @@ pub(super) struct Loop {
 /// An event loop stall of at least this duration is logged.
 const LOOP_STALL_THRESHOLD: Duration = Duration::from_secs(5);
 
+/// Whether the Prometheus metrics of a runtime distinguish its groups. See
+/// [`RuntimeBuilder::metrics`].
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum MetricsLevel {
+    /// Each group has its own series, about 190, with the label `group`.
+    #[default]
+    PerGroup,
+    /// Each address has one set of series: totals, and the number of groups in each state.
+    Totals,
+}
+
 /// Configures and builds a [`Runtime`].
 #[derive(Default)]
 pub struct RuntimeBuilder {
@@ -86,6 +99,7 @@ pub struct RuntimeBuilder {
     pub(super) net: NetSettings,
     pub(super) rebalance_interval: Option<Duration>,
     limits: LimitSettings,
+    metrics: MetricsLevel,
     #[cfg(feature = "wal")]
     directories: directories::Directories,
 }
@@ -135,6 +149,16 @@ impl RuntimeBuilder {
     /// Default: 0, which means unlimited. The option of the same name limits a single group.
     pub const fn snapshot_bytes_per_sec(mut self, bytes: u64) -> Self {
         self.limits.snapshot_bytes_per_sec = bytes;
+        self
+    }
+
+    /// Sets whether [`Runtime::prometheus_text`] and `/metrics` have series for each group.
+    /// Default: [`MetricsLevel::PerGroup`], whatever the number of groups.
+    ///
+    /// Choose [`MetricsLevel::Totals`] if the runtime may have more than a few dozen groups.
+    /// [`Runtime::prometheus_text_of`] then still returns the series of one group.
+    pub const fn metrics(mut self, level: MetricsLevel) -> Self {
+        self.metrics = level;
         self
     }
 
@@ -200,6 +224,7 @@ impl RuntimeBuilder {
             directories: self.directories,
             user_client: Mutex::new(None),
             members: Members::default(),
+            metrics: self.metrics,
             log,
         };
         Ok(Runtime { inner: Arc::new(inner) })
@@ -254,6 +279,18 @@ impl Runtime {
     #[cfg(feature = "http")]
     pub(crate) fn loop_envs(&self) -> Vec<Env> {
         self.inner.loops.iter().map(|event_loop| event_loop.env.clone()).collect()
+    }
+
+    /// Returns the log worker of each data directory that is in use.
+    #[cfg(all(feature = "http", feature = "wal"))]
+    pub(crate) fn directory_logs(
+        &self,
+    ) -> impl Iterator<Item = (std::path::PathBuf, Arc<crate::worker::log::LogThread>)> {
+        self.inner.directories.workers_in_use().into_iter()
+    }
+
+    pub(crate) fn metrics_level(&self) -> MetricsLevel {
+        self.inner.metrics
     }
 
     /// Returns the statistics of each listener.

@@ -11,7 +11,7 @@
 //! write. With a separate [`RaftMetaStorage`], a save starts after all earlier writes are durable,
 //! and finishes before any later write starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,6 +28,7 @@ use crate::raft::state::effect::Write;
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::WriteId;
 use crate::raft::state::log::LogBudget;
+use crate::sync::Mutex;
 
 /// The parameters for opening a group's log.
 pub(crate) struct OpenGroup {
@@ -154,6 +155,9 @@ pub(crate) struct LogThread {
     pub(super) log_syncs: AtomicU64,
     pub(super) meta_saves: AtomicU64,
     pub(crate) metrics: Arc<LogMetrics>,
+    /// The groups that the engine stores, for callers that must not wait for the disk. `None` until
+    /// the first group has been opened.
+    pub(crate) stored_groups: Mutex<Option<BTreeSet<GroupId>>>,
 }
 
 impl LogThread {

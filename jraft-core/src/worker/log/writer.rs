@@ -188,8 +188,7 @@ impl Worker for LogWorker {
             }
             Command::CloseGroup { slot, closed } => self.closing.push((slot, closed)),
             Command::Remove(group, reply) => {
-                let result = self.check_closed(&group, /* advice */ "shut it down first");
-                let result = result.and_then(|()| self.engine.remove(&group));
+                let result = self.remove(&group);
                 self.reply_when_durable(reply, result);
             }
             #[cfg(feature = "wal")]

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jraft_core::Runtime;
-use jraft_core::status::StatusPort;
+use jraft_core::status::{MetricsLevel, StatusPort};
 use slog::{Drain, Level, Logger, info, o};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -43,7 +43,8 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     // Each group logs its elections, which would flood a terminal.
     let raft_level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
     let runtime = args.tls.runtime_builder().logger(logger(raft_level));
-    let runtime = runtime.log_memory_bytes(LOG_MEMORY_BYTES).build()?;
+    let runtime =
+        runtime.log_memory_bytes(LOG_MEMORY_BYTES).metrics(MetricsLevel::Totals).build()?;
     let directory = Directory::open(&runtime, &args.data, args.raft.clone())?;
     runtime.listen_with(args.raft_listen().to_string(), &options.rpc).await?;
     let _status_port = serve_status(&args, &runtime).await?;

@@ -109,7 +109,15 @@ impl Host {
         let mut versions = self.directory.subscribe();
         // A bootstrap may have found an existing cluster that had other initial machines.
         let name = self.directory.current().name(Group::Placement);
-        self.running.retain(|_, replica| *replica.service.node().group() == name);
+        let is_unused = |_: &Group, replica: &mut Replica| *replica.service.node().group() != name;
+        for (_, replica) in self.running.extract_if(.., is_unused).collect::<Vec<_>>() {
+            let unused = replica.service.node().status();
+            replica.service.shutdown().await;
+            // A stored group that is not running would keep this process from becoming ready.
+            if unused.last_log.index.0 == 0 {
+                self.runtime.destroy_stored_group(&self.raft_dir, &unused.group).await?;
+            }
+        }
         let mut stored = self.stored_groups().await?;
         loop {
             let may_delete = self.directory.is_confirmed();

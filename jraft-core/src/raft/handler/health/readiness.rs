@@ -36,7 +36,7 @@ impl NodeState {
         applied: LogIndex,
     ) -> impl Iterator<Item = (&'static str, Option<String>)> {
         [
-            ("member", self.member_problem()),
+            ("member", self.member_problem(now)),
             ("leader", self.leader_problem(now)),
             ("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
             ("log", self.log_problem(now, applied)),
@@ -63,13 +63,40 @@ impl NodeState {
         voter_sets.filter(|conf| !conf.is_empty()).map(|conf| spare_voters(conf, is_healthy)).min()
     }
 
-    fn member_problem(&self) -> Option<String> {
+    /// Returns whether this node was removed from its group.
+    ///
+    /// The configuration alone does not show this. A new member is not in the configurations that
+    /// it replays while it catches up, and a member that was down during its removal is still in
+    /// its own.
+    pub(super) fn is_removed(&self, now: MonoTime) -> bool {
+        let (me, incarnation) = (self.me(), self.membership.incarnation);
+        let has_intact_log = self.has_log() && !self.has_lost_data();
+        if !self.role.is_active() || !has_intact_log || self.has_forced_conf() {
+            return false;
+        }
+        if self.conf.contains(me) || self.conf.is_learner(me) {
+            return self.election.no_leader.is_rejected_as_non_member();
+        }
+        // A member whose address has changed waits to be added under the new one.
+        if self.directory_owner(me, incarnation).is_some() {
+            return false;
+        }
+        // The previous configuration may record this data directory as a voter. If it does not, or
+        // is compacted, a removed node differs from a new one in that no leader sends to it.
+        let previous = self.log.conf_at(self.conf.id.index.prev());
+        previous.incarnation(me) == Some(incarnation) || !self.is_leader_alive(now)
+    }
+
+    fn member_problem(&self, now: MonoTime) -> Option<String> {
         if let Some(reason) = self.lost_database_reason() {
             return Some(reason.to_string());
         }
         let (conf, me) = (&self.conf, self.me());
         let problem = match () {
             () if !self.role.is_active() => return Some(format!("node is in state {}", self.role)),
+            () if self.is_removed(now) => {
+                "node was removed from the group: destroy the group on this process, or add it again"
+            }
             () if !conf.contains(me) && !conf.is_learner(me) => {
                 "node is waiting to be added to a group"
             }

@@ -25,6 +25,7 @@ impl NodeState {
             warnings.into_iter().flatten().map(|reason| reason.message().to_owned()).collect();
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
+        report.removed = self.is_removed(now);
         report.log.applied = applied.0;
         self.add_to_log_report(now, &mut report.log);
         if let Some(leadership) = &self.leadership {

@@ -208,7 +208,7 @@ impl NoLeader {
     }
 
     /// Returns whether a voter rejected this node as a non-member.
-    fn is_rejected_as_non_member(&self) -> bool {
+    pub(crate) fn is_rejected_as_non_member(&self) -> bool {
         let is_non_member_rejection = |result: &VoteResult| {
             matches!(result, VoteResult::Rejected(Some(VoteRejection::NotMember)))
         };

@@ -22,6 +22,7 @@ impl LogWorker {
         self.check_closed(&open.group, advice)?;
         let OpenedLog { storage, reader, mut recovered, meta, .. } =
             self.engine.open(&open.group)?;
+        self.record_stored(&open.group);
         let (meta_storage, meta) = match (open.meta, meta) {
             (MetaLocation::Log { .. }, StoredMeta::Here(bytes)) => {
                 (None, bytes.as_deref().map(RaftMeta::decode).transpose()?)
@@ -58,6 +59,24 @@ impl LogWorker {
         };
         self.groups.insert(slot, group);
         Ok(OpenedGroup { slot, reader, recovered, meta, is_meta_in_log })
+    }
+
+    /// Adds `group` to the stored groups, which the first call lists.
+    fn record_stored(&mut self, group: &GroupId) {
+        let is_listed = self.handle.stored_groups.lock().is_some();
+        // The engine has just opened a group, so listing does not fail.
+        let others = if is_listed { Vec::new() } else { self.engine.groups().unwrap_or_default() };
+        let mut stored = self.handle.stored_groups.lock();
+        stored.get_or_insert_default().extend(others.into_iter().chain([group.clone()]));
+    }
+
+    pub(super) fn remove(&mut self, group: &GroupId) -> Result<(), StorageError> {
+        self.check_closed(group, /* advice */ "shut it down first")?;
+        self.engine.remove(group)?;
+        if let Some(stored) = &mut *self.handle.stored_groups.lock() {
+            stored.remove(group);
+        }
+        Ok(())
     }
 
     /// Fails if the engine has failed, or with `advice` if `group` is open.
