@@ -95,8 +95,7 @@ impl Rejection {
             (None, Some(reason)) if node.error.is_some() => {
                 format!("{local_id} has failed: {}", reason.message())
             }
-            // The `no_leader` message reads like "no leader for ...".
-            (None, Some(reason)) => format!("{local_id} has had {}", reason.message()),
+            (None, Some(reason)) => format!("{local_id} is not the leader: {}", reason.message()),
             (None, None) => format!("{local_id} is not the leader, and no leader is known"),
         };
         Self::NotLeader { leader, status, message: message.into() }
@@ -193,8 +192,8 @@ mod tests {
         );
         node.conf = "a:1,b:1".parse().unwrap();
         assert_eq!(describe(&node), "a:1 is not the leader, and no leader is known (EPERM)");
-        node.no_leader = Some(Status::new(RaftError::EAGAIN, "no leader for 3 timeouts"));
-        assert_eq!(describe(&node), "a:1 has had no leader for 3 timeouts (EPERM)");
+        node.no_leader = Some(Status::new(RaftError::EAGAIN, "rejected the leader b:1"));
+        assert_eq!(describe(&node), "a:1 is not the leader: rejected the leader b:1 (EPERM)");
         node.error = Some(Status::new(RaftError::EIO, "bad disk"));
         assert_eq!(describe(&node), "a:1 has failed: bad disk (EPERM)");
         node.leader = Some("b:1".parse().unwrap());
