@@ -14,7 +14,7 @@ use jraft_storage::{FileMetaStorage, RealDisk};
 
 use crate::recovery::builder;
 use crate::support::counter::Counter;
-use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, sleep_ms, wait_until};
+use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, make_leader, sleep_ms, wait_until};
 
 // Indexes into `PEERS`.
 const A: usize = 0;
@@ -76,11 +76,7 @@ impl Cluster {
     }
 
     async fn make_leader(&self, i: usize) {
-        let leader = self.node(i).wait_for_leader(TEST_TIMEOUT).await.unwrap();
-        let leader = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
-        let target = Some(self.node(i).id().clone());
-        self.node(leader).transfer_leadership(target, TEST_TIMEOUT).await.unwrap();
-        wait_until(|| self.node(i).is_leader()).await;
+        make_leader(i, |i| self.node(i)).await;
     }
 
     /// Adds 1 to the counter `count` times.

@@ -17,7 +17,9 @@ use jraft_rpc::io::PipeNet;
 
 use self::database::{Database, Rows};
 use crate::recovery::named_builder;
-use crate::support::{PEERS, TEST_TIMEOUT, copy_dir, encode_number, sleep_ms, wait_until};
+use crate::support::{
+    PEERS, TEST_TIMEOUT, copy_dir, encode_number, make_leader, sleep_ms, wait_until,
+};
 
 // Indexes into `PEERS`.
 const A: usize = 0;
@@ -119,11 +121,7 @@ impl Cluster {
     }
 
     async fn make_leader(&self, i: usize) {
-        let leader = self.node(i).wait_for_leader(TEST_TIMEOUT).await.unwrap();
-        let leader = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
-        let target = Some(self.node(i).id().clone());
-        self.node(leader).transfer_leadership(target, TEST_TIMEOUT).await.unwrap();
-        wait_until(|| self.node(i).is_leader()).await;
+        make_leader(i, |i| self.node(i)).await;
     }
 
     /// Adds 1 to the sum `count` times, and lets all running members apply that.

@@ -127,6 +127,14 @@ pub(crate) fn encode_number(value: i64) -> Vec<u8> {
 
 pub(crate) const PEERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 
+/// Transfers leadership to member `i`. `node` returns the node for an index into [`PEERS`].
+pub(crate) async fn make_leader<'a>(i: usize, node: impl Fn(usize) -> &'a Node) {
+    let leader = node(i).wait_for_leader(TEST_TIMEOUT).await.unwrap();
+    let leader = PEERS.iter().position(|peer| *peer == leader.to_string()).unwrap();
+    node(leader).transfer_leadership(Some(node(i).id().clone()), TEST_TIMEOUT).await.unwrap();
+    wait_until(|| node(i).is_leader()).await;
+}
+
 /// Returns options with a short election delay and small log segments.
 pub(crate) fn test_options() -> NodeOptions {
     let mut options = NodeOptions::default();
