@@ -160,6 +160,7 @@ fn vote_request(to: &str, term: u64) -> RaftRequest {
         last_log: LogId::new(LogIndex(99), Term(term)),
         pre_vote: false,
         needs_all_votes: false,
+        initial_conf: None,
         cluster_id: Default::default(),
     })
 }

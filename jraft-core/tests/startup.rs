@@ -5,6 +5,9 @@ use std::net::TcpStream;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError, memory::Network};
 
+#[cfg(feature = "bolt")]
+use {crate::recovery::builder, crate::support::sleep_ms, jraft_rpc::io::PipeNet};
+
 use crate::support::counter::Counter;
 use crate::support::ports::ReservedPort;
 use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time, runtime};
@@ -35,6 +38,62 @@ fn node_without_configuration_waits_to_be_added() {
             // error.
             assert!(format!("{error:?}").contains(reason), "{error:?}");
         }
+    });
+}
+
+#[test]
+#[cfg(feature = "bolt")]
+fn members_with_different_initial_configurations_do_not_bootstrap() {
+    in_virtual_time(async {
+        let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
+        let start = async |address: &str, conf: &str| {
+            let builder = builder(&net, address, conf, &dirs.path().join(address));
+            builder.start_app(Counter::default()).await.unwrap()
+        };
+        let a = start("a:1", "a:1,b:1,c:1").await;
+        let b = start("b:1", "c:1,b:1,a:1").await;
+        let c = start("c:1", "a:1,c:1").await;
+        sleep_ms(10_000).await;
+        for service in [&a, &c] {
+            let reason = service.node().status().no_leader.expect("no leader").to_string();
+            assert!(reason.contains(" a:1,b:1,c:1") && reason.contains(" a:1,c:1"), "{reason}");
+        }
+        c.shutdown().await;
+        let c = start("c:1", "a:1,b:1,c:1").await;
+        b.handle().propose(1).await.unwrap();
+        // A leader adds a member whatever its initial configuration is.
+        let d = start("d:1", "a:1,d:1").await;
+        let leader = b.node().leader().unwrap();
+        let nodes = [a.node(), b.node(), c.node()];
+        let leader = nodes.into_iter().find(|node| *node.id() == leader).unwrap();
+        leader.add_peer(d.node().id().clone()).await.unwrap();
+        assert_eq!(d.handle().propose(1).await.unwrap(), 2);
+    });
+}
+
+#[test]
+#[cfg(feature = "bolt")]
+fn names_member_of_destroyed_group_that_prevents_bootstrap() {
+    in_virtual_time(async {
+        let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
+        let start = async |address: &str, conf: &str| {
+            let builder = builder(&net, address, conf, &dirs.path().join(address));
+            builder.start_app(Counter::default()).await.unwrap()
+        };
+        let (a, old) = (start("a:1", "a:1,old:1").await, start("old:1", "a:1,old:1").await);
+        old.handle().propose(1).await.unwrap();
+        a.destroy().await.unwrap();
+        let a = start("a:1", "a:1,b:1").await;
+        sleep_ms(3000).await;
+        let b = start("b:1", "a:1,b:1").await;
+        sleep_ms(3000).await;
+        let reason = a.node().status().no_leader.unwrap().to_string();
+        assert!(reason.contains("If that group was destroyed, stop old:1"), "{reason}");
+        let reason = b.node().status().no_leader.unwrap().to_string();
+        assert!(reason.contains("a:1 rejected") && !reason.contains("reset-peers"), "{reason}");
+        old.shutdown().await;
+        b.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
+        assert_eq!(b.handle().propose(5).await.unwrap(), 5);
     });
 }
 

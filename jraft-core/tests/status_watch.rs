@@ -52,6 +52,7 @@ fn vote_request(pre_vote: bool, term: u64) -> RaftRequest {
         pre_vote,
         // A candidate with an empty log can only win a unanimous election.
         needs_all_votes: true,
+        initial_conf: None,
     })
 }
 

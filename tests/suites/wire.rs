@@ -185,6 +185,7 @@ fn vote_request(group: &str, from: &str, to: &str) -> RaftRequest {
         last_log: LogId::new(LogIndex(1_000_000), Term(999_999)),
         pre_vote: false,
         needs_all_votes: false,
+        initial_conf: None,
     })
 }
 

@@ -128,6 +128,10 @@ impl RaftGroupBuilder {
 
     /// Sets the members of a new group. Used only while the log is empty.
     ///
+    /// All members need the same list, in any order. A member without data does not vote for a
+    /// candidate with another list, and
+    /// [`NodeStatus::no_leader`](crate::status::NodeStatus::no_leader) names both.
+    ///
     /// Keep this list up to date after membership changes. If all members in an outdated list lose
     /// their disks, they can bootstrap a second, empty group, even though a member that was added
     /// later still has the data.

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RequestVoteRequest, TimeoutNowRequest};
 use jraft_spi::rpc::UserMessage;
-use jraft_spi::{Cause, ClusterId, LogId, PeerId, pb};
+use jraft_spi::{Cause, ClusterId, Configuration, LogId, PeerId, pb};
 
 use super::encoded::EncodedRequest;
 use super::fields::{
@@ -33,6 +33,7 @@ pub fn encode_request(request: &RaftRequest, wall_ms: i64) -> EncodedRequest {
                 last_log_index: Some(vote.last_log.index.0.cast_signed()),
                 pre_vote: Some(vote.pre_vote),
                 needs_all_votes: vote.needs_all_votes.then_some(true),
+                initial_conf: vote.initial_conf.as_ref().map(Configuration::to_string),
                 cluster_id: vote.cluster_id.to_wire().collect(),
             },
         ),
@@ -107,6 +108,8 @@ fn decode_ping(content: &Bytes) -> Result<(), DecodeError> {
 
 fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
     let vote: pb::RequestVoteRequest = parse_message(content)?;
+    let initial_conf = vote.initial_conf.as_deref().map(str::parse::<Configuration>).transpose();
+    let invalid_conf = |error| DecodeError::invalid(format!("initial_conf: {error}"));
     Ok(RequestVoteRequest {
         peer: parse_peer("peer_id", vote.peer_id.as_deref())?,
         group: parse_group(vote.group_id.as_deref())?,
@@ -118,6 +121,7 @@ fn decode_vote(content: &Bytes) -> Result<RequestVoteRequest, DecodeError> {
         ),
         pre_vote: required("pre_vote", vote.pre_vote)?,
         needs_all_votes: vote.needs_all_votes.unwrap_or_default(),
+        initial_conf: initial_conf.map_err(invalid_conf)?,
         cluster_id: ClusterId::from_wire(&vote.cluster_id),
     })
 }

@@ -373,6 +373,7 @@ pub fn vote(group: &str, term: u64) -> RaftRequest {
         last_log: LogId::new(LogIndex(3), Term(2)),
         pre_vote: false,
         needs_all_votes: false,
+        initial_conf: None,
     })
 }
 

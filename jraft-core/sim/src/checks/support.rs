@@ -352,6 +352,7 @@ pub(super) fn vote(candidate: usize, term: u64, last: (u64, u64), pre_vote: bool
         last_log: id(last.0, last.1),
         pre_vote,
         needs_all_votes: false,
+        initial_conf: None,
     })
 }
 

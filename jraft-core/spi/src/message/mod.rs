@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 
 use crate::cause::Cause;
-use crate::conf::{ClusterId, ConfigurationEntry};
+use crate::conf::{ClusterId, Configuration, ConfigurationEntry};
 use crate::entity::{GroupId, LogEntry, LogId, LogIndex, PeerId, Term};
 use crate::option::ReadOnlyOption;
 use crate::snapshot::SnapshotUri;
@@ -126,6 +126,9 @@ pub struct RequestVoteRequest {
     /// if its log is empty, so that it would bootstrap a new group, or if an operator has forced
     /// its configuration (extension).
     pub needs_all_votes: bool,
+    /// The candidate's initial configuration, if it would bootstrap or restore a group with it
+    /// (extension).
+    pub initial_conf: Option<Configuration>,
 }
 
 /// The response to a [`RequestVoteRequest`].

@@ -327,6 +327,8 @@ pub struct RequestVoteRequest {
     pub pre_vote: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "100")]
     pub needs_all_votes: ::core::option::Option<bool>,
+    #[prost(string, optional, tag = "101")]
+    pub initial_conf: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, repeated, packed = "false", tag = "105")]
     pub cluster_id: ::prost::alloc::vec::Vec<u64>,
 }

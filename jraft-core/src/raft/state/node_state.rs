@@ -274,11 +274,18 @@ impl NodeState {
         self.log.last() != LogId::NONE
     }
 
-    /// Returns whether a candidate with a non-empty log requested a vote recently, which shows that
+    /// Returns a candidate with a non-empty log that requested a vote recently, which shows that
     /// the group has already bootstrapped.
-    pub(in crate::raft) fn has_seen_candidate_with_log(&self, now: MonoTime) -> bool {
-        let max_age = self.timing().election_timeout * 10;
-        self.election.nonempty_log_seen_at.is_some_and(|seen_at| now.since(seen_at) < max_age)
+    pub(in crate::raft) fn recent_candidate_with_log(&self, now: MonoTime) -> Option<&PeerId> {
+        let (candidate, seen_at) = self.election.candidate_with_log.as_ref()?;
+        (now.since(*seen_at) < self.timing().election_timeout * 10).then_some(candidate)
+    }
+
+    /// Returns the initial configuration, if this node would bootstrap or restore a group with it.
+    pub(in crate::raft) fn bootstrap_conf(&self) -> Option<&Configuration> {
+        let initial_conf = &self.membership.initial_conf;
+        let is_active = self.needs_all_votes() && self.conf.conf.has_same_members(initial_conf);
+        (is_active && !initial_conf.is_empty()).then_some(initial_conf)
     }
 
     /// Returns whether the active configuration is a forced one that is not in the log yet.

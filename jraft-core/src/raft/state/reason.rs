@@ -167,6 +167,14 @@ pub(crate) enum Reason {
          `{leader}`: start all members with the same method"
     )]
     StartMethodMismatch { node: NodeId, own: StartMethod, leader: StartMethod },
+    /// Holds the voter's initial configuration, then the candidate's.
+    #[error(
+        "the voter has the initial configuration {}, but the candidate has {}; restart the members \
+         with the same one",
+        .0[0],
+        .0[1]
+    )]
+    InitialConfMismatch(Box<[Configuration; 2]>),
     /// The incarnation is the ID of the data directory. The node generates a new one, so that the
     /// leader treats the node as a member that has lost data.
     #[error("the node has lost data, and is renewing its incarnation")]
@@ -246,13 +254,9 @@ impl Reason {
             Self::HigherTermResponse(_) | Self::HigherTermVote(_) => RaftError::EHIGHERTERMRESPONSE,
             Self::NewLeader(_) => RaftError::ENEWLEADER,
             Self::LeaderConflict(..) => RaftError::ELEADERCONFLICT,
-            Self::SteppedDown
-            | Self::SteppedDownBecause(_)
-            | Self::NotLeader
-            | Self::TermMismatch { .. }
-            | Self::NoLeader(_)
-            | Self::CannotRead(_)
-            | Self::ReadFromNonMember(..) => RaftError::EPERM,
+            Self::SteppedDown | Self::SteppedDownBecause(_) => RaftError::EPERM,
+            Self::NotLeader | Self::TermMismatch { .. } | Self::NoLeader(_) => RaftError::EPERM,
+            Self::CannotRead(_) | Self::ReadFromNonMember(..) => RaftError::EPERM,
             Self::ReadTimedOut | Self::ApplyTimedOut(..) => RaftError::ETIMEDOUT,
             Self::VoteTimeout | Self::LeaderUnreachable(_) => RaftError::ETIMEDOUT,
             Self::TransferTimedOut { timeout_now_sent: true, .. } => RaftError::ETIMEDOUT,
@@ -280,6 +284,7 @@ impl Reason {
             | Self::SnapshotsUnsupported
             | Self::NotMember(_)
             | Self::HasLeader(_)
+            | Self::InitialConfMismatch(_)
             | Self::InvalidChange(_)
             | Self::InstallingNewerSnapshot => RaftError::EINVAL,
             Self::ClusterIdMismatch(..) => CLUSTER_ID_MISMATCH,

@@ -76,6 +76,7 @@ fn foreign_requests(receiver: &PeerId) -> Vec<RaftRequest> {
             last_log,
             pre_vote,
             needs_all_votes,
+            initial_conf: None,
         })
     };
     let append = |kind, entries| {

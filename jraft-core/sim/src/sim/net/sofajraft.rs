@@ -10,7 +10,8 @@ use jraft_core::storage::LogEntry;
 pub fn strip_request(mut request: RaftRequest) -> RaftRequest {
     match &mut request {
         RaftRequest::RequestVote(vote) => {
-            (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false)
+            (vote.cluster_id, vote.needs_all_votes) = (Default::default(), false);
+            vote.initial_conf = None;
         }
         RaftRequest::AppendEntries(append) => {
             (append.cluster_id, append.lease) = (Default::default(), None);

@@ -123,6 +123,7 @@ impl Fixture {
             last_log: LogId::default(),
             pre_vote: false,
             needs_all_votes: true,
+            initial_conf: None,
             cluster_id: Default::default(),
         };
         Box::new(move || {

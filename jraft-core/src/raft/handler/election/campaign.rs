@@ -64,6 +64,7 @@ impl NodeState {
             has_log: self.has_log(),
             has_forced_conf: self.has_forced_conf(),
             directory_owner,
+            candidate_with_log: self.recent_candidate_with_log(step.now).cloned(),
         };
         let reason = self.election.no_leader.diagnose(&context);
         if self.election.no_leader.should_log() {
@@ -100,7 +101,7 @@ impl NodeState {
             (self.disk_full_status().is_some(), CampaignBlocker::DiskFull),
             // A node with no entries and no snapshot campaigns only to bootstrap a new group.
             (
-                !self.has_log() && self.has_seen_candidate_with_log(now),
+                !self.has_log() && self.recent_candidate_with_log(now).is_some(),
                 CampaignBlocker::GroupExists,
             ),
             // A halted node does campaign once the group has had no leader for a long time.
@@ -156,6 +157,7 @@ impl NodeState {
                 last_log,
                 pre_vote: kind != RequestKind::Vote,
                 needs_all_votes: self.needs_all_votes(),
+                initial_conf: self.bootstrap_conf().cloned(),
                 cluster_id: self.cluster_id(),
             });
             let sent = SentRequest { peer: peer.clone(), term: self.term, at: step.now, kind };

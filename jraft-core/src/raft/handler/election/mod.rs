@@ -21,6 +21,9 @@
 //! is empty too. If a majority were enough, two of three members could lose their disks and then
 //! bootstrap a new, empty group, although the third still has the data.
 //!
+//! The candidate also sends its initial configuration, and a voter with a different one rejects it.
+//! The same holds after a restore from a backup.
+//!
 //! A node with an empty log campaigns a few milliseconds after startup, so the group forms as soon
 //! as its last member is up. If the members have different election priorities, the node waits for
 //! the election timeout instead, because the member with the highest priority may start last.

@@ -33,7 +33,10 @@ impl NodeState {
             return step.reject(reply, reason);
         }
         if request.last_log != LogId::NONE {
-            self.election.nonempty_log_seen_at = Some(step.now);
+            self.election.candidate_with_log = Some((request.server.clone(), step.now));
+        }
+        if let Err(reason) = self.check_initial_conf(request) {
+            return step.reject(reply, reason);
         }
         if request.pre_vote {
             let rejection = self.check_pre_vote(request, step.now);
@@ -53,6 +56,19 @@ impl NodeState {
             };
         }
         self.decide_vote(request, reply, step);
+    }
+
+    /// Fails if this node and the candidate would both bootstrap or both restore the group, but
+    /// with different members. The first leader would otherwise impose its list on all others.
+    fn check_initial_conf(&self, request: &RequestVoteRequest) -> Result<(), Reason> {
+        let (Some(own), Some(other)) = (self.bootstrap_conf(), &request.initial_conf) else {
+            return Ok(());
+        };
+        // If only one of the two has data, the comparison of the logs decides.
+        if own.has_same_members(other) || self.has_log() != (request.last_log != LogId::NONE) {
+            return Ok(());
+        }
+        Err(Reason::InitialConfMismatch(Box::new([own.clone(), other.clone()])))
     }
 
     fn reject_vote(
@@ -147,7 +163,8 @@ impl NodeState {
         if request.last_log < self.log.last() {
             return Some(VoteRejection::NewerLog);
         }
-        (is_bootstrap && (!request.needs_all_votes || self.has_seen_candidate_with_log(now)))
+        let group_exists = self.recent_candidate_with_log(now).is_some();
+        (is_bootstrap && (!request.needs_all_votes || group_exists))
             .then_some(VoteRejection::BootstrapDenied)
     }
 

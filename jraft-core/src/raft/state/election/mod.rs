@@ -8,7 +8,7 @@ pub(in crate::raft) mod priority;
 pub(in crate::raft) mod priority_transfer;
 
 use jraft_spi::env::MonoTime;
-use jraft_spi::{Ballot, ConfigurationEntry, Term};
+use jraft_spi::{Ballot, ConfigurationEntry, PeerId, Term};
 
 use super::ids::WriteId;
 use super::membership::incarnations::Incarnations;
@@ -38,9 +38,9 @@ pub(in crate::raft) struct ElectionState {
     pub(in crate::raft) candidacy: Option<Candidacy>,
     /// Tracks why this node has no leader, for diagnostics.
     pub(in crate::raft) no_leader: NoLeader,
-    /// When a candidate with a non-empty log last requested a vote. Such a request proves that the
+    /// The last candidate with a non-empty log, and when it requested a vote. That proves that the
     /// group already exists, so a node without data must not help to bootstrap a second group.
-    pub(in crate::raft) nonempty_log_seen_at: Option<MonoTime>,
+    pub(in crate::raft) candidate_with_log: Option<(PeerId, MonoTime)>,
     /// Decides in which rounds this node's election priority allows it to campaign.
     pub(in crate::raft) priority: Priority,
     /// The backoff between attempts to transfer leadership to a member with a higher priority.
@@ -58,7 +58,7 @@ impl ElectionState {
             pre_vote_grant: PreVoteGrant::new(setup.timing.election_timeout),
             candidacy: None,
             no_leader: NoLeader::default(),
-            nonempty_log_seen_at: None,
+            candidate_with_log: None,
             priority: Priority::new(setup, conf, /* lost_leader */ None),
             priority_transfer: PriorityTransfer::new(now),
         }

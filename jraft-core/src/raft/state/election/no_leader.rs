@@ -78,6 +78,8 @@ pub(crate) struct ElectionContext {
     pub(crate) has_forced_conf: bool,
     /// The owner of this node's data directory, if the directory belongs to another member.
     pub(crate) directory_owner: Option<PeerId>,
+    /// A candidate with a non-empty log that requested a vote recently.
+    pub(crate) candidate_with_log: Option<PeerId>,
 }
 
 impl NoLeader {
@@ -207,26 +209,16 @@ impl NoLeader {
                 || self.is_rejected_as_non_member())
     }
 
-    /// Returns whether a voter rejected this node as a non-member.
-    pub(crate) fn is_rejected_as_non_member(&self) -> bool {
-        let is_non_member_rejection = |result: &VoteResult| {
-            matches!(result, VoteResult::Rejected(Some(VoteRejection::NotMember)))
-        };
-        self.results.values().any(is_non_member_rejection)
+    /// Returns a voter that rejected this node's last request for `reason`.
+    fn voter_that_rejected(&self, reason: VoteRejection) -> Option<&PeerId> {
+        self.results.iter().find_map(|(peer, result)| {
+            matches!(result, VoteResult::Rejected(Some(given)) if *given == reason).then_some(peer)
+        })
     }
 
-    /// Returns whether a voter rejected this node for lacking entries. Either the voter has those
-    /// entries, or it knows of a member that does.
-    fn is_rejected_for_stale_log(&self) -> bool {
-        let is_stale_log_rejection = |result: &VoteResult| {
-            matches!(
-                result,
-                VoteResult::Rejected(Some(
-                    VoteRejection::NewerLog | VoteRejection::BootstrapDenied
-                ))
-            )
-        };
-        self.results.values().any(is_stale_log_rejection)
+    /// Returns whether a voter rejected this node as a non-member.
+    pub(crate) fn is_rejected_as_non_member(&self) -> bool {
+        self.voter_that_rejected(VoteRejection::NotMember).is_some()
     }
 
     fn explain(&self, context: &ElectionContext) -> String {
@@ -246,14 +238,15 @@ impl NoLeader {
             |result: &VoteResult| matches!(result, VoteResult::GrantedWithDirectoryOf(_));
         let is_other_cluster =
             |result: &VoteResult| matches!(result, VoteResult::ClusterIdMismatch(_));
+        if !context.has_log && context.blocker != Some(CampaignBlocker::DataLoss) {
+            return format!("{}. {}", parts.join("; "), self.bootstrap_advice(context));
+        }
+        let has_stale_log = self.voter_that_rejected(VoteRejection::NewerLog).is_some();
         let advice = match () {
-            () if !context.has_log && context.blocker != Some(CampaignBlocker::DataLoss) => {
-                self.bootstrap_advice(context)
-            }
             () if context.has_forced_conf && self.results.values().any(is_other_cluster) => {
                 OTHER_BACKUP_ADVICE
             }
-            () if context.has_forced_conf && self.is_rejected_for_stale_log() => STALE_LOG_ADVICE,
+            () if context.has_forced_conf && has_stale_log => STALE_LOG_ADVICE,
             () if context.has_forced_conf => FORCED_CONF_ADVICE,
             () if context.directory_owner.is_some()
                 || self.results.values().any(has_swapped_directory) =>
@@ -294,21 +287,30 @@ impl NoLeader {
 
     /// Returns advice for a node without data. An unreachable member may have the only copy of the
     /// group's data, so the advice is to start such members before changing the configuration.
-    fn bootstrap_advice(&self, context: &ElectionContext) -> &'static str {
+    fn bootstrap_advice(&self, context: &ElectionContext) -> String {
         if self.is_rejected_as_non_member() {
-            return ". This node has no data, and one of its peers belongs to a group that excludes \
-             it. To join that group, add this node with `jraft-admin .. add`. Otherwise \
-             correct the peer list";
+            return "This node has no data, and one of its peers belongs to a group that excludes \
+                    it. To join that group, add this node with `jraft-admin .. add`. Otherwise \
+                    correct the peer list"
+                .to_owned();
         }
-        if context.blocker == Some(CampaignBlocker::GroupExists) || self.is_rejected_for_stale_log()
+        let candidate = context.candidate_with_log.as_ref();
+        if let Some(peer) = candidate.or_else(|| self.voter_that_rejected(VoteRejection::NewerLog))
         {
-            return ". This node has no data, but another member does. Start all members that have \
-             data. If a majority is permanently lost, run `jraft-admin .. reset-peers` on a \
-             member that has data";
+            return format!(
+                "{peer} has data of a group with this name. If that group was destroyed, stop \
+                 {peer}, and discard its data for this group. Otherwise start all members that \
+                 have data, and if a majority is permanently lost, run `jraft-admin .. \
+                 reset-peers` on one of them"
+            );
         }
-        ". This node has no data. A new group bootstraps when all of its members are up. If \
-         a missing member has data, start it. Configure fewer members only if this group \
-         never had data"
+        if let Some(voter) = self.voter_that_rejected(VoteRejection::BootstrapDenied) {
+            return format!("The status of {voter} names that member, and the remedy");
+        }
+        "This node has no data. A new group bootstraps when all of its members are up. If a \
+         missing member has data, start it. Configure fewer members only if this group never had \
+         data"
+            .to_owned()
     }
 }
 
