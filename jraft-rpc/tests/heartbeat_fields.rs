@@ -31,6 +31,7 @@ const REPORT: MemberReport = MemberReport {
     // The hash of the applied entries with indexes in `(after, last]`.
     applied: Some(AppliedHash { after: LogIndex(3), last: LogIndex(4096), hash: u64::MAX }),
     is_unready: true,
+    lost_checkpoint: Some(LogIndex(4000)),
 };
 
 /// Returns the encoded content of a request with these versions, and the versions decoded from it.
@@ -175,6 +176,7 @@ fn clamps_out_of_range_values() {
         halted_at: Some(LogIndex(u64::MAX)),
         applied: None,
         is_unready: false,
+        lost_checkpoint: None,
     };
     let (_, decoded) = round_trip_response(extreme_report);
     assert_eq!(decoded.versions, SupportedVersions { protocol_version: 0, app_version: u32::MAX });

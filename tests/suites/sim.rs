@@ -331,18 +331,13 @@ fn crash_at_each_step_of_install() {
 fn crash_at_each_step_of_database_repair() {
     let steps = [
         "1 node opened",
-        "1 before meta save",
-        "1 after meta save",
-        "1 before snapshots cleared",
-        "1 after snapshots cleared",
         "1 before snapshot publish",
+        "1 after snapshot publish",
         "1 before snapshot load",
         "1 after snapshot load",
         "1 before database sync",
-        // Clears `lost_data`.
-        "2 before meta save",
     ];
-    crash_at_each_step("at 2000000 lose-database 2", &steps, "2 after meta save");
+    crash_at_each_step("at 2000000 lose-database 2", &steps, "1 after database sync");
 }
 
 /// Injects one known fault into the leader in each of 500 runs, and checks that the reported cause

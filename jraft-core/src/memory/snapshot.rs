@@ -86,11 +86,6 @@ impl SnapshotStorage for MemorySnapshotStorage {
         Ok(())
     }
 
-    fn clear(&mut self) -> Result<(), StorageError> {
-        *self.published.lock() = Published::default();
-        Ok(())
-    }
-
     /// Does nothing, because a replaced snapshot is freed when its last reference is dropped.
     fn prune(&mut self, _on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         Ok(())

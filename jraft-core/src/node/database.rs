@@ -10,7 +10,7 @@
 //! | belongs to another group or cluster | refuse to start |
 //! | holds entries that the group lost in a recovery | refuse to start |
 //! | is behind a full snapshot | load the snapshot |
-//! | is behind a checkpoint | wait for a leader to repair this node |
+//! | is behind a checkpoint | keep the log, and wait for a snapshot from a leader |
 //! | is ahead of a log that has lost data | resume as the entries arrive |
 //! | anything else | refuse to start |
 //!

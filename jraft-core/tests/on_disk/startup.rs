@@ -184,18 +184,41 @@ fn leader_repairs_lost_or_stale_database() {
 }
 
 #[test]
+fn group_recovers_when_databases_of_both_followers_return() {
+    for does_snapshot_arrive in [false, true] {
+        in_virtual_time(async {
+            let mut cluster = Cluster::with_count(5).await;
+            cluster.checkpoint().await;
+            cluster.databases[A].lock().fails_to_save = !does_snapshot_arrive;
+            cluster.stop(&[B, C]).await;
+            let rows = ALL.map(|i| cluster.databases[i].rows());
+            [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+            cluster.start(&[B, C]).await;
+            sleep_ms(3000).await;
+            cluster.stop(&[B, C]).await;
+            wait_until(|| !cluster.node(A).is_leader()).await;
+            [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(rows[i].clone()));
+            cluster.start(&[B, C]).await;
+            cluster.assert_sum(5).await;
+            assert_eq!(cluster.databases[B].lock().loads > 0, does_snapshot_arrive);
+        });
+    }
+}
+
+#[test]
 fn members_that_start_without_their_databases_lose_nothing() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         cluster.stop(&ALL).await;
         let rows = ALL.map(|i| cluster.databases[i].rows());
-        // A keeps its database, but cannot be elected.
-        [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
+        ALL.iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
         cluster.start(&ALL).await;
         assert!(cluster.node(A).wait_for_leader(Duration::from_secs(20)).await.is_err());
         let reason = cluster.node(B).status().no_leader.unwrap().to_string();
+        assert!(reason.contains("database is lost or stale"), "{reason}");
+        let checks = format!("{:?}", cluster.node(B).report().checks);
         let positions = format!("holds no entry, but it has held {}", rows[B].position);
-        assert!(reason.contains(&positions), "{reason}");
+        assert!(checks.contains(&positions), "{checks}");
         assert!(cluster.handle(B).read(|| ()).await.is_err());
         assert!(cluster.node(B).reset_peers(PEERS[B].parse().unwrap()).await.is_err());
         assert!(cluster.node(B).snapshot().await.is_err());
@@ -208,20 +231,36 @@ fn members_that_start_without_their_databases_lose_nothing() {
 }
 
 #[test]
-fn member_with_last_database_recovers_group_by_reset_peers() {
+fn member_with_last_database_repairs_others() {
     in_virtual_time(async {
         let mut cluster = Cluster::with_count(5).await;
         cluster.stop(&[B, C, A]).await;
         [B, C].iter().for_each(|&i| cluster.databases[i].set_rows(Rows::default()));
         cluster.start(&ALL).await;
-        cluster.node(A).reset_peers(PEERS[A].parse().unwrap()).await.unwrap();
+        cluster.assert_sum(5).await;
         cluster.add(A, 1).await;
-        for i in [B, C] {
-            cluster.node(A).add_peer(PEERS[i].parse().unwrap()).await.unwrap();
-        }
         cluster.assert_sum(6).await;
         cluster.checkpoint().await;
         cluster.assert_sum(6).await;
+    });
+}
+
+#[test]
+fn member_without_database_votes_and_replicates() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(5).await;
+        cluster.stop(&[B, C, A]).await;
+        let rows = cluster.databases[B].rows();
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.databases[A].lock().fails_to_save = true;
+        cluster.start(&[A, B]).await;
+        cluster.add(A, 2).await;
+        assert_eq!(cluster.databases[B].rows(), Rows::default());
+        // Only B has the last two commands now.
+        cluster.stop(&[A, B]).await;
+        cluster.databases[B].set_rows(rows);
+        cluster.start(&[B, C]).await;
+        assert_eq!(cluster.read(C).await.sum, 7);
     });
 }
 
@@ -254,7 +293,7 @@ fn loads_snapshot_from_local_files_after_failed_load() {
         cluster.start(&[B]).await;
         wait_until(|| cluster.node(B).status().halted.is_some()).await;
         sleep_ms(10_000).await;
-        assert_eq!(cluster.node(A).status().awaiting_readmission, [cluster.node(B).id().clone()]);
+        assert_eq!(cluster.node(A).report().failure_tolerance, Some(0));
         assert!(cluster.handle(B).read(|| ()).await.is_err());
         cluster.stop(&[B]).await;
         let error = cluster.refused_start(B).await;

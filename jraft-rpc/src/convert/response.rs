@@ -49,6 +49,7 @@ pub fn encode_response(out: &mut impl BufMut, id: i32, codec: u8, response: &Raf
                 group_time_term: report.group_time_term,
                 applied: append.report.applied.map_or_else(Vec::new, encode_applied_hash),
                 unready: append.report.is_unready.then_some(true),
+                lost_checkpoint: append.report.lost_checkpoint.map(|index| index.0),
                 applied_index,
                 halt_reason,
             };
@@ -301,6 +302,7 @@ fn decode_append(content: &Bytes) -> Result<RaftResponse, ResponseError> {
         report: MemberReport {
             applied: decode_applied_hash(&append.applied),
             is_unready: append.unready.unwrap_or_default(),
+            lost_checkpoint: append.lost_checkpoint.map(|index| LogIndex(index.min(MAX_INDEX))),
             ..fields.into_report()
         },
         state_machine: match (append.applied_index, append.halt_reason) {
@@ -368,6 +370,7 @@ impl ReportFields {
             halted_at: self.halted_at.map(|index| LogIndex(index.min(MAX_INDEX))),
             applied: None,
             is_unready: false,
+            lost_checkpoint: None,
         }
     }
 }

@@ -246,16 +246,6 @@ impl SnapshotStorage for FileSnapshotStorage {
         if self.locate.is_some() { Ok(()) } else { self.root.clear_install_marker() }
     }
 
-    fn clear(&mut self) -> Result<(), StorageError> {
-        if self.locate.is_none() {
-            for key in self.root.published()?.into_iter().rev() {
-                self.root.remove(&self.root.published_dir(key))?;
-            }
-        }
-        self.newest = SnapshotKey::default();
-        self.finish_install()
-    }
-
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         if self.locate.is_some() {
             return Ok(());

@@ -57,7 +57,7 @@ impl Corruption {
                 ));
             }
         }
-        // The repair of a lost database generates yet another incarnation, so use the latest.
+        // A second loss generates yet another incarnation, so use the latest.
         if history.is_incarnation_unrecorded {
             let recorded = view.conf().incarnation(&facts.peers[node]);
             history.is_incarnation_unrecorded =

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteResponse};
+use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::{LogId, LogIndex};
 
 use super::facts::Facts;
@@ -21,14 +21,8 @@ struct Process {
     /// The last index of the latest checkpoint.
     checkpoint: LogIndex,
     full_snapshots: BTreeSet<LogIndex>,
-    /// Set if the process has started with a lost database.
-    repair: Option<Repair>,
-}
-
-#[derive(Clone, Copy)]
-struct Repair {
-    old_incarnation: u64,
-    has_received_from_leader: bool,
+    /// Whether it has started with a lost database, and no snapshot has arrived since.
+    awaits_snapshot: bool,
 }
 
 impl Databases {
@@ -41,16 +35,11 @@ impl Databases {
         let (process, meta) = (&mut self.0[node], facts.durable_meta(node));
         process.was_inspected = true;
         let (database, last) = (facts.nodes[node].database_index, view.last_log());
-        // A node ignores its checkpoint if it considers the database lost.
-        if view.snapshot().index < process.checkpoint {
-            if !facts.nodes[node].lost_data {
-                return Err(format!(
-                    "lost_database: node {node} treats its intact database as lost"
-                ));
-            }
-            let old_incarnation = meta.incarnation;
-            process.repair = Some(Repair { old_incarnation, has_received_from_leader: false });
-        } else if database > last.index && !meta.lost_data {
+        process.awaits_snapshot = view.has_lost_database();
+        if process.awaits_snapshot && !facts.nodes[node].lost_database {
+            return Err(format!("lost_database: node {node} treats its intact database as lost"));
+        }
+        if database > last.index && !meta.lost_data {
             return Err(format!(
                 "database_behind_log: node {node} started with a database at {database}, but its \
                  log ends at {last}"
@@ -59,27 +48,15 @@ impl Databases {
         Ok(())
     }
 
-    /// Fails if `node` has a lost database, and no leader has contacted it.
-    fn check_leader_appeared(&self, node: usize, action: &str) -> Verdict {
-        match self.0[node].repair {
-            Some(repair) if !repair.has_received_from_leader => Err(format!(
-                "lost_database: node {node} has lost its database, and {action} before a leader \
-                 appeared"
-            )),
-            _ => Ok(()),
+    /// Fails if `node` has a lost database, and no snapshot has arrived to replace it.
+    fn check_repaired(&self, node: usize, action: &str) -> Verdict {
+        if self.0[node].awaits_snapshot {
+            return Err(format!(
+                "lost_database: node {node} has lost its database, and {action} before a snapshot \
+                 arrived"
+            ));
         }
-    }
-
-    fn check_deletion(&self, node: usize, action: &str, facts: &Facts) -> Verdict {
-        self.check_leader_appeared(node, action)?;
-        match self.0[node].repair {
-            Some(repair) if facts.durable_meta(node).incarnation == repair.old_incarnation => {
-                Err(format!(
-                    "lost_database: node {node} {action} before its new incarnation was durable"
-                ))
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -105,11 +82,15 @@ impl Check for Databases {
             }
             Observation::HasSnapshot { node, last, .. } => {
                 self.0[node].full_snapshots.insert(last);
+                self.0[node].awaits_snapshot = false;
             }
             Observation::Inspected { node, view } if !self.0[node].was_inspected => {
                 return self.check_start(node, view, facts);
             }
-            Observation::Stores { node, last } => return check_transaction(node, last, facts),
+            Observation::Stores { node, last } => {
+                self.check_repaired(node, "wrote to it")?;
+                return check_transaction(node, last, facts);
+            }
             Observation::TimeDelivered { node, at, .. }
                 if at.index <= facts.nodes[node].database_index =>
             {
@@ -126,23 +107,12 @@ impl Check for Databases {
                     "full_snapshot: node {node} has no full snapshot at {last} to send"
                 ));
             }
-            Observation::Receives {
-                node,
-                request: RaftRequest::AppendEntries(_) | RaftRequest::InstallSnapshot(_),
-            } => self.0[node].repair.iter_mut().for_each(|it| it.has_received_from_leader = true),
-            Observation::Sends { node, request: RaftRequest::RequestVote(_) }
-            | Observation::Responds {
-                node,
-                response: RaftResponse::RequestVote(RequestVoteResponse { granted: true, .. }),
-                ..
-            } => return self.check_leader_appeared(node, "voted"),
-            Observation::Resets { node, .. }
-            | Observation::Truncates { node, .. }
-            | Observation::Compacts { node, .. } => {
-                return self.check_deletion(node, "deleted entries", facts);
+            Observation::Sends { node, request: RaftRequest::RequestVote(_) } => {
+                return self.check_repaired(node, "campaigned");
             }
-            Observation::ClearsSnapshots { node } => {
-                return self.check_deletion(node, "deleted its checkpoint", facts);
+            // A log that does not follow the checkpoint is reset to the index after it.
+            Observation::Resets { node, next } if next <= self.0[node].checkpoint => {
+                return self.check_repaired(node, "discarded its log");
             }
             _ => {}
         }
@@ -155,7 +125,7 @@ mod tests {
     use jraft_core::GroupTime;
     use jraft_core::status::Role;
 
-    use super::super::support::{FakeNode, World, append, assert_violates, id, install, vote};
+    use super::super::support::{FakeNode, World, assert_violates, id, install, vote};
     use super::*;
 
     /// Returns a group whose node 0 has two durable entries, a checkpoint at index 1, and a
@@ -197,16 +167,19 @@ mod tests {
 
     #[test]
     fn detects_premature_repair() {
-        let (mut world, empty) = (world(0), FakeNode::new(Role::Follower, 1, &[]));
-        assert_violates(&self::world(1).inspect(0, &empty), "lost_database");
+        let lost =
+            FakeNode { has_lost_database: true, ..FakeNode::new(Role::Follower, 1, &[1, 1]) };
+        assert_violates(&world(1).inspect(0, &lost), "lost_database");
+        let mut world = world(0);
         world.observe(&Observation::DatabaseReplaced { node: 0 }).unwrap();
-        world.inspect(0, &empty).unwrap();
-        assert_violates(&world.sends(0, &vote(0, 2, (0, 0), /* pre_vote */ true)), "lost_database");
+        world.inspect(0, &lost).unwrap();
+        assert_violates(&world.sends(0, &vote(0, 2, (2, 1), /* pre_vote */ true)), "lost_database");
+        let store = Observation::Stores { node: 0, last: id(2, 1) };
+        assert_violates(&world.observe(&store), "lost_database");
         let reset = Observation::Resets { node: 0, next: LogIndex(1) };
-        assert!(world.observe(&reset).unwrap_err().ends_with("before a leader appeared"));
-        world.receives(0, &append(1, 1, (2, 1), &[])).unwrap();
-        for deletion in [reset, Observation::ClearsSnapshots { node: 0 }] {
-            assert!(world.observe(&deletion).unwrap_err().ends_with("incarnation was durable"));
-        }
+        assert_violates(&world.observe(&reset), "lost_database");
+        let full = Observation::HasSnapshot { node: 0, last: LogIndex(2), is_checkpoint: false };
+        world.observe(&full).unwrap();
+        world.observe(&store).unwrap();
     }
 }

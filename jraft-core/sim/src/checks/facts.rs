@@ -42,6 +42,8 @@ pub struct NodeFacts {
     /// The last index that its database held at the start. Zero if its state is in memory, or once
     /// it has loaded a snapshot.
     pub database_index: LogIndex,
+    /// Whether its database was ever emptied, or replaced with a stale copy.
+    pub lost_database: bool,
     /// The history of its disk writes, which determines what is durable.
     pub durability: Arc<Mutex<DurabilityTracker>>,
     /// Whether its disk was wiped or corrupted, or its database replaced. Raft guarantees nothing
@@ -117,6 +119,7 @@ impl Facts {
             committed: LogIndex::ZERO,
             applied: LogIndex::ZERO,
             database_index: LogIndex::ZERO,
+            lost_database: false,
             durability,
             lost_data: false,
             log_changed_at: 0,
@@ -258,9 +261,8 @@ impl Facts {
                 self.nodes[*node].up = false;
                 self.nodes[*node].exited_at = self.now;
             }
-            Observation::Corrupted { node } | Observation::DatabaseReplaced { node } => {
-                self.nodes[*node].lost_data = true;
-            }
+            Observation::Corrupted { node } => self.nodes[*node].lost_data = true,
+            Observation::DatabaseReplaced { node } => self.nodes[*node].lost_database = true,
             Observation::OpensDatabase { node, last } => {
                 self.nodes[*node].database_index = last.index;
             }

@@ -92,7 +92,8 @@ impl Installs {
         let new = Install { term, last, last_contact: facts.now, is_complete: false };
         let Some(old) = self.0.insert((node, peer), new) else { return Ok(()) };
         let retains_enough = facts.options.raft.log_retention_for_peer_bytes >= MIN_RETENTION;
-        if !old.is_complete || old.term != term || !retains_enough || facts.nodes[peer].lost_data {
+        let lost_state = facts.nodes[peer].lost_data || facts.nodes[peer].lost_database;
+        if !old.is_complete || old.term != term || !retains_enough || lost_state {
             return Ok(());
         }
         let old = old.last;

@@ -105,11 +105,6 @@ pub enum Observation<'a> {
         /// Whether it is a checkpoint, which lacks the application's files.
         is_checkpoint: bool,
     },
-    /// A node is about to delete all its snapshots and checkpoints.
-    ClearsSnapshots {
-        /// The node.
-        node: usize,
-    },
     /// A new configuration is forced on the survivors of a quorum loss. This is outside Raft's
     /// guarantees.
     ForcedConfiguration,

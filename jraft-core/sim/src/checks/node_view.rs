@@ -27,6 +27,8 @@ pub trait NodeView {
     fn committed(&self) -> LogIndex;
     /// Returns the ID of the last entry included in the newest snapshot.
     fn snapshot(&self) -> LogId;
+    /// Returns whether the node waits for a snapshot to replace its lost database.
+    fn has_lost_database(&self) -> bool;
     /// Returns the configuration in effect.
     fn conf(&self) -> &ConfigurationEntry;
     /// Returns the estimated size of the entries in memory, in bytes.
@@ -72,6 +74,10 @@ impl NodeView for Inspector<'_> {
 
     fn snapshot(&self) -> LogId {
         Inspector::snapshot(self)
+    }
+
+    fn has_lost_database(&self) -> bool {
+        Inspector::has_lost_database(self)
     }
 
     fn conf(&self) -> &ConfigurationEntry {

@@ -63,6 +63,7 @@ pub(super) struct FakeNode {
     /// The first log index.
     pub(super) first: u64,
     pub(super) snapshot: LogId,
+    pub(super) has_lost_database: bool,
     /// The number of messages waiting for an fsync.
     pub(super) deferred: usize,
     /// The total size of the entries in memory.
@@ -84,6 +85,7 @@ impl FakeNode {
             committed: 0,
             first: 1,
             snapshot: LogId::NONE,
+            has_lost_database: false,
             deferred: 0,
             bytes: 0,
             peers: Vec::new(),
@@ -142,6 +144,10 @@ impl NodeView for FakeNode {
 
     fn snapshot(&self) -> LogId {
         self.snapshot
+    }
+
+    fn has_lost_database(&self) -> bool {
+        self.has_lost_database
     }
 
     fn conf(&self) -> &ConfigurationEntry {

@@ -83,6 +83,9 @@ pub struct MemberReport {
     pub applied: Option<AppliedHash>,
     /// Whether the member fails one of its readiness checks. Only set in heartbeat responses.
     pub is_unready: bool,
+    /// The index of its latest checkpoint, if it has lost its database and needs a snapshot that
+    /// ends after that index. Only set in heartbeat responses.
+    pub lost_checkpoint: Option<LogIndex>,
 }
 
 /// How far a member's state machine has applied the log.

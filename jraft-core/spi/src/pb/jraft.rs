@@ -433,6 +433,8 @@ pub struct AppendEntriesResponse {
     pub group_time_term: ::core::option::Option<u64>,
     #[prost(bool, optional, tag = "130")]
     pub unready: ::core::option::Option<bool>,
+    #[prost(uint64, optional, tag = "131")]
+    pub lost_checkpoint: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "140")]
     pub applied_index: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "141")]

@@ -90,17 +90,6 @@ pub trait SnapshotStorage: Send + 'static {
     /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
 
-    /// Deletes all snapshots durably. Called only for a state machine on disk whose database is
-    /// lost, before the leader repairs the node.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StorageError::Io`] if a deletion fails. The default implementation always returns
-    /// [`StorageError::Other`]. Any error stops the node.
-    fn clear(&mut self) -> Result<(), StorageError> {
-        Err(StorageError::Other("the snapshot storage does not implement `clear`".into()))
-    }
-
     /// Saves a dump of the node's flight recorder (its recent protocol events) as a small text
     /// file.
     ///

@@ -24,6 +24,11 @@ pub struct PeerProgress<'a> {
 }
 
 impl Inspector<'_> {
+    /// Returns whether the node waits for a snapshot to replace its lost database.
+    pub fn has_lost_database(&self) -> bool {
+        self.0.membership.lost_database.is_some()
+    }
+
     /// Returns the current role.
     pub const fn role(&self) -> Role {
         self.0.role()

@@ -60,9 +60,10 @@ impl NodeState {
         }
         // Stay inactive if, before the restart, a leader sent an entry that conflicts with one that
         // this node had committed.
-        if self.report_if_log_diverged(step) || self.report_if_database_lost(step) {
+        if self.report_if_log_diverged(step) {
             return;
         }
+        self.report_if_database_lost(step);
         if self.conf.conf.is_empty() {
             step.record(LogEvent::AwaitingMembership);
             return;

@@ -29,14 +29,6 @@ pub(crate) enum DatabaseState {
     Lost(String),
 }
 
-/// A lost database for which no leader has started the repair.
-#[derive(Debug)]
-pub(crate) struct LostDatabase {
-    pub(crate) description: String,
-    /// The last entry of the log, which is still on disk.
-    pub(crate) last_log: LogId,
-}
-
 /// What a snapshot contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotKind {

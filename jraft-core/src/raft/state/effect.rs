@@ -254,8 +254,6 @@ pub(crate) enum SnapshotWork {
     KeepBackup,
     /// Stops keeping the backup.
     ReleaseBackup,
-    /// Deletes all checkpoints and snapshots.
-    Clear,
 }
 
 /// The progress or the outcome of a snapshot job.

@@ -84,11 +84,6 @@ pub(crate) enum LogEvent {
          is excluded from the quorum until the leader readmits it"
     )]
     StaleDirectory,
-    #[error(
-        "a leader has the state that this node's database lacks; discarding the log and the \
-         checkpoints so that the leader can repair this node"
-    )]
-    RepairingDatabase,
     #[error("this node is repaired after its data loss, and votes again")]
     Readmitted,
     /// The leader could not read the entries that `peer` needs next.

@@ -67,15 +67,14 @@ pub(crate) struct NodeState {
 impl NodeState {
     /// Creates a node that has not started yet.
     pub(crate) fn new(setup: Setup, recovered_state: RecoveredState, now: MonoTime) -> Self {
-        let RecoveredState { meta, mut recovered, initial_conf, mut snapshot } = recovered_state;
+        let RecoveredState { meta, mut recovered, initial_conf, snapshot } = recovered_state;
         // The *incarnation* that the log storage reports is the random ID of the data directory.
         let directory_id = recovered.incarnation;
-        let lost_database = snapshot.forget_if_database_lost(&recovered);
+        let lost_database = snapshot.lost_database();
         let mut interrupted_install =
             snapshot.is_install_interrupted.then_some(InterruptedInstall::LogMatches);
         let mut persist = PersistState::default();
-        if !recovered.continues(snapshot.last.id) || lost_database.is_some() {
-            // The log does not follow the snapshot, or the state that it follows is lost.
+        if !recovered.continues(snapshot.last.id) {
             recovered = Recovered::empty_after(snapshot.last.id.index);
             match &mut interrupted_install {
                 Some(install) => *install = InterruptedInstall::LogNeedsReset,
@@ -239,8 +238,12 @@ impl NodeState {
     /// Returns how far this node may commit if the group has committed up to `index`.
     ///
     /// A database must never be ahead of the durable log. Otherwise a crash would leave it with
-    /// entries that the log lacks, which could not be distinguished from a lost log.
+    /// entries that the log lacks, which could not be distinguished from a lost log. Without
+    /// its database, a node has no state to which it could apply entries.
     pub(in crate::raft) fn committable(&self, index: LogIndex) -> LogIndex {
+        if self.membership.lost_database.is_some() {
+            return index.min(self.committed());
+        }
         if self.is_state_on_disk() { index.min(self.log.durable()) } else { index }
     }
 

@@ -180,8 +180,8 @@ pub(crate) enum Reason {
     #[error("the node has lost data, and is renewing its incarnation")]
     RenewingIncarnation,
     #[error(
-        "{0}. This member does not vote or serve reads until a leader has repaired it. See \"Lost \
-         and swapped databases\" in docs/operations.md"
+        "{0}. This member does not campaign or serve reads until a leader has repaired it. See \
+         \"Lost and swapped databases\" in docs/operations.md"
     )]
     DatabaseLost(String),
     #[error("the database is ahead of the applied index, because the node has just started")]

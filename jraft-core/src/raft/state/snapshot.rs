@@ -6,12 +6,9 @@ use std::time::Duration;
 
 use jraft_spi::env::MonoTime;
 use jraft_spi::snapshot::SnapshotTable;
-use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
-use super::checkpoints::{
-    Checkpoints, Database, DatabaseState, KeptSnapshot, LostDatabase, SnapshotKind,
-};
+use super::checkpoints::{Checkpoints, Database, DatabaseState, KeptSnapshot, SnapshotKind};
 use super::effect::{ReplyTo, SentRequest, SnapshotResponder};
 use super::ids::JobId;
 use super::log::{LogShare, Retention};
@@ -54,15 +51,12 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
 }
 
 impl OpenedSnapshot {
-    /// If the database is lost, forgets the checkpoint, which is useless without it.
-    pub(crate) fn forget_if_database_lost(&mut self, log: &Recovered) -> Option<LostDatabase> {
-        let DatabaseState::Lost(description) = self.database.as_ref()?.state.clone() else {
-            return None;
-        };
-        let last_in_log = log.terms.last().map(|&(_, term)| LogId::new(log.last, term));
-        let last_log = self.last.id.max(last_in_log.unwrap_or_default());
-        *self = Self { supported: true, database: self.database.take(), ..Self::default() };
-        Some(LostDatabase { description, last_log })
+    /// Describes the database if it is lost.
+    pub(crate) fn lost_database(&self) -> Option<String> {
+        match &self.database.as_ref()?.state {
+            DatabaseState::Lost(description) => Some(description.clone()),
+            _ => None,
+        }
     }
 }
 

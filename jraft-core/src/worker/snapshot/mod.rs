@@ -276,7 +276,6 @@ impl SnapshotWorker {
                 self.backup = None;
                 self.prune();
             }
-            SnapshotWork::Clear => self.clear(),
         }
     }
 
@@ -284,15 +283,6 @@ impl SnapshotWorker {
         let opened = self.storage.open()?;
         opened.newest.iter().for_each(|files| self.handle.add(Arc::clone(files)));
         Ok(opened)
-    }
-
-    fn clear(&mut self) {
-        sim_point!("before snapshots cleared");
-        let _old = self.handle.newest.lock().take();
-        if let (Err(error), Some((inbox, _))) = (self.storage.clear(), &self.attached) {
-            inbox.send(Event::Failed(storage_error_status(&error)));
-        }
-        sim_point!("after snapshots cleared");
     }
 
     fn notify(&self, job_id: JobId, event: SnapshotEvent) {

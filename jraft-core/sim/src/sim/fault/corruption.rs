@@ -159,6 +159,7 @@ impl World {
             && conf.incarnation(peer).is_some()
             && conf.incarnation(peer) == self.committed_incarnation(node)
             && !handle.report().lost_data
+            && !handle.inspect(|inspector| inspector.has_lost_database())
             && !self.nodes[node].durability.lock().durable_meta().lost_data
     }
 

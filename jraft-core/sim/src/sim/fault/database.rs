@@ -29,7 +29,7 @@ impl World {
         self.fault_counts.lock().increment(kind);
     }
 
-    /// Returns whether the last node whose database was replaced counts toward the quorum again. It
+    /// Returns whether the last node whose database was replaced has its state again. It
     /// needs no repair if its log reaches back far enough.
     pub(crate) fn is_database_repaired(&self) -> bool {
         let mut node = self.unrepaired_database.lock();

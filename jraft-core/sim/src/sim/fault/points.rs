@@ -94,10 +94,7 @@ pub const SNAPSHOT_POINTS: [&str; 12] = [
 /// The crash points of a checkpoint that only state machines on disk reach.
 pub const SYNC_POINTS: [&str; 2] = ["before database sync", "after database sync"];
 
-/// The crash points in the repair of a lost database.
-pub const REPAIR_POINTS: [&str; 2] = ["before snapshots cleared", "after snapshots cleared"];
-
 /// Returns all crash points that plans with one group reach.
 pub fn all_crash_points() -> impl Iterator<Item = &'static str> {
-    CRASH_POINTS.into_iter().chain(SYNC_POINTS).chain(REPAIR_POINTS)
+    CRASH_POINTS.into_iter().chain(SYNC_POINTS)
 }

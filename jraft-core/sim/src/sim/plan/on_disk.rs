@@ -4,7 +4,7 @@
 
 use super::rare_faults::add_snapshots;
 use super::{Action, CrashMode, Event, Plan};
-use crate::sim::fault::points::{REPAIR_POINTS, SNAPSHOT_POINTS, SYNC_POINTS};
+use crate::sim::fault::points::{SNAPSHOT_POINTS, SYNC_POINTS};
 use crate::sim::rng::SimRng;
 
 /// Moves the state to disk in a third of the plans that have snapshots and fsync. The other plans
@@ -64,8 +64,7 @@ fn add_database_losses(plan: &mut Plan, rng: &mut SimRng) {
         plan.events.push(Event { at, action: loss });
         // Interrupt the repair, or delay it.
         match rng.below(6) {
-            0 => add_crash(plan, rng, (at, node), &REPAIR_POINTS),
-            1 => add_crash(plan, rng, (at, node), &SNAPSHOT_POINTS),
+            0 | 1 => add_crash(plan, rng, (at, node), &SNAPSHOT_POINTS),
             2 => {
                 let crash = Action::CrashAtOp(node, crash_mode(rng), rng.within(1, 60));
                 add_with_restart(plan, rng, at, crash);

@@ -174,20 +174,6 @@ impl SnapshotStorage for SimSnapshots {
         self.inner.finish_install()
     }
 
-    fn clear(&mut self) -> Result<(), StorageError> {
-        let StorageContext { executor, observer, pid, disk, durability, .. } = &self.context;
-        if executor.is_alive(*pid) {
-            observer.observe(&Observation::ClearsSnapshots { node: pid.node });
-            // To the tracker, this is the publication of an empty snapshot.
-            durability.lock().on_snapshot_sealed(LogId::NONE);
-        }
-        self.inner.clear()?;
-        if executor.is_alive(*pid) {
-            durability.lock().on_snapshot_published(disk.last_op_number());
-        }
-        Ok(())
-    }
-
     fn prune(&mut self, on_freed: &dyn Fn(usize) -> io::Result<()>) -> Result<(), StorageError> {
         self.inner.prune(on_freed)
     }

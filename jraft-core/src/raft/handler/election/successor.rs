@@ -28,7 +28,7 @@ impl NodeState {
             .filter(|peer| (all_priority_zero || may_lead(peer)) && self.is_alive(peer, now))
             .filter_map(|peer| Some((leadership.replicators.get(peer)?, peer.priority())))
             .filter(|(successor, _)| successor.contact.is_reachable())
-            .filter(|(successor, _)| !self.is_halted(successor));
+            .filter(|(successor, _)| !self.cannot_apply(successor));
         // Leases can delay a voter's campaign only if this leader requests them.
         let can_campaign_at_once = |successor: &Replicator| {
             !leadership.is_requesting_lease() || successor.contact.can_campaign()
@@ -42,13 +42,11 @@ impl NodeState {
         best.nth_back(choice as usize).map(|(successor, _)| successor)
     }
 
-    /// Returns whether the peer's state machine is known to have halted, either from the peer's
-    /// heartbeat responses or from its rejection of a leadership transfer.
-    fn is_halted(&self, replicator: &Replicator) -> bool {
+    /// Returns whether the peer is known to have halted or to have lost its database, either from
+    /// its heartbeat responses or from its rejection of a leadership transfer.
+    fn cannot_apply(&self, replicator: &Replicator) -> bool {
         let reports = self.leadership.as_ref().map(|leadership| &leadership.reports);
-        let reported_halt =
-            reports.is_some_and(|reports| reports.halted_at(&replicator.peer).is_some());
-        reported_halt
+        reports.is_some_and(|reports| reports.cannot_apply(&replicator.peer))
             // `health.halt` is set if this leader's own state machine has halted. It lists the
             // peers that have rejected a transfer since the current attempt began.
             || self
@@ -73,7 +71,7 @@ impl NodeState {
         let is_ready = |peer: &&PeerId| {
             let replicator = leadership.replicators.get(peer);
             replicator.is_some_and(|replicator| {
-                replicator.has_been_sent_up_to(last) && !self.is_halted(replicator)
+                replicator.has_been_sent_up_to(last) && !self.cannot_apply(replicator)
             }) && self.is_alive(peer, step.now)
         };
         let ready_peers = self.conf.conf.peers().iter().filter(is_ready);

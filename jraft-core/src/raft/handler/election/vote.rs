@@ -29,9 +29,6 @@ impl NodeState {
         // `check_cluster_id` rejects the request and returns `None` if the sender belongs to
         // another cluster, or if this node cannot process requests.
         let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
-        if let Some(reason) = self.lost_database_reason() {
-            return step.reject(reply, reason);
-        }
         if request.last_log != LogId::NONE {
             self.election.candidate_with_log = Some((request.server.clone(), step.now));
         }

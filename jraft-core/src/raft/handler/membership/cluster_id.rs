@@ -113,10 +113,7 @@ impl NodeState {
         if is_installing && leader_id.conflicts_with(sender_id) {
             return Err(HistoryMismatch::Unrelated);
         }
-        // The log of a lost database is still on disk, and may be the last copy of its entries.
-        let last_log = self.membership.lost_database.as_ref().map(|lost| lost.last_log);
-        let last_log = last_log.unwrap_or_else(|| self.log.last());
-        check_history(self.cluster_id(), last_log, self.committed(), sender_id)
+        check_history(self.cluster_id(), self.log.last(), self.committed(), sender_id)
     }
 
     /// Records that this node follows a leader with the cluster ID `leader_id`.

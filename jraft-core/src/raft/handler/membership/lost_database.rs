@@ -1,57 +1,64 @@
 //! The repair of a node whose state machine is on disk, and whose database is lost or stale.
 //!
-//! The node cannot rebuild the state, because the log before its checkpoint is compacted.
+//! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
+//! vote and log are intact, however, so it has not lost data in the sense of `data_loss`.
 //!
-//! 1. The node starts as if its log were empty, but does not vote or campaign, and changes nothing
-//!    on disk. If all members start without their database volume, nothing is lost.
-//! 2. A request from a leader proves that the state exists elsewhere. The node persists a new
-//!    incarnation, and only then discards its log and checkpoints.
-//! 3. The leader repairs it like any member that has lost data (see `data_loss`).
+//! 1. The node votes and persists entries like any follower, and deletes nothing. It does not
+//!    campaign or advance its commit index. If the database returns, a restart resumes from it.
+//! 2. Its heartbeat responses report the index of its checkpoint.
+//! 3. The leader sends a full snapshot that ends after that index, which the node installs like any
+//!    other.
 //!
-//! A node that crashes before its checkpoint is deleted repeats these steps.
+//! Its votes are safe, because they elect only a candidate with all committed entries, and every
+//! candidate has its database.
 
-use jraft_spi::Cause;
+use jraft_spi::message::AppendEntriesResponse;
+use jraft_spi::{Cause, LogIndex};
 
-use crate::raft::state::effect::{ReplyTo, Step};
+use crate::node_status::Role;
+use crate::raft::state::effect::{RequestKind, SentRequest, Step};
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
-use crate::raft::state::replication::after_persist::Deferred;
 
 impl NodeState {
-    /// Returns why this node does not participate, if it waits for a leader to repair its database.
+    /// Returns why this node has no state, if it waits for a leader to repair its database.
     pub(in crate::raft) fn lost_database_reason(&self) -> Option<Reason> {
-        let lost = self.membership.lost_database.as_ref()?;
-        Some(Reason::DatabaseLost(lost.description.clone()))
+        self.membership.lost_database.clone().map(Reason::DatabaseLost)
     }
 
-    /// Reports a lost database at startup. Returns whether the database is lost.
-    pub(in crate::raft::handler) fn report_if_database_lost(&mut self, step: &mut Step) -> bool {
-        let Some(reason) = self.lost_database_reason() else { return false };
+    /// Returns the index of the latest checkpoint, if the database that it describes is lost.
+    pub(super) fn lost_checkpoint(&self) -> Option<LogIndex> {
+        self.membership.lost_database.is_some().then_some(self.snapshots.last.index)
+    }
+
+    /// Reports a lost database at startup.
+    pub(in crate::raft::handler) fn report_if_database_lost(&mut self, step: &mut Step) {
+        let Some(reason) = self.lost_database_reason() else { return };
         self.election.no_leader.set_diagnosis(&reason.status());
         step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
-        true
     }
 
-    /// Handles a valid request from a leader. If the database is lost, starts the repair, rejects
-    /// the request and returns `None`. Otherwise returns `reply`.
-    pub(in crate::raft::handler) fn start_repair_if_database_lost(
+    /// Schedules a snapshot for a peer whose heartbeat response reports a lost database. Until the
+    /// leader can save one, the peer keeps receiving entries, because the quorum may need it.
+    pub(in crate::raft::handler) fn repair_database_of_peer(
         &mut self,
-        reply: ReplyTo,
+        sent: &SentRequest,
+        response: &AppendEntriesResponse,
         step: &mut Step,
-    ) -> Option<ReplyTo> {
-        if self.membership.lost_database.take().is_none() {
-            return Some(reply);
+    ) {
+        let Some(checkpoint) = response.report.lost_checkpoint else { return };
+        if self.role == Role::Leader && self.log.last().index == checkpoint {
+            // A snapshot must be newer than the checkpoint that it replaces.
+            self.append_no_op(step);
         }
-        // The operator forced that configuration on the data as it was before the loss.
-        self.membership.forced_conf = None;
-        self.renew_incarnation(step);
-        self.reload_conf(step);
-        step.record(LogEvent::RepairingDatabase);
-        // The log is reset by the first write to it (`pending_log_reset`), which comes later.
-        let write_id = self.membership.incarnation_write_id;
-        self.defer_until_persisted(write_id, Deferred::DiscardSnapshots, step);
-        step.reject(reply, Reason::RenewingIncarnation);
-        None
+        let Some(leadership) = &mut self.leadership else { return };
+        let Some(replicator) = leadership.replicators.get_mut(&sent.peer) else { return };
+        // A heartbeat with an older version may precede the end of the install.
+        let is_current = sent.kind == RequestKind::Heartbeat { version: replicator.version() };
+        let can_send = leadership.outbound.can_save_snapshot && self.log.committed() > checkpoint;
+        if is_current && can_send && !replicator.needs_snapshot() {
+            replicator.require_snapshot(checkpoint.next());
+        }
     }
 }

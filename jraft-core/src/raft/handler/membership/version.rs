@@ -43,8 +43,12 @@ impl NodeState {
         }
         let applied_hash = self.health.applied_hashes.latest();
         let is_unready = !self.is_ready(step.now);
-        response.report =
-            MemberReport { applied: applied_hash, is_unready, ..self.member_report(step) };
+        response.report = MemberReport {
+            applied: applied_hash,
+            is_unready,
+            lost_checkpoint: self.lost_checkpoint(),
+            ..self.member_report(step)
+        };
         step.push(Effect::ReplyHeartbeat { to: reply, response });
     }
 
@@ -57,6 +61,7 @@ impl NodeState {
             halted_at: self.halted().map(|halted| halted.index),
             applied: None,
             is_unready: false,
+            lost_checkpoint: None,
         }
     }
 

@@ -72,7 +72,6 @@ impl NodeState {
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
-        let Some(reply) = self.start_repair_if_database_lost(reply, step) else { return };
         if request.kind == AppendKind::Heartbeat {
             self.record_health_from_heartbeat(request, step.now);
             self.record_announced_cluster_version(request);

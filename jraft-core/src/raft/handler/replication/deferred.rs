@@ -5,7 +5,7 @@
 use jraft_spi::message::{AppendEntriesResponse, ApplyProgress, MemberReport};
 
 use crate::raft::state::effect::{Effect, SnapshotWork, Step};
-use crate::raft::state::ids::{JobId, WriteId};
+use crate::raft::state::ids::WriteId;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::reason::Reason;
@@ -74,9 +74,6 @@ impl NodeState {
             Deferred::ClearInstallMarker(job_id) => {
                 step.push(Effect::Snapshot(job_id, SnapshotWork::ClearInstallMarker))
             }
-            Deferred::DiscardSnapshots => {
-                step.push(Effect::Snapshot(JobId::default(), SnapshotWork::Clear));
-            }
             Deferred::AcknowledgeInstall { term, reply } => {
                 self.send_deferred_install_response(term, reply, step)
             }
@@ -122,7 +119,6 @@ fn cancel_deferred(deferred: Deferred, reason: Reason, step: &mut Step) {
         // snapshot install. Leaving it is harmless: the next startup finds that the log continues
         // from the snapshot without a gap, and keeps the log.
         Deferred::ClearInstallMarker(_)
-        | Deferred::DiscardSnapshots
         | Deferred::RequestVotes { .. }
         | Deferred::FailOnDivergence(_) => {}
     }

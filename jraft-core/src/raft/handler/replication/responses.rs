@@ -269,6 +269,7 @@ impl NodeState {
             // A heartbeat response includes the peer's supported versions, its wall clock time and
             // a hash of its applied entries.
             self.record_heartbeat_report(sent, response, step);
+            self.repair_database_of_peer(sent, response, step);
         }
         let Some(leadership) = &mut self.leadership else { return };
         if let Ok(response) = &result
@@ -332,7 +333,8 @@ impl NodeState {
             return self.on_error(&error, step);
         }
         // Any entry of the batch may be the unreadable one, so cover as many as possible.
-        replicator.skip_unreadable_entries(coverable_index);
+        replicator.end_log_read();
+        replicator.require_snapshot(coverable_index);
         step.record(LogEvent::UnreadableEntries { peer: peer.clone(), error });
     }
 

@@ -127,6 +127,7 @@ impl NodeState {
             if let Some(checkpoints) = &mut self.snapshots.checkpoints {
                 checkpoints.replay_until = LogIndex::ZERO;
             }
+            self.membership.lost_database = None;
             step.push(Effect::LoadSnapshot(job_id));
         } else {
             self.complete_install(step);
@@ -184,7 +185,6 @@ impl NodeState {
         self.follow_history(request.cluster_id);
         self.election.last_leader_contact = step.now;
         self.election.last_leader_request_arrival = arrived_at;
-        let Some(reply) = self.start_repair_if_database_lost(reply, step) else { return };
         if request.is_reservation {
             return self.on_reservation(request.uri.endpoint, reply, step);
         }

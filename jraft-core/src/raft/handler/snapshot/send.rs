@@ -182,9 +182,14 @@ impl NodeState {
             && self.role == Role::Leader
             && last == self.snapshots.last.index
         {
-            let entry = self.with_checksum(LogEntry::no_op(LogId::new(last.next(), self.term)));
-            self.append_as_leader(vec![entry], step);
+            self.append_no_op(step);
         }
+    }
+
+    pub(in crate::raft::handler) fn append_no_op(&mut self, step: &mut Step) {
+        let id = LogId::new(self.log.last().index.next(), self.term);
+        let entry = self.with_checksum(LogEntry::no_op(id));
+        self.append_as_leader(vec![entry], step);
     }
 
     /// Returns whether this leader is still waiting for the response to this InstallSnapshot.

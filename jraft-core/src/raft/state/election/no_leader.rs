@@ -51,6 +51,7 @@ pub(crate) enum CampaignBlocker {
     NotVoter,
     LogDiverged,
     DataLoss,
+    DatabaseLost,
     DiskStalled,
     DiskFull,
     /// This node has no log, but has seen that another member has one, so it must not bootstrap the
@@ -243,6 +244,7 @@ impl NoLeader {
         }
         let has_stale_log = self.voter_that_rejected(VoteRejection::NewerLog).is_some();
         let advice = match () {
+            () if context.blocker == Some(CampaignBlocker::DatabaseLost) => DATABASE_ADVICE,
             () if context.has_forced_conf && self.results.values().any(is_other_cluster) => {
                 OTHER_BACKUP_ADVICE
             }
@@ -317,7 +319,7 @@ impl NoLeader {
 impl CampaignBlocker {
     const fn cause(self) -> Cause {
         match self {
-            Self::DataLoss | Self::GroupExists => Cause::DataLoss,
+            Self::DataLoss | Self::DatabaseLost | Self::GroupExists => Cause::DataLoss,
             Self::DiskStalled => Cause::DiskHung,
             Self::DiskFull => Cause::DiskFull,
             Self::Halted => Cause::StateMachineFailed,
@@ -331,6 +333,7 @@ impl CampaignBlocker {
             Self::NotVoter => "its peer ID is not a voter in the configuration",
             Self::LogDiverged => "a leader's log conflicts with its committed entries",
             Self::DataLoss => "it lost its data since it became a member",
+            Self::DatabaseLost => "its database is lost or stale",
             Self::DiskStalled => "its disk is stalled",
             Self::DiskFull => "its disk is full",
             Self::GroupExists => "it has no data, but another member does",
@@ -377,5 +380,6 @@ const OTHER_BACKUP_ADVICE: &str = ". All members must start from the same histor
  backup, or with the chosen one";
 const CLUSTER_ID_ADVICE: &str = ". If this member has newer data than the others, run `jraft-admin .. reset-peers` on it, \
  listing all running members. Otherwise see \"Split brain\" in docs/operations.md";
+const DATABASE_ADVICE: &str = ". See \"Lost and swapped databases\" in docs/operations.md";
 const DATA_LOSS_ADVICE: &str = ". Start all members that still have their data. If the quorum is permanently lost, run \
  `jraft-admin .. reset-peers` on each running member, listing all of them";

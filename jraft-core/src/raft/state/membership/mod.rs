@@ -15,7 +15,6 @@ use std::sync::Arc;
 use jraft_spi::storage::{ForcedConfiguration, LogDivergence, RaftMeta};
 use jraft_spi::{ClusterId, Configuration};
 
-use super::checkpoints::LostDatabase;
 use super::ids::WriteId;
 use cluster_version::{AnnouncedVersion, ClusterVersion};
 use data_loss::DataLossHistory;
@@ -48,8 +47,8 @@ pub(in crate::raft) struct MembershipState {
     /// Set if a leader sent an entry that conflicts with one that this node has committed. The node
     /// stays inactive until an operator resolves the conflict.
     pub(in crate::raft) divergence: Option<LogDivergence>,
-    /// Set while the node waits for a leader to repair its lost database.
-    pub(in crate::raft) lost_database: Option<LostDatabase>,
+    /// Describes the lost database, until a snapshot from a leader has arrived to replace it.
+    pub(in crate::raft) lost_database: Option<String>,
     /// The number of times that each member was readmitted to the quorum after it lost its data.
     pub(in crate::raft) data_losses: DataLossHistory,
     /// The cluster version that the last leader announced. A cluster version consists of the
@@ -65,7 +64,7 @@ impl MembershipState {
         meta: &RaftMeta,
         directory_id: u64,
         initial_conf: Configuration,
-        lost_database: Option<LostDatabase>,
+        lost_database: Option<String>,
     ) -> Self {
         Self {
             lost_database,

@@ -70,6 +70,12 @@ impl PeerReports {
         self.0.get(peer)?.report.halted_at
     }
 
+    /// Returns whether the member reported a halt or a lost database.
+    pub(crate) fn cannot_apply(&self, peer: &PeerId) -> bool {
+        let report = self.0.get(peer).map(|entry| entry.report).unwrap_or_default();
+        report.halted_at.is_some() || report.lost_checkpoint.is_some()
+    }
+
     /// Returns the member's versions, if it has reported them to this leader.
     pub(crate) fn reported_versions(&self, peer: &PeerId) -> Option<SupportedVersions> {
         self.0.get(peer).filter(|entry| entry.receipt.is_some()).map(|entry| entry.report.versions)

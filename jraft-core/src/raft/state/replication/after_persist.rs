@@ -33,8 +33,6 @@ pub(crate) enum Deferred {
     /// Removes the on-disk marker of an unfinished snapshot install, because the log now follows
     /// the snapshot without a gap.
     ClearInstallMarker(JobId),
-    /// Deletes the checkpoints of a lost database, because the new incarnation is durable.
-    DiscardSnapshots,
     /// Acknowledges InstallSnapshot.
     AcknowledgeInstall { term: Term, reply: ReplyTo },
     /// Stops the node because a leader's log conflicts with an entry that this node has committed.

@@ -106,8 +106,9 @@ pub(crate) struct Replicator {
     /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
     /// The peer then does not replay an entry on which its state machine may have halted.
     min_snapshot_index: LogIndex,
-    /// The peer gets the entries up to this index as a snapshot, because reading them failed.
-    unreadable_upto: LogIndex,
+    /// The peer gets the entries up to this index as a snapshot, because reading them failed, or
+    /// because it has lost its database.
+    snapshot_upto: LogIndex,
     /// The leader's last index when the latest snapshot transfer started, or zero.
     last_log_at_transfer: LogIndex,
 }
@@ -141,7 +142,7 @@ impl Replicator {
             pending_incarnation: 0,
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
-            unreadable_upto: LogIndex::ZERO,
+            snapshot_upto: LogIndex::ZERO,
             last_log_at_transfer: LogIndex::ZERO,
         }
     }
@@ -177,19 +178,18 @@ impl Replicator {
         }
     }
 
-    /// Handles a failed log read: the peer gets a snapshot that includes the index `upto`.
-    pub(crate) fn skip_unreadable_entries(&mut self, upto: LogIndex) {
-        self.end_log_read();
+    /// Makes the peer get a snapshot that includes the index `upto`.
+    pub(crate) fn require_snapshot(&mut self, upto: LogIndex) {
         self.mark_needs_snapshot();
-        self.unreadable_upto = upto;
+        self.snapshot_upto = upto;
     }
 
     /// Returns the index that a snapshot for the peer should include, or zero if any snapshot will
-    /// do. It is nonzero if the peer lost its data and its log is still empty, or if entries for
-    /// the peer could not be read.
+    /// do. It is nonzero if the peer lost its data and its log is still empty, or after
+    /// [`Self::require_snapshot`].
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
         let is_empty = self.next_index == LogIndex(1);
-        self.unreadable_upto.max(if is_empty { self.min_snapshot_index } else { LogIndex::ZERO })
+        self.snapshot_upto.max(if is_empty { self.min_snapshot_index } else { LogIndex::ZERO })
     }
 
     /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
@@ -288,7 +288,7 @@ impl Replicator {
         self.state = ReplicatorState::NeedsSnapshot;
     }
 
-    const fn needs_snapshot(&self) -> bool {
+    pub(crate) const fn needs_snapshot(&self) -> bool {
         !matches!(self.state, ReplicatorState::Probe | ReplicatorState::Replicate)
     }
 

@@ -69,7 +69,7 @@ impl Sender {
     /// - The peer has lost its data. The operator may have wiped it because an entry halted its
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
-    /// - The leader could not read the entries from its disk.
+    /// - The leader could not read the entries from its disk, or the peer has lost its database.
     pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save_snapshot {
             self.state_diverged_at.max(replicator.required_snapshot_index())

@@ -14,8 +14,6 @@ pub(super) struct MemberRecord {
     persisted: LogIndex,
     /// The incarnations whose data was removed.
     removed: Vec<u64>,
-    /// Whether its database was replaced, so that it may discard its log until it is repaired.
-    pub(super) has_lost_database: bool,
 }
 
 impl MemberRecord {
@@ -68,7 +66,7 @@ impl MemberRecord {
             );
         }
         self.is_stored = (!is_corrupt).then_some(true);
-        match self.incarnation.replace(incarnation).filter(|_| !self.has_lost_database) {
+        match self.incarnation.replace(incarnation) {
             Some(previous) if previous == incarnation => {}
             Some(_) if !is_corrupt => {
                 return Err("detected_corruption: no file is corrupt, but a member lost its data"

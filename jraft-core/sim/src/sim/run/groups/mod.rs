@@ -148,9 +148,6 @@ impl Operator {
         if self.may_lose(node, self.groups()) {
             self.world.crash(node, CrashMode::Kill);
             self.cluster.databases[node].iter().for_each(|database| database.revert(age));
-            for member in &mut self.cluster.state.lock().members[node] {
-                member.record.has_lost_database = true;
-            }
             self.world.count_database_loss(age);
             self.cluster.boot(node);
         }
@@ -326,15 +323,13 @@ impl Operator {
         for group in self.groups() {
             if !self.is_intact[group] && self.are_incarnations_recorded(group) {
                 self.is_intact[group] = true;
-                let members = &mut self.cluster.state.lock().members;
-                members.iter_mut().for_each(|it| it[group].record.has_lost_database = false);
             }
         }
         self.nodes().for_each(|node| self.count_copies(node));
     }
 
-    /// Returns whether all members of `group` are running, and each has persisted a committed
-    /// configuration with the current incarnations of all of them.
+    /// Returns whether all members of `group` are running with their databases, and each has
+    /// persisted a committed configuration with the current incarnations of all of them.
     fn are_incarnations_recorded(&self, group: usize) -> bool {
         let members = self.nodes().map(|node| self.cluster.node(node, group));
         let Some(members) = members.collect::<Option<Vec<Node>>>() else { return false };
@@ -344,6 +339,7 @@ impl Operator {
             member.inspect(|view| {
                 let (conf, mut peers) = (view.conf(), self.world.peers().iter().zip(&incarnations));
                 conf.is_stable()
+                    && !view.has_lost_database()
                     && conf.id.index <= view.committed().min(view.durable())
                     && peers.all(|(peer, incarnation)| conf.incarnation(peer) == Some(*incarnation))
             })
