@@ -57,9 +57,8 @@ fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
         node.watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
         lines.wait_for("method=on_leader_start elapsed_secs=5").await;
-        services.swap_remove(first).shutdown().await;
-        let timeout_warning =
-            "shutdown timed out waiting for the state machine blocked_in=on_leader_start";
-        lines.wait_for(timeout_warning).await;
+        let error = services.swap_remove(first).shutdown().await.unwrap_err();
+        assert!(error.message().contains("blocked in on_leader_start"), "{error}");
+        lines.wait_for("shutdown timed out").await;
     });
 }

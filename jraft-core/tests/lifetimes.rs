@@ -1,5 +1,6 @@
 //! Resource lifetimes: cancelled starts, slow shutdowns, and clients that outlive their runtime.
 
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
@@ -9,11 +10,14 @@ use crate::support::{
     Sum, UnusedProcessor, block, blocking_runtime, encode_number, in_virtual_time, poll_once,
     runtime, sleep_ms, test_options,
 };
-use jraft_core::memory::Network;
+use jraft_core::members::GroupId;
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::option::ApplyTaskMode;
+use jraft_core::snapshot::SaveSnapshot;
 use jraft_core::status::Role;
+use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{
-    ApplyError, Entries, Node, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime,
+    ApplyError, Entries, Node, Position, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime,
     StartError, StateMachine,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -46,25 +50,103 @@ impl StateMachine for SlowShutdown {
     }
 }
 
-/// A node is restarted while its previous instance is still shutting down. Shutting down the
-/// runtime must stop the new instance too.
+/// In-memory storage is new at each start, so only the node's ID excludes a second instance.
 #[test]
-fn restarted_node_stops_with_its_runtime() {
+fn start_waits_until_dropped_service_has_stopped() {
     in_virtual_time(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
         let ((stopping_tx, mut stopping_rx), (release_tx, release_rx)) =
             (mpsc::channel(1), mpsc::channel(1));
         let machine = SlowShutdown { stopping_tx, release_rx };
-        let first = builder(&runtime, &network).start(machine).await.unwrap();
-        let mut first_shutdown = pin!(first.shutdown());
-        assert!(poll_once(first_shutdown.as_mut()).is_pending());
+        drop(builder(&runtime, &network).start(machine).await.unwrap());
         stopping_rx.recv().await.unwrap();
-        let second = builder(&runtime, &network).start(Sum::default()).await.unwrap();
-        wait_for_role(second.node(), Role::Leader).await;
+        let mut start = pin!(builder(&runtime, &network).start(Sum::default()));
+        assert!(poll_once(start.as_mut()).is_pending());
+        sleep_ms(1000).await;
+        assert!(poll_once(start.as_mut()).is_pending());
         release_tx.try_send(()).unwrap();
-        first_shutdown.await;
+        let second = start.await.unwrap();
         runtime.shutdown().await;
         assert_eq!(second.node().status().role, Role::Shutdown);
+    });
+}
+
+/// Blocks forever in the call of this name.
+struct Stalled(&'static str);
+
+impl StateMachine for Stalled {
+    fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
+        if self.0 == "open" {
+            block(pending::<()>());
+        }
+        Ok(None)
+    }
+
+    fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        entries.for_each(drop);
+        Ok(())
+    }
+
+    fn on_snapshot_save(&mut self) -> Option<SaveSnapshot> {
+        Some(SaveSnapshot::new(|_| block(pending())))
+    }
+}
+
+#[test]
+fn cancelled_start_excludes_second_instance_while_it_runs() {
+    in_virtual_time(async {
+        let (runtime, network) = (blocking_runtime(), Network::new());
+        let mut start = Box::pin(builder(&runtime, &network).start(Stalled("open")));
+        assert!(poll_once(start.as_mut()).is_pending());
+        drop(start);
+        let error = builder(&runtime, &network).start(Sum::default()).await.unwrap_err();
+        assert!(error.to_string().contains("has not stopped"), "{error}");
+        let error = runtime.shutdown().await.unwrap_err();
+        assert!(error.message().contains("is being started"), "{error}");
+    });
+}
+
+#[test]
+fn stalled_final_snapshot_does_not_block_shutdown() {
+    in_virtual_time(async {
+        let builder = builder(&blocking_runtime(), &Network::new());
+        let builder = builder.configure(|options| options.raft.snapshot_at_shutdown = true);
+        let service = builder.start(Stalled("save")).await.unwrap();
+        service.node().watch().until(|status| status.applied.0 > 0).await.unwrap();
+        let error = service.destroy().await.unwrap_err();
+        assert!(error.to_string().contains("blocked in a snapshot"), "{error}");
+    });
+}
+
+/// A log engine that blocks forever when it is closed.
+struct StalledEngine(MemoryLogEngine);
+
+impl LogEngine for StalledEngine {
+    fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
+        self.0.open(group)
+    }
+
+    fn sync(&mut self, done: SyncCallback) {
+        done.succeed();
+    }
+
+    fn close(&mut self) -> Result<(), StorageError> {
+        block(pending())
+    }
+}
+
+#[test]
+fn stalled_log_engine_excludes_second_instance() {
+    in_virtual_time(async {
+        let (runtime, network) = (blocking_runtime(), Network::new());
+        let engine = SharedLogEngine::new(StalledEngine(MemoryLogEngine::new()));
+        let start = builder(&runtime, &network).log_engine(&engine).start(Sum::default());
+        drop(engine);
+        let _service = start.await.unwrap();
+        let error = runtime.shutdown().await.unwrap_err();
+        assert!(error.message().contains("blocked in its log storage"), "{error}");
+        let result = builder(&runtime, &network).start(Sum::default()).await;
+        assert!(matches!(result, Err(StartError::NotStopped(_))));
     });
 }
 

@@ -57,7 +57,7 @@ fn group_restarts_on_same_engine() {
             let service = host.builder("g").start(Sum::default()).await.unwrap();
             assert_eq!(add(&service, 5).await, 5 * round, "the log must be replayed");
             let error = host.builder("g").start(Sum::default()).await.unwrap_err();
-            assert!(error.to_string().contains("already running"), "{error}");
+            assert!(error.to_string().contains("already registered"), "{error}");
             service.shutdown().await;
         }
     });

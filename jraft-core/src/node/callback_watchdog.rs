@@ -3,6 +3,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use jraft_spi::{RaftError, Status};
+use tokio::sync::oneshot;
+
 use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
@@ -11,9 +14,8 @@ use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
 use crate::sync::atomic::Ordering;
 
-/// Timeout for each step of a shutdown. Abandoning a step loses no acknowledged writes, because
-/// such writes are already in the log.
-const SHUTDOWN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl NodeImpl {
     /// Adds a check that runs once a second until shutdown. It checks for a slow state machine
@@ -67,21 +69,44 @@ impl NodeImpl {
         long_call.is_some()
     }
 
-    /// Waits for a shutdown step that the application or the disk may block indefinitely. Logs a
-    /// warning and returns on timeout.
-    pub(crate) async fn await_shutdown_step(
-        &self,
-        component: &str,
-        step: impl Future<Output = ()>,
-    ) {
-        tokio::select! {
-            biased;
-            () = step => {}
-            () = self.env.sleep(SHUTDOWN_STEP_TIMEOUT) => {
-                let blocked_method = self.current_fsm_call().map_or("none", |(method, _)| method);
-                slog::warn!(self.env.log, "shutdown timed out waiting for {}", component;
-                    "blocked_in" => blocked_method);
-            }
-        }
+    /// Waits for `stopped`, which the application or the disk may delay indefinitely. The timeout
+    /// starts when the node stops serving, and ends only this wait, not the shutdown.
+    pub(crate) async fn await_shutdown(
+        self: &Arc<Self>,
+        stopped: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), Status> {
+        let (sender, receiver) = oneshot::channel();
+        let node = Arc::clone(self);
+        // The caller's executor may lack timers.
+        self.env.spawn_on_loop("shutdown timeout", async move {
+            let result = tokio::select! {
+                biased;
+                () = stopped => Ok(()),
+                error = node.shutdown_timeout() => Err(error),
+            };
+            drop(sender.send(result));
+        });
+        // An error means that the event loop, and therefore the node, has stopped.
+        receiver.await.unwrap_or(Ok(()))
+    }
+
+    /// Waits until the shutdown has timed out, and returns an error that names what blocks it.
+    async fn shutdown_timeout(&self) -> Status {
+        self.watch_leader().until_or_shutdown(|status| status.role >= Role::Shutting).await;
+        let timeout = Duration::from_millis(self.options.shutdown_timeout_ms) + STALL_TIMEOUT;
+        self.env.sleep(timeout).await;
+        let snapshots = self.storage.snapshots.as_ref();
+        let blocked_in = match self.current_fsm_call() {
+            Some((method, _)) => method,
+            None if snapshots.is_some_and(|worker| worker.thread.is_running()) => "a snapshot",
+            None if self.fsm.thread.is_running() => "its state machine",
+            None => "its log storage",
+        };
+        let (id, seconds) = (&self.id, timeout.as_secs());
+        let text = format!(
+            "{id} has not stopped within {seconds} s, because it is blocked in {blocked_in}. It \
+             may still write, and cannot be started or destroyed until that call returns"
+        );
+        Status::new(RaftError::ETIMEDOUT, text)
     }
 }

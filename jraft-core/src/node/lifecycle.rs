@@ -1,4 +1,8 @@
 //! Opening, starting and shutting down a node.
+//!
+//! A node's storage and database must have one writer, and a blocked worker cannot be interrupted.
+//! A shutdown therefore never skips a worker. The node keeps its log open, and with it the lock on
+//! the data directory, until the last worker has stopped. Only the caller's wait can time out.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -80,7 +84,9 @@ impl NodeImpl {
         let (meta, snapshot, machine) = match checked.await {
             Ok(checked) => checked,
             Err(error) => {
-                snapshots.iter().for_each(|snapshots| snapshots.close());
+                if let Some(snapshots) = &snapshots {
+                    snapshots.stop().await;
+                }
                 log.close_group(opened.slot).await;
                 return Err(error);
             }
@@ -117,7 +123,7 @@ impl NodeImpl {
         if let Some(command) = restore
             && let Err(status) = node.restore(command).await
         {
-            node.shutdown().await;
+            node.shutdown_without_timeout().await;
             return Err(StorageError::Other(status.message().to_owned()));
         }
         sim_point!("node opened");
@@ -203,7 +209,21 @@ impl NodeImpl {
     }
 
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.
-    pub(crate) async fn shutdown(self: &Arc<Self>) {
+    /// Fails if a worker is still running after the timeout.
+    pub(crate) async fn shutdown(self: &Arc<Self>) -> Result<(), Status> {
+        let node = Arc::clone(self);
+        let stopped = async move { node.shutdown_without_timeout().await };
+        let result = self.await_shutdown(stopped).await;
+        if let Err(error) = &result {
+            slog::warn!(self.env.log, "shutdown timed out"; "reason" => %error);
+            // A blocked worker cannot fail its waiters.
+            self.fsm.waiters.close(&shutdown_status());
+        }
+        result
+    }
+
+    /// Shuts the node down, and waits until its workers have stopped and its log is closed.
+    pub(crate) async fn shutdown_without_timeout(self: &Arc<Self>) {
         self.start_shutdown();
         self.watch_leader().until_or_shutdown(|status| status.role == Role::Shutdown).await;
     }
@@ -231,24 +251,25 @@ impl NodeImpl {
         }
     }
 
-    /// Stops the timers and workers. Called after the last iteration of the node driver.
+    /// Stops the timers and workers, and then closes the log. Called after the last iteration of
+    /// the node driver.
     pub(super) async fn close(&self) {
         sim_point!("driver stopped");
         self.timers.destroy();
         if let Some(snapshots) = &self.storage.snapshots {
-            snapshots.close();
-            self.await_shutdown_step("a snapshot", snapshots.thread.wait_stopped()).await;
+            snapshots.stop().await;
         }
-        self.await_shutdown_step("the disk", self.storage.log.close_group(self.storage.slot)).await;
-        sim_point!("log closed");
         let (sender, receiver) = oneshot::channel();
         self.fsm.push(FsmCommand::Shutdown(sender));
-        self.await_shutdown_step("the state machine", async { drop(receiver.await) }).await;
-        sim_point!("state machine stopped");
+        // An error means that the worker has already stopped.
+        drop(receiver.await);
         self.warn_if_unapplied();
-        // A worker that is blocked in the state machine cannot fail its waiters, so do that here.
         self.fsm.waiters.close(&shutdown_status());
         self.fsm.thread.close();
+        self.fsm.thread.wait_stopped().await;
+        sim_point!("state machine stopped");
+        self.storage.log.close_group(self.storage.slot).await;
+        sim_point!("log closed");
     }
 
     fn warn_if_unapplied(&self) {

@@ -12,6 +12,7 @@ use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::{ClusterId, ConfigurationEntry, LogId, RaftError, Status};
 use tokio::sync::oneshot;
 
+use super::callback_watchdog::STALL_TIMEOUT;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
 use super::served_snapshot::ServedSnapshot;
@@ -42,17 +43,18 @@ impl NodeImpl {
         if !self.view.role().is_active() || is_blocked {
             return;
         }
-        let result = if self.with_state(|state| state.is_state_on_disk()) {
-            let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
-            tokio::select! {
-                biased;
-                result = self.snapshot(SnapshotPurpose::Shutdown) => result,
-                () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
-            }
+        let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
+        let (purpose, timeout) = if self.with_state(|state| state.is_state_on_disk()) {
+            (SnapshotPurpose::Shutdown, timeout)
         } else if self.options.raft.snapshot_at_shutdown {
-            self.snapshot(SnapshotPurpose::Backup).await
+            (SnapshotPurpose::Backup, timeout + STALL_TIMEOUT)
         } else {
             return;
+        };
+        let result = tokio::select! {
+            biased;
+            result = self.snapshot(purpose) => result,
+            () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
         };
         if let Err(reason) = result {
             slog::warn!(self.env.log, "failed to save a snapshot before shutdown"; "reason" => %reason);

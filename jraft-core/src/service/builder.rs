@@ -348,9 +348,10 @@ impl RaftGroupBuilder {
     /// - [`StartError::Storage`] or [`StartError::Listen`] if the storage or the listener cannot be
     ///   opened, or if the stored data was written after a start with another method.
     /// - [`StartError::Duplicate`] if the node or a request name is already registered.
+    /// - [`StartError::NotStopped`] if an earlier instance of the node does not stop within 10 s.
     /// - [`StartError::Threads`] if a thread cannot be spawned.
     ///
-    /// A failed start releases everything that it acquired.
+    /// A failed start releases everything that it acquired, and drops `machine`, before it returns.
     ///
     /// # Cancel safety
     /// If the future is dropped, the start completes in the background and the node is then shut

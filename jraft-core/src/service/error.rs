@@ -28,6 +28,12 @@ pub enum StartError {
     /// A node with the same ID, or a processor with the same request name, is already registered.
     #[error("{0} is already registered")]
     Duplicate(String),
+    /// An earlier instance of the node was still starting or stopping on this runtime after 10 s.
+    #[error(
+        "cannot start {0}: an earlier instance has not stopped, and may be blocked in its state \
+         machine or storage. Retry later, or restart the process"
+    )]
+    NotStopped(NodeId),
     /// The TLS settings are invalid.
     #[error("{0}")]
     Tls(String),

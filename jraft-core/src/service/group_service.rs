@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::engine::SharedLogEngine;
 use super::runtime::Runtime;
 use super::runtime::listeners::ListenerRegistration;
+use super::runtime::members::Claim;
 use crate::node::Node;
 use crate::sync::Mutex;
 
@@ -23,7 +24,7 @@ use crate::sync::Mutex;
 /// let builder = RaftGroupService::builder("counter", "10.0.0.1:8081").initial_conf(members);
 /// let service = builder.data_dir("data").start_app(counter).await?;
 /// println!("{}", service.handle().propose(5).await?);
-/// service.shutdown().await;
+/// service.shutdown().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -44,6 +45,8 @@ pub(super) struct Member {
     /// has stopped.
     pub(super) engine: Mutex<Option<SharedLogEngine>>,
     pub(super) listener: Mutex<Option<ListenerRegistration>>,
+    /// Released last, so that the node cannot be started again while it holds anything else.
+    pub(super) claim: Mutex<Option<Arc<Claim>>>,
     /// Whether the resources have been released. The lock is held throughout the release, so
     /// concurrent callers wait until it is complete. Later callers must not repeat the release,
     /// because they could unregister another node that has since started with the same ID.
@@ -88,10 +91,19 @@ impl<H> RaftGroupService<H> {
     /// unlocks the storage. Call it on a termination signal: with the transfer, the clients of
     /// other members do not have to wait for an election timeout.
     ///
+    /// On success, the state machine has been dropped, and none of its closures is running.
+    ///
+    /// # Errors
+    /// Returns `ETIMEDOUT` if a call of the state machine or the storage is still running after
+    /// `shutdown_timeout_ms` plus 30 s. That call may still write, so do not delete or reopen the
+    /// state machine's database. The shutdown completes in the background once the call returns.
+    /// Until then the data directory stays locked, and the node cannot be started or destroyed.
+    /// Exiting the process is safe, and equivalent to a crash.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the shutdown continues in the background.
-    pub async fn shutdown(self) {
-        self.member.0.stop().await;
+    pub async fn shutdown(self) -> Result<(), Status> {
+        self.member.0.stop().await
     }
 
     /// Shuts the node down, and permanently deletes its log, Raft metadata and snapshots. Other
@@ -109,9 +121,9 @@ impl<H> RaftGroupService<H> {
     ///
     /// # Errors
     /// The node is shut down in any case.
-    /// - [`StorageError::Other`] if [`Runtime::shutdown`] has already stopped the service, if the
-    ///   metadata is not stored in the log, or if the log engine cannot remove groups. Nothing is
-    ///   deleted.
+    /// - [`StorageError::Other`] if the [shutdown](Self::shutdown) times out, if
+    ///   [`Runtime::shutdown`] has already stopped the service, if the metadata is not stored in
+    ///   the log, or if the log engine cannot remove groups. Nothing is deleted.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if the removal cannot be persisted, or the
     ///   snapshots cannot be deleted.
     ///
@@ -120,9 +132,14 @@ impl<H> RaftGroupService<H> {
     pub async fn destroy(self) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let member = Arc::clone(&self.member.0);
-        // This clone keeps the log open after the node has released it.
+        // These clones keep the log open, and the ID claimed, after the node has released them.
         let engine = member.engine.lock().clone();
-        let task = async move { drop(sender.send(member.destroy(engine).await)) };
+        let claim = member.claim();
+        let task = async move {
+            let result = member.destroy(engine).await;
+            drop(claim);
+            drop(sender.send(result));
+        };
         self.node().inner().env.spawn_on_loop("destroy", task);
         let stopped_error = |_| Err(StorageError::Other("the event loop has stopped".into()));
         receiver.await.unwrap_or_else(stopped_error)
@@ -136,12 +153,13 @@ impl<H> RaftGroupService<H> {
     ///
     /// ```no_run
     /// # async fn serve() {}
-    /// # async fn example(service: jraft_core::RaftGroupService) {
+    /// # async fn example(service: jraft_core::RaftGroupService) -> Result<(), jraft_core::Status> {
     /// tokio::select! {
     ///     status = service.stopped() => eprintln!("the node stopped: {status}"),
-    ///     _ = tokio::signal::ctrl_c() => service.shutdown().await,
+    ///     _ = tokio::signal::ctrl_c() => service.shutdown().await?,
     ///     () = serve() => {}
     /// }
+    /// # Ok(())
     /// # }
     /// ```
     pub async fn stopped(&self) -> Status {
@@ -159,7 +177,7 @@ impl RaftGroupService {
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.spawn_stop();
+        drop(self.0.spawn_stop());
     }
 }
 
@@ -170,47 +188,49 @@ impl<H> std::fmt::Debug for RaftGroupService<H> {
 }
 
 impl Member {
+    fn claim(&self) -> Option<Arc<Claim>> {
+        self.claim.lock().clone()
+    }
+
     /// Stops the node in a task on the event loop, so that cancelling the caller cannot leave the
-    /// node half stopped. The receiver resolves when the node has stopped.
-    pub(super) fn spawn_stop(self: &Arc<Self>) -> oneshot::Receiver<()> {
+    /// node half stopped. The returned future only waits for that task.
+    pub(super) fn spawn_stop(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
+        if let Some(claim) = self.claim() {
+            claim.set_stopping();
+        }
         let (sender, receiver) = oneshot::channel();
         let member = Arc::clone(self);
-        let env = self.node.inner().env.clone();
-        env.spawn_on_loop("stop", async move {
+        self.node.inner().env.spawn_on_loop("stop", async move {
             member.release().await;
             // The caller may not be waiting.
             let _ = sender.send(());
         });
-        receiver
+        // An error means that the event loop, and therefore the node, has already stopped.
+        async { drop(receiver.await) }
     }
 
     /// Registers the member to be stopped by [`Runtime::shutdown`].
-    pub(super) fn register_for_runtime_shutdown(self: &Arc<Self>) {
+    pub(super) fn set_running(self: &Arc<Self>) {
+        let Some(claim) = self.claim() else { return };
         let member = Arc::clone(self);
-        let stop = Arc::new(move || member.spawn_stop());
-        self.runtime.inner().members.add(self.node.group(), Arc::as_ptr(self).addr(), stop);
+        claim.set_running(Arc::new(move || {
+            let member = Arc::clone(&member);
+            Box::pin(async move { member.stop().await })
+        }));
     }
 
-    pub(super) async fn stop(self: &Arc<Self>) {
-        // An error means that the event loop, and therefore the node, has already stopped.
-        drop(self.spawn_stop().await);
+    async fn stop(self: &Arc<Self>) -> Result<(), Status> {
+        self.node.inner().await_shutdown(self.spawn_stop()).await
     }
 
-    /// Releases the log engine, and waits for it to close if this was its last user.
-    pub(super) async fn release_engine(&self) {
-        let engine = self.engine.lock().take();
-        if let Some(engine) = engine {
-            self.node
-                .inner()
-                .await_shutdown_step(/* component */ "the disk", engine.release())
-                .await;
-        }
-    }
-
-    async fn destroy(&self, engine: Option<SharedLogEngine>) -> Result<(), StorageError> {
-        self.release().await;
+    async fn destroy(
+        self: &Arc<Self>,
+        engine: Option<SharedLogEngine>,
+    ) -> Result<(), StorageError> {
         let (node, group) = (self.node.inner(), self.node.group());
-        let error = |reason| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
+        let error =
+            |reason: &str| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
+        self.stop().await.map_err(|status| error(status.message()))?;
         let engine = engine.ok_or_else(|| error("its runtime has been shut down"))?;
         // Separate metadata would outlive the log. It can hold the incarnation, with which a new
         // node would appear to have the entries that were deleted.
@@ -218,7 +238,8 @@ impl Member {
             true => engine.remove(group.clone(), &node.env).await,
             false => Err(error("its metadata is not stored in the log")),
         };
-        node.await_shutdown_step(/* component */ "the disk", engine.release()).await;
+        // The result does not depend on whether the engine closes in time.
+        drop(node.await_shutdown(engine.release()).await);
         result
     }
 
@@ -232,13 +253,19 @@ impl Member {
         // during the transfer.
         self.node.inner().prepare_shutdown().await;
         inner.manager.remove(&self.node);
-        self.node.inner().shutdown().await;
+        // After a timeout, only the listener is released, because a worker may still write.
+        drop(self.node.inner().shutdown().await);
         let listener = self.listener.lock().take();
         if let Some(listener) = listener {
             inner.listeners.release(listener).await;
         }
-        self.release_engine().await;
-        inner.members.remove(self.node.group(), std::ptr::from_ref(self).addr());
+        self.node.inner().shutdown_without_timeout().await;
+        let engine = self.engine.lock().take();
+        if let Some(engine) = engine {
+            engine.release().await;
+        }
+        let claim = self.claim.lock().take();
+        drop(claim);
         self.runtime.flush_logger().await;
     }
 }

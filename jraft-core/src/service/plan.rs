@@ -101,6 +101,7 @@ impl StartPlan {
         mut self,
         machine: Box<dyn HostedMachine>,
     ) -> Result<Arc<Member>, StartError> {
+        let claim = self.runtime.inner().members.claim(&self.id, &self.env).await?;
         let client = self.client();
         let (engine, workers) = self.start_log_workers().await?;
         let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
@@ -133,7 +134,7 @@ impl StartPlan {
         let processors = match make_processors(self.processors, &node) {
             Ok(processors) => processors,
             Err(panic) => {
-                node.shutdown().await;
+                node.inner().shutdown_without_timeout().await;
                 engine.release().await;
                 resume_unwind(panic);
             }
@@ -143,23 +144,20 @@ impl StartPlan {
             runtime: self.runtime,
             engine: Mutex::new(Some(engine)),
             listener: Mutex::new(None),
+            claim: Mutex::new(Some(Arc::new(claim))),
             released: tokio::sync::Mutex::new(false),
         });
         let inner = Arc::clone(member.runtime.inner());
-        if !inner.manager.add(&node) {
-            node.shutdown().await;
-            member.release_engine().await;
-            return Err(StartError::Duplicate(format!("the node {}", node.inner().id)));
-        }
+        inner.manager.add(&node);
         let transport = (self.transport, &*self.rpc);
         match inner.listeners.join(transport, &listen_address, &node, &processors).await {
             Ok(listener) => *member.listener.lock() = Some(listener),
             Err(error) => {
-                member.stop().await;
+                member.spawn_stop().await;
                 return Err(error);
             }
         }
-        member.register_for_runtime_shutdown();
+        member.set_running();
         node.inner().start().await;
         Ok(member)
     }

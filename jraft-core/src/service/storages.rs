@@ -153,7 +153,8 @@ impl Runtime {
     /// the group again. The data of a custom log engine is not affected.
     ///
     /// # Errors
-    /// - [`StorageError::Other`] if the group is running. Nothing is deleted.
+    /// - [`StorageError::Other`] if the group is running, or its shutdown has timed out and is not
+    ///   complete yet. Nothing is deleted.
     /// - [`StorageError::Locked`] if another runtime or process has the directory open.
     /// - Any other [`StorageError`] if the log cannot be opened or written, or the snapshots cannot
     ///   be deleted.

@@ -94,6 +94,11 @@ impl<W: Work> WorkerThread<W> {
         self.queue.close();
     }
 
+    /// Returns whether the worker or its resources still exist.
+    pub(crate) fn is_running(&self) -> bool {
+        !self.alive.is_closed()
+    }
+
     /// Waits until the worker and its resources have been dropped.
     pub(crate) async fn wait_stopped(&self) {
         self.alive.closed().await;

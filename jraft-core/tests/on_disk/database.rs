@@ -10,8 +10,9 @@ use jraft_core::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, Position, StateMachine,
     SyncState,
 };
+use tokio::sync::oneshot;
 
-use crate::support::{FAIL, encode_number};
+use crate::support::{FAIL, block, encode_number};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rows {
@@ -37,6 +38,8 @@ pub(super) struct Contents {
     pub(super) accepts_all_commands: bool,
     pub(super) ignores_positions: bool,
     pub(super) lacks_on_open: bool,
+    /// The name of the call that blocks next, and the channel whose closing ends that call.
+    pub(super) stall: Option<(&'static str, oneshot::Receiver<()>)>,
 }
 
 #[derive(Clone, Default)]
@@ -61,6 +64,13 @@ impl Database {
         (contents.lacks_on_open, contents.ignores_positions) = (is_in_memory, is_in_memory);
     }
 
+    pub(super) fn block_if_stalled(&self, call: &str) {
+        let stall = self.lock().stall.take_if(|(name, _)| *name == call);
+        if let Some((_, end)) = stall {
+            block(end).unwrap_err();
+        }
+    }
+
     pub(super) fn machine(&self) -> Machine {
         Machine { database: self.clone(), pending_ticks: 0 }
     }
@@ -72,6 +82,12 @@ pub(super) struct Machine {
     pending_ticks: i64,
 }
 
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.database.block_if_stalled("drop");
+    }
+}
+
 impl StateMachine for Machine {
     fn on_open(&mut self) -> Result<Option<Position>, ApplyError> {
         let contents = self.database.lock();
@@ -79,6 +95,7 @@ impl StateMachine for Machine {
     }
 
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
+        self.database.block_if_stalled("apply");
         let mut rows = self.database.rows();
         rows.ticks += std::mem::take(&mut self.pending_ticks);
         for entry in &mut *entries {
@@ -100,6 +117,7 @@ impl StateMachine for Machine {
     fn on_sync(&mut self, checkpoint: LogIndex) -> SyncState {
         let database = self.database.clone();
         SyncState::new(move || {
+            database.block_if_stalled("sync");
             let mut contents = database.lock();
             contents.rows.replies.retain(|index, _| *index > checkpoint);
             if contents.fails_to_sync {
@@ -117,10 +135,15 @@ impl StateMachine for Machine {
         }
         let Rows { sum, ticks, .. } = self.database.rows();
         let bytes = [sum, ticks].map(i64::to_be_bytes).concat();
-        Some(SaveSnapshot::new(move |writer| Ok(writer.write("rows", &bytes)?)))
+        let database = self.database.clone();
+        Some(SaveSnapshot::new(move |writer| {
+            database.block_if_stalled("save");
+            Ok(writer.write("rows", &bytes)?)
+        }))
     }
 
     fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        self.database.block_if_stalled("load");
         let mut contents = self.database.lock();
         contents.rows = Rows::default();
         contents.loads += 1;

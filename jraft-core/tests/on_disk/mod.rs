@@ -5,6 +5,7 @@ mod applying;
 mod database;
 mod second_faults;
 mod snapshots;
+mod stalls;
 mod startup;
 mod transfers;
 

@@ -87,7 +87,7 @@ fn rejects_second_member_and_warns_about_conflicting_options() {
         let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &base);
         let service = host.start("g").await;
         let error = host.builder("g").start(ByteCount::default()).await.unwrap_err();
-        assert!(error.to_string().starts_with("group g is already running"), "{error}");
+        assert!(matches!(error, StartError::Duplicate(_)), "{error}");
         for group in ["g", "h"] {
             let builder = RaftGroupService::builder(group, "b:1").runtime(&host.runtime);
             let error = builder.data_dir(DIR).start(ByteCount::default()).await.unwrap_err();

@@ -82,7 +82,8 @@ options! {
         /// and values above 32 MiB count as 32 MiB (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
         /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries.
-        /// Ignored for a state machine on disk, which always saves a checkpoint (not in SOFAJRaft).
+        /// It is cancelled after `shutdown_timeout_ms` plus 30 s. Ignored for a state machine on
+        /// disk, which always saves a checkpoint (not in SOFAJRaft).
         snapshot_at_shutdown: bool = false, Any;
         /// Lets the leader restore a voter that lost its data directory: the leader replicates the
         /// data to the voter, and readmits it to the quorum once it has caught up. If disabled, the

@@ -402,10 +402,14 @@ impl Node {
 
     /// Shuts the node down and waits until it has stopped. Concurrent callers all wait.
     ///
+    /// # Errors
+    /// Returns `ETIMEDOUT` if the node is blocked in its state machine or storage; see
+    /// [`RaftGroupService::shutdown`](crate::RaftGroupService::shutdown).
+    ///
     /// # Cancel safety
     /// If the future is dropped after its first poll, the shutdown continues in the background.
-    pub async fn shutdown(&self) {
-        self.inner.shutdown().await;
+    pub async fn shutdown(&self) -> Result<(), Status> {
+        self.inner.shutdown().await
     }
 
     /// Gives the simulator's invariant checks read access to the Raft state.

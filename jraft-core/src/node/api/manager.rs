@@ -69,16 +69,13 @@ impl NodeManager {
         (all, self.removed_counters.read().clone())
     }
 
-    /// Registers a node. Returns `false` if one with the same group and ID is already registered.
-    pub(crate) fn add(&self, node: &Node) -> bool {
+    /// Registers a node. The caller must hold the claim on its ID.
+    pub(crate) fn add(&self, node: &Node) {
         let mut nodes = self.nodes.write();
         let group = nodes.entry(node.group().clone()).or_default();
-        let Err(position) = group.binary_search_by(|(id, _)| id.cmp(node.id())) else {
-            return false;
-        };
+        let position = group.partition_point(|(id, _)| id < node.id());
         group.insert(position, (node.id().clone(), node.clone()));
         self.recorder_budget.add(&node.inner().recorder);
-        true
     }
 
     pub(crate) fn remove(&self, node: &Node) {

@@ -164,13 +164,18 @@ impl Runtime {
     /// Each leader first transfers its leadership, as in
     /// [`RaftGroupService::shutdown`](crate::RaftGroupService::shutdown).
     ///
+    /// # Errors
+    /// Returns `ETIMEDOUT` with the nodes that may still write: those that are blocked in their
+    /// state machine or storage, and those that are being started or destroyed concurrently.
+    ///
     /// # Cancel safety
     /// If the future is dropped, the nodes that have begun to stop still stop. Call it again to
     /// complete the shutdown.
-    pub async fn shutdown(&self) {
-        self.inner.members.stop_all().await;
+    pub async fn shutdown(&self) -> Result<(), Status> {
+        let result = self.inner.members.stop_all(&self.env()).await;
         self.inner.listeners.release_runtime().await;
         self.inner.repeats.flush();
         self.flush_logger().await;
+        result
     }
 }

@@ -1,49 +1,128 @@
-//! The running members of a runtime, for its shutdown. A member is a node with its storage and
-//! listener.
+//! The members of a runtime. A member is a node with its storage and listener.
+//!
+//! A member holds a [`Claim`] on its node ID from before it opens anything until its workers have
+//! stopped and its storage is closed. Two instances of a node therefore never overlap.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_spi::GroupId;
-use tokio::sync::oneshot;
+use jraft_spi::env::{BoxFuture, Env};
+use jraft_spi::{NodeId, RaftError, Status};
+use tokio::sync::watch;
 
+use crate::service::error::StartError;
 use crate::sync::Mutex;
 
-/// Stops a member. The receiver completes when its resources are released.
-type StopMember = Arc<dyn Fn() -> oneshot::Receiver<()> + Send + Sync>;
+/// How long to wait for the claim of a member that is starting or stopping.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The members of each group in the order in which they started, each with its pointer address.
-///
-/// The node ID would not be a unique key: a stopping member releases its ID before it is removed
-/// here, so a new member with the same ID may start in between.
+/// Stops a member, and waits for that with the timeout of a shutdown.
+type StopMember = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
+
 #[derive(Default)]
-pub(in crate::service) struct Members(Mutex<BTreeMap<GroupId, Vec<(usize, StopMember)>>>);
+pub(in crate::service) struct Members(Mutex<BTreeMap<NodeId, Entry>>);
+
+#[derive(Default)]
+struct Entry {
+    /// `None` while the member is starting.
+    stop: Option<StopMember>,
+    /// Whether the member has started, and has not been asked to stop.
+    is_running: bool,
+    /// Carries no messages. The channel closes when the claim is released.
+    claimed: watch::Sender<()>,
+}
+
+/// The exclusive right to run a node in a runtime. Released on drop.
+pub(in crate::service) struct Claim {
+    members: Arc<Members>,
+    id: NodeId,
+}
 
 impl Members {
-    pub(in crate::service) fn add(&self, group: &GroupId, address: usize, stop: StopMember) {
-        self.0.lock().entry(group.clone()).or_default().push((address, stop));
+    /// Claims `id`. Waits for an earlier instance that is starting or stopping.
+    pub(in crate::service) async fn claim(
+        self: &Arc<Self>,
+        id: &NodeId,
+        env: &Env,
+    ) -> Result<Claim, StartError> {
+        if self.0.lock().get(id).is_some_and(|entry| entry.is_running) {
+            return Err(StartError::Duplicate(format!("the node {id}")));
+        }
+        self.wait_for_release(id, env).await;
+        let mut entries = self.0.lock();
+        if entries.contains_key(id) {
+            return Err(StartError::NotStopped(id.clone()));
+        }
+        entries.insert(id.clone(), Entry::default());
+        Ok(Claim { members: Arc::clone(self), id: id.clone() })
     }
 
-    pub(in crate::service) fn remove(&self, group: &GroupId, address: usize) {
-        let mut groups = self.0.lock();
-        let Some(members) = groups.get_mut(group) else { return };
-        members.retain(|(other, _)| *other != address);
-        if members.is_empty() {
-            groups.remove(group);
+    /// Waits until the current claim on `id` is released, or for [`RELEASE_TIMEOUT`].
+    async fn wait_for_release(&self, id: &NodeId, env: &Env) {
+        let claimed = self.0.lock().get(id).map(|entry| entry.claimed.subscribe());
+        let Some(mut claimed) = claimed else { return };
+        tokio::select! {
+            biased;
+            _ = claimed.changed() => {}
+            () = env.sleep(RELEASE_TIMEOUT) => {}
         }
     }
 
     /// Stops all groups concurrently. Members of the same group stop one after another, so that a
     /// leader does not transfer its leadership to a member that is stopping too.
-    pub(super) async fn stop_all(&self) {
-        let groups: Vec<_> = self.0.lock().values().cloned().collect();
-        let stop_group = |members: Vec<(usize, StopMember)>| async move {
-            for (_, stop) in members {
-                // An error means that the event loop, and therefore the member, has stopped.
-                drop(stop().await);
+    pub(super) async fn stop_all(&self, env: &Env) -> Result<(), Status> {
+        let ids: Vec<NodeId> = self.0.lock().keys().cloned().collect();
+        let groups = ids.chunk_by(|a, b| a.group == b.group);
+        let stops: Vec<_> = groups.map(|ids| self.stop_group(ids, env)).collect();
+        let errors = join_all(stops).await.concat();
+        match errors.is_empty() {
+            true => Ok(()),
+            false => Err(Status::new(RaftError::ETIMEDOUT, errors.join("; "))),
+        }
+    }
+
+    /// Returns a message for each member that has not stopped.
+    async fn stop_group(&self, ids: &[NodeId], env: &Env) -> Vec<String> {
+        let mut errors = Vec::new();
+        for id in ids {
+            let stop = self.0.lock().get(id).and_then(|entry| entry.stop.clone());
+            if let Some(stop) = stop
+                && let Err(error) = stop().await
+            {
+                errors.push(error.message().to_owned());
+                continue;
             }
-        };
-        join_all(groups.into_iter().map(stop_group)).await;
+            self.wait_for_release(id, env).await;
+            if self.0.lock().contains_key(id) {
+                errors.push(format!(
+                    "{id} has not stopped, because it is being started or destroyed"
+                ));
+            }
+        }
+        errors
+    }
+}
+
+impl Claim {
+    /// Records that the member has started, and that `stop` stops it.
+    pub(in crate::service) fn set_running(&self, stop: StopMember) {
+        if let Some(entry) = self.members.0.lock().get_mut(&self.id) {
+            (entry.stop, entry.is_running) = (Some(stop), true);
+        }
+    }
+
+    pub(in crate::service) fn set_stopping(&self) {
+        if let Some(entry) = self.members.0.lock().get_mut(&self.id) {
+            entry.is_running = false;
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // The entry owns the member, which must not be dropped under the lock.
+        let _entry = self.members.0.lock().remove(&self.id);
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct Inner {
     #[cfg(feature = "wal")]
     pub(super) directories: directories::Directories,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
-    pub(super) members: Members,
+    pub(super) members: Arc<Members>,
     pub(super) repeats: Arc<Repeats>,
     metrics: MetricsLevel,
     /// The logging thread. `None` with a custom `Env`: a simulator has no threads, and its logger
@@ -223,7 +223,7 @@ impl RuntimeBuilder {
             #[cfg(feature = "wal")]
             directories: self.directories,
             user_client: Mutex::new(None),
-            members: Members::default(),
+            members: Arc::default(),
             metrics: self.metrics,
             log,
         };
@@ -448,7 +448,7 @@ pub(super) mod directories;
 mod hosting;
 pub(crate) mod listeners;
 pub(crate) mod loop_watchdog;
-mod members;
+pub(super) mod members;
 pub(crate) mod net;
 pub(crate) mod os_env;
 mod pool;

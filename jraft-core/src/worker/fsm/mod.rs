@@ -134,7 +134,7 @@ impl Worker for FsmWorker {
             FsmCommand::LoadSnapshot(job_id) => self.load_snapshot(job_id),
             FsmCommand::Shutdown(sender) => {
                 self.shut_down();
-                // The receiver is gone if the shutdown has timed out.
+                // The receiver is gone if the event loop has stopped.
                 let _ = sender.send(());
             }
         }

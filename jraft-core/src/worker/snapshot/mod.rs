@@ -170,10 +170,11 @@ impl SnapshotThread {
         if self.is_closed() { Err(io::Error::other("the node is shutting down")) } else { Ok(()) }
     }
 
-    /// Aborts the current job and stops the worker.
-    pub(crate) fn close(&self) {
+    /// Aborts the current job, and waits until the worker has stopped.
+    pub(crate) async fn stop(&self) {
         self.thread.close();
         self.stop_download.notify_one();
+        self.thread.wait_stopped().await;
     }
 }
 

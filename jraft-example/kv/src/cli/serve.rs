@@ -66,8 +66,11 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     info!(log, "Shutting down");
     drop(stop_clients);
     drop(timeout(CLIENT_SHUTDOWN_TIMEOUT, clients).await);
-    drop(timeout(RAFT_SHUTDOWN_TIMEOUT, runtime.shutdown()).await);
-    if is_drained? {
+    let stopped = timeout(RAFT_SHUTDOWN_TIMEOUT, runtime.shutdown()).await;
+    let is_drained = is_drained?;
+    let seconds = RAFT_SHUTDOWN_TIMEOUT.as_secs();
+    stopped.map_err(|_| format!("the replicas have not stopped within {seconds} s"))??;
+    if is_drained {
         block_in_place(|| delete_storage(&args.data))?;
         let (me, dir) = (&args.raft, args.data.display());
         say(format_args!("{me} is drained and has no data. To join again, first delete {dir}"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use jraft_core::members::Endpoint;
 use jraft_core::task::RawHandle;
-use jraft_core::{AppHandle, Node, NodeOptions, PeerId, Runtime, StartError};
+use jraft_core::{AppHandle, Node, NodeOptions, PeerId, Runtime, StartError, Status};
 use jraft_core::{RaftGroupBuilder, RaftGroupService};
 use slog::{Logger, info};
 use tokio::task::JoinSet;
@@ -53,7 +53,7 @@ impl Service {
         }
     }
 
-    async fn shutdown(self) {
+    async fn shutdown(self) -> std::result::Result<(), Status> {
         match self {
             Self::Placement(service) => service.shutdown().await,
             Self::Shard(service) => service.shutdown().await,
@@ -192,7 +192,8 @@ impl Host {
     async fn delete(&mut self, placement: &Placement, group: Group) -> Result<()> {
         let name = placement.name(group);
         if let Some(replica) = self.running.remove(&group) {
-            replica.service.shutdown().await;
+            // A replica that has not stopped could write rows after their deletion.
+            replica.service.shutdown().await?;
         }
         // The rows go first. A log without rows can be repaired if the shard is assigned to this
         // machine again, but rows without a log prevent the start.

@@ -58,7 +58,7 @@ impl<A: App> AppService<A> {
         }
     }
 
-    pub(crate) async fn shutdown(self) {
+    pub(crate) async fn shutdown(self) -> Result<(), jraft_core::Status> {
         match self {
             Self::InMemory(service) => service.shutdown().await,
             Self::OnDisk(service, _) => service.shutdown().await,

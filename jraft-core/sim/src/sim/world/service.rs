@@ -61,7 +61,7 @@ impl Service {
         observer.set_forwarder(pid, service.handle().clone());
     }
 
-    pub(crate) async fn shutdown(self) {
+    pub(crate) async fn shutdown(self) -> Result<(), jraft_core::Status> {
         match self {
             Self::Plain(service) => service.shutdown().await,
             Self::Forwarding(service, _) => service.shutdown().await,

@@ -1,0 +1,85 @@
+//! Calls of a state machine that outlast the shutdown of their node.
+
+use jraft_core::{RaftError, Runtime};
+use tokio::sync::oneshot;
+
+use super::*;
+use crate::support::{blocking_runtime, in_virtual_time, poll_once};
+
+impl Cluster {
+    async fn start_c_on(&mut self, runtime: &Runtime) -> Result<(), String> {
+        self.try_start(C, self.builder(C).runtime(runtime)).await
+    }
+}
+
+/// Blocks `call` on C, and shuts C down. Checks that nothing else can use C's database or data
+/// directory until the call has returned.
+async fn check_stalled_call(call: &'static str) {
+    let (mut cluster, runtime) = (Cluster::with_count(0).await, blocking_runtime());
+    cluster.checkpoint().await;
+    cluster.add(A, 1).await;
+    cluster.stop(&[C]).await;
+    if call == "load" {
+        cluster.databases[C].set_rows(Rows::default());
+    }
+    cluster.start_c_on(&runtime).await.unwrap();
+    let (stall, end) = oneshot::channel();
+    let database = cluster.databases[C].clone();
+    database.lock().stall = Some((call, end));
+    cluster.add(A, 4).await;
+    let service = cluster.services[C].take().unwrap();
+    let handle = service.handle().clone();
+    match call {
+        "save" => drop(poll_once(Box::pin(handle.node().snapshot()).as_mut())),
+        "read" => {
+            let mut read = Box::pin(handle.read_local(move || database.block_if_stalled(call)));
+            assert!(poll_once(read.as_mut()).is_pending());
+            sleep_ms(10).await;
+        }
+        _ => {}
+    }
+    sleep_ms(2000).await;
+    assert!(service.shutdown().await.unwrap_err().is(RaftError::ETIMEDOUT));
+    assert!(cluster.databases[C].lock().stall.is_none(), "{call} must have been called");
+
+    let error = cluster.start_c_on(&runtime).await.expect_err(call);
+    assert!(error.contains("has not stopped"), "{error}");
+    let error = cluster.refused_start(C).await;
+    assert!(error.contains("is in use"), "{error}");
+    let destroyed = runtime.destroy_stored_group(cluster.dir(C), handle.node().group()).await;
+    assert!(destroyed.unwrap_err().to_string().contains("running"));
+
+    drop(stall);
+    cluster.start_c_on(&runtime).await.unwrap();
+    cluster.assert_sum(5).await;
+}
+
+#[test]
+fn stalled_apply_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("apply"));
+}
+
+#[test]
+fn stalled_snapshot_load_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("load"));
+}
+
+#[test]
+fn stalled_snapshot_save_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("save"));
+}
+
+#[test]
+fn stalled_sync_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("sync"));
+}
+
+#[test]
+fn stalled_read_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("read"));
+}
+
+#[test]
+fn stalled_destructor_excludes_second_writer() {
+    in_virtual_time(check_stalled_call("drop"));
+}
