@@ -38,7 +38,7 @@
 //!     }
 //!     assert_eq!(services[0].handle().propose(5).await?, 5);
 //!     assert_eq!(services[2].handle().read(|counter| counter.0).await?, 5);
-//!     runtime.shutdown().await;
+//!     runtime.shutdown().await?;
 //!     Ok(())
 //! })
 //! # }

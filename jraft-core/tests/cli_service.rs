@@ -56,7 +56,7 @@ impl Fixture {
     }
 
     async fn stop(&mut self, address: &str) {
-        self.nodes.remove(&("g".to_owned(), address.to_owned())).unwrap().shutdown().await;
+        self.nodes.remove(&("g".to_owned(), address.to_owned())).unwrap().shutdown().await.unwrap();
     }
 
     fn node(&self, address: &str) -> &jraft_core::Node {

@@ -63,7 +63,7 @@ impl Cluster {
 
     async fn stop(&mut self, members: &[usize]) {
         for &i in members {
-            self.services[i].take().unwrap().shutdown().await;
+            self.services[i].take().unwrap().shutdown().await.unwrap();
         }
     }
 
@@ -357,7 +357,7 @@ fn single_voter_that_may_have_lost_entries_waits_for_operator() {
         let start = || builder(&net, "a:1", "a:1", dir.path()).start_app(Counter::default());
         let service = start().await.unwrap();
         service.handle().propose(3).await.unwrap();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         fs::remove_file(dir.path().join("END")).unwrap();
         let service = start().await.unwrap();
         service.node().wait_for_leader(Duration::from_secs(5)).await.unwrap_err();

@@ -138,7 +138,7 @@ impl Group {
     }
 
     async fn stop(&mut self, i: usize) {
-        self.hosts[i].service.take().unwrap().shutdown().await;
+        self.hosts[i].service.take().unwrap().shutdown().await.unwrap();
     }
 
     async fn stop_all(&mut self) {

@@ -190,13 +190,13 @@ fn outdated_member_halts_until_upgraded() {
 
         // Once the leader is gone, `other` needs the halted member for a quorum: first to be
         // elected, and then to commit.
-        leader.shutdown().await;
+        leader.shutdown().await.unwrap();
         assert_eq!(other.handle().propose(NewCommand::Add(2)).await.unwrap(), 12);
         assert_eq!(
             wait_for_status(old.node(), |_| true).await.halted.map(|halted| halted.index),
             Some(halt_index)
         );
-        old.shutdown().await;
+        old.shutdown().await.unwrap();
         let upgraded = host.start_new_app(0).await;
         assert_eq!(upgraded.handle().read(|state| state.0).await.unwrap(), 12);
         assert_eq!(upgraded.node().status().halted, None);
@@ -286,7 +286,7 @@ fn halted_member_receives_no_snapshot_until_restart() {
         assert_eq!((status.halted, status.snapshot.index), (halted, LogIndex::ZERO));
         assert_eq!(status.last_log, a.node().status().last_log);
 
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         assert_eq!(read_total(&start(host.builder(2), WITH_FIX).await).await, 19);
     });
 }
@@ -298,7 +298,7 @@ fn wiped_member_skips_entry_that_halted_it() {
     in_virtual_time(async {
         let host = TestHost::new();
         let [_a, _b, c] = start_with_halted_follower(|i| host.builder(i)).await;
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         let c = start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), WITH_BUG).await;
         assert_eq!(read_total(&c).await, 18);
     });
@@ -318,7 +318,7 @@ fn wiped_member_skips_halting_entry_after_leader_change() {
             crate::recovery::builder(&net, PEERS[i], &PEERS.join(","), &dir)
         };
         let [a, b, c] = start_with_halted_follower(builder).await;
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
         std::fs::remove_dir_all(dirs.path().join("2")).unwrap();
         assert_eq!(read_total(&start(builder(2), WITH_BUG).await).await, 18);
@@ -335,7 +335,7 @@ fn wiped_learner_skips_entry_that_halted_it() {
         let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
         leader.handle().propose(POISON).await.unwrap();
         wait_for_status(learner.node(), |status| status.halted.is_some()).await;
-        learner.shutdown().await;
+        learner.shutdown().await.unwrap();
         let learner = start(host.builder_with_empty_storage("b:1", "-"), WITH_BUG).await;
         assert_eq!(read_total(&learner).await, POISON);
     });
@@ -353,7 +353,7 @@ fn wiped_member_replays_log_if_snapshot_fails() {
         transfer_leadership_to(nodes[0], &nodes).await;
         members[0].handle().propose(5).await.unwrap();
         assert_eq!(read_total(&members[2]).await, 5);
-        members.pop().unwrap().shutdown().await;
+        members.pop().unwrap().shutdown().await.unwrap();
         let empty_member =
             start(host.builder_with_empty_storage(PEERS[2], &PEERS.join(",")), WITH_FIX).await;
         assert_eq!(read_total(&empty_member).await, 5);
@@ -442,7 +442,7 @@ fn halt_cancels_leader_only_task() {
                 sleep_ms(10).await;
             }
             assert!(service.node().is_leader());
-            service.node().shutdown().await;
+            service.node().shutdown().await.unwrap();
         };
         tokio::join!(leader_task, halt);
     });
@@ -465,7 +465,7 @@ fn halt_logs_index_and_cause_and_remedy() {
                     applied the entry and has not halted, you can instead restart this member \
                     without its data for this group";
         lines.wait_for(line).await;
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -479,7 +479,7 @@ fn fully_halted_group_elects_leader_and_rejects_tasks() {
             wait_for_status(service.node(), |status| status.halted.is_some()).await;
         }
         let leader = cluster.leader().await;
-        cluster.services.remove(leader).shutdown().await;
+        cluster.services.remove(leader).shutdown().await.unwrap();
         cluster.events.remove(leader);
         // Halted members campaign only after ten election timeouts. The new leader is halted too,
         // so it tries to transfer leadership, and may give the transfer as its reason for rejecting
@@ -538,7 +538,7 @@ fn on_time_panic_halts_at_timestamp_entry() {
         let member = start().await.unwrap();
         let ((), command_index) = member.handle().propose(()).with_index().await.unwrap();
         let before_restart = wait_for_status(member.node(), |status| status.halted.is_some()).await;
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
         // The leader triggered `on_time` by appending an entry that holds only a timestamp. After
         // the restart, that entry is replayed in the same batch as the command.
         let member = start().await.unwrap();

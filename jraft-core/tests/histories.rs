@@ -121,7 +121,7 @@ impl Site {
 
     /// Replaces the last member with one that runs on the disk set `disks`.
     async fn replace_last(&self, services: &mut Vec<Service>, disks: &str, backup: Option<&Path>) {
-        services.pop().unwrap().shutdown().await;
+        services.pop().unwrap().shutdown().await.unwrap();
         services.push(self.start(disks, services.len(), backup).await);
         sleep_ms(SETTLE_MS).await;
     }
@@ -149,7 +149,7 @@ async fn stop(services: Vec<Service>) {
     let (leaders, followers): (Vec<_>, Vec<_>) =
         services.into_iter().partition(|service| service.node().is_leader());
     for service in followers.into_iter().chain(leaders) {
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     }
 }
 
@@ -314,7 +314,7 @@ fn restored_snapshot_keeps_its_cluster_id() {
         let backup = site.run_and_back_up("old", None, 1).await;
         let restored = site.start("restored", 0, Some(&backup)).await;
         let copy = site.copy_snapshot("restored", restored.node().status().snapshot);
-        restored.shutdown().await;
+        restored.shutdown().await.unwrap();
         let mut services = site.start_first(2, "again", Some(&backup)).await;
         services.push(site.start("again", 2, Some(&copy)).await);
         sleep_ms(SETTLE_MS).await;
@@ -333,7 +333,7 @@ fn learner_of_old_group_cannot_read_from_restored_leader() {
         for _ in 0..4 {
             add(&services, 1).await;
         }
-        services.remove(0).shutdown().await;
+        services.remove(0).shutdown().await.unwrap();
         services.insert(0, site.start("restored", 0, Some(&backup)).await);
         services[0].handle().propose(1000).await.unwrap();
         assert_eq!(totals(&services).await, [Some(1001), None]);
@@ -358,7 +358,7 @@ fn fencing_tokens_grow_across_restores_and_forced_configurations() {
             services = site.start_group(disks, Some(&backup), 1).await;
         }
         // Force a configuration on a member that lacks the last commands.
-        services.pop().unwrap().shutdown().await;
+        services.pop().unwrap().shutdown().await.unwrap();
         wait_until(|| services.iter().any(|service| service.node().is_leader())).await;
         for _ in 0..4 {
             tokens.push(add(&services, 1).await);

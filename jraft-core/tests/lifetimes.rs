@@ -66,7 +66,7 @@ fn start_waits_until_dropped_service_has_stopped() {
         assert!(poll_once(start.as_mut()).is_pending());
         release_tx.try_send(()).unwrap();
         let second = start.await.unwrap();
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
         assert_eq!(second.node().status().role, Role::Shutdown);
     });
 }
@@ -170,7 +170,7 @@ fn cancelled_start_leaks_no_node() {
         drop(start);
         wait_for_role(&node, Role::Shutdown).await;
         let restarted = builder(&runtime, &network).start(Sum::default()).await;
-        restarted.unwrap().shutdown().await;
+        restarted.unwrap().shutdown().await.unwrap();
     });
 }
 
@@ -196,10 +196,10 @@ fn rejects_second_transport_on_same_address() {
             assert!(error.to_string().contains("a:1: this runtime already listens"), "{error}");
         }
         let same_transport = other_group(&network).start(Sum::default()).await.unwrap();
-        same_transport.shutdown().await;
-        first.shutdown().await;
+        same_transport.shutdown().await.unwrap();
+        first.shutdown().await.unwrap();
         // Both nodes have stopped, so a different transport can now use the address.
-        other_group(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await;
+        other_group(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await.unwrap();
     });
 }
 
@@ -228,7 +228,7 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
             (0..60).map(|count| service.node().propose::<bool>(encode_number(count))).collect();
         service.node().watch().until(|status| status.committed.0 > 60).await.unwrap();
         let node = service.node().clone();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let (mut applied, mut unknown) = (0, 0);
         for proposal in proposals {
             match proposal.await {

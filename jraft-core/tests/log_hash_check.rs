@@ -77,7 +77,7 @@ fn log_hash_check_identifies_divergent_member() {
         };
         // So far, `c` has applied the correct entries, which it still had in memory. Only after a
         // restart does it read them from its log, and so apply the altered one.
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         assert_eq!(find_divergence(), None);
         let c = faulty_builder().start(Sum::default()).await.unwrap();
         let divergence = loop {
@@ -91,7 +91,7 @@ fn log_hash_check_identifies_divergent_member() {
             "c:1 applied different entries than the leader between indexes 0 and 4096"
         );
         for service in [a, b, c] {
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
     });
 }

@@ -135,10 +135,10 @@ fn port_and_handler_outlive_groups() {
         let service = builder.start(Sum::default()).await.unwrap();
         assert_eq!(request_count().await.unwrap().body, "1");
         assert_eq!(cli.list_groups(&endpoint).await.unwrap()[0].group.as_str(), "g");
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         assert_eq!(request_count().await.unwrap().body, "0");
         assert_eq!(cli.list_groups(&endpoint).await.unwrap(), []);
-        server.shutdown().await;
+        server.shutdown().await.unwrap();
         cli.list_groups(&endpoint).await.unwrap_err();
     });
 }
@@ -186,7 +186,7 @@ fn runtime_stops_groups_concurrently() {
         }
         let clock = cluster.runtimes["a:1"].env().clock;
         let start = clock.now();
-        cluster.runtimes["a:1"].shutdown().await;
+        cluster.runtimes["a:1"].shutdown().await.unwrap();
         assert_eq!(clock.now().since(start).as_secs(), 1);
     });
 }
@@ -230,7 +230,7 @@ fn replaces_stopped_process_and_resumes_with_remaining_groups() {
         cluster.start(21..22, "a:1,b:1", "a:1,b:1").await;
         cluster.start(22..23, "a:1,c:1,d:1", "a:1,c:1,d:1").await;
         cluster.wait_until_healthy(23).await;
-        cluster.runtimes["c:1"].shutdown().await;
+        cluster.runtimes["c:1"].shutdown().await.unwrap();
         cluster.start(1..21, "d:1", "").await;
         let progress = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&progress);
@@ -279,7 +279,7 @@ fn replacing_unknown_address_fails_unless_replacement_is_complete() {
         let error = cluster.cli.replace_everywhere(&seeds, &typo, &new).await.unwrap_err();
         assert!(error.message().ends_with("members found: a:1, b:1, c:1"), "{error}");
         assert_eq!(cluster.replace("c:1", "d:1").await.len(), 2);
-        cluster.runtimes["c:1"].shutdown().await;
+        cluster.runtimes["c:1"].shutdown().await.unwrap();
         sleep_ms(5000).await;
         assert!(cluster.replace("c:1", "d:1").await.is_empty());
     });
@@ -323,7 +323,7 @@ fn shutdown_spreads_leaderships_over_remaining_processes() {
         cluster.wait_until_healthy(60).await;
         cluster.move_leaders_to("a:1").await;
         sleep_ms(500).await;
-        cluster.runtimes["a:1"].shutdown().await;
+        cluster.runtimes["a:1"].shutdown().await.unwrap();
         wait_until(|| cluster.leader_counts()[1..].iter().sum::<usize>() == 60).await;
         let counts = cluster.leader_counts();
         assert!(counts[1..].iter().all(|count| *count >= 20), "{counts:?}");

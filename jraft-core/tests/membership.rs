@@ -111,7 +111,7 @@ fn new_member_installs_snapshot_then_leads() {
         assert_eq!(new_leader.unwrap(), peer(3));
         assert_eq!(group.nodes[3].handle().propose(2001).await.unwrap(), 2002);
         assert_eq!(group.history(1).await, [numbers, vec![2000, 2001]].concat());
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -157,7 +157,7 @@ fn change_peers_at_random_with_snapshots() {
             assert_eq!(group.history(i).await, history);
         }
         assert!((3..6).any(|i| group.node(i).status().snapshot.index.0 > 0));
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -196,6 +196,6 @@ fn non_member_rejects_immediately_and_lists_members() {
             panic!()
         };
         assert!(listed_members(&reason).is_empty());
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }

@@ -26,7 +26,7 @@ fn transport_panic_stops_node() {
         let reason = service.stopped().await;
         assert!(reason.is(RaftError::EINTERNAL), "{reason}");
         assert_eq!(service.node().status().role, Role::Error);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -102,7 +102,7 @@ fn log_write_panic_stops_node() {
         let service = start("a:1").await.unwrap();
         let reason = service.stopped().await;
         assert!(reason.is(RaftError::EIO), "{reason}");
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // The log worker has exited. Later callers get an error instead of waiting.
         let error = start("a:1").await.unwrap_err();
         assert!(error.to_string().contains("the log is closed"), "{error}");
@@ -126,13 +126,13 @@ fn log_read_panic_stops_node() {
         let service = start().await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // After the restart, the node reads its entries from the log to apply them again, and the
         // reader panics.
         let service = start().await.unwrap();
         let reason = service.stopped().await;
         assert!(reason.is(RaftError::ESTATEMACHINE), "{reason}");
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -152,7 +152,7 @@ fn panic_during_start_releases_resources() {
             .start(Sum::default())
             .await
             .expect("the failed start must release the address");
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let drop_result = catch_unwind(AssertUnwindSafe(|| drop(runtime)));
         assert!(drop_result.is_ok());
     });

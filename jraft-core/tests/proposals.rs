@@ -84,7 +84,7 @@ fn quorum_loss_leaves_outcome_unknown() {
         let service = cluster.services.swap_remove(leader);
         let events = cluster.events.swap_remove(leader);
         for other in cluster.services.drain(..) {
-            other.shutdown().await;
+            other.shutdown().await.unwrap();
         }
         let error = service.node().propose::<i64>(encode_number(1)).await.unwrap_err();
         assert!(
@@ -96,7 +96,7 @@ fn quorum_loss_leaves_outcome_unknown() {
         assert_eq!(service.node().status().role, Role::Follower);
         let error = service.node().propose::<i64>(encode_number(1)).await.unwrap_err();
         assert!(error.is_rejected(), "{error}");
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let events = events.lock().unwrap().clone();
         let step_down = events.iter().position(|event| event == "stopped leading: ERAFTTIMEDOUT");
         assert!(step_down.is_some() && events.last().unwrap() == "shutdown", "{events:?}");
@@ -169,7 +169,7 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
             assert!(node_status.role.is_active() && node_status.error.is_none(), "{node_status:?}");
             assert_eq!(node_status.halted, Some(Halted::new(LogIndex(3), status)));
             assert_eq!(node_status.applied.0, 2, "the failed entry must not count as applied");
-            cluster.services.remove(leader).shutdown().await;
+            cluster.services.remove(leader).shutdown().await.unwrap();
             let events = cluster.events[leader].lock().unwrap().clone();
             let last_events = ["stopped leading: EBADNODE", "error: ESTATEMACHINE", "shutdown"];
             assert!(
@@ -265,7 +265,7 @@ fn proposals_wait_for_capacity_while_progress_is_possible() {
             task.await.unwrap().unwrap();
         }
         let waiting: Vec<_> = propose().collect();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let mut rejected_count = 0;
         for proposal in waiting {
             rejected_count += usize::from(proposal.await.is_err_and(|error| error.is_rejected()));
@@ -354,7 +354,7 @@ fn busy_state_machine_does_not_accumulate_rejections() {
         while apply_stale_task().is_err() {
             sleep_ms(1).await;
         }
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         assert_eq!(completions.load(Ordering::SeqCst), accepted + 1);
     });
 }
@@ -379,7 +379,7 @@ fn failed_replay_suppresses_on_leader_start() {
                 service.node().propose::<i64>(encode_number(FAIL)).await.unwrap_err();
             }
             service.node().watch().until(|status| status.halted.is_some()).await.unwrap();
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
             let events = events.lock().unwrap().clone();
             let has_started = events.iter().any(|event| event.starts_with("leader of"));
             assert_eq!(has_started, term == 1, "{events:?}");
@@ -398,7 +398,7 @@ fn start_and_stop_following_callbacks_are_paired() {
         let mut cluster = TestCluster::start(test_options()).await;
         let leader = cluster.leader().await;
         cluster.services[leader].node().propose::<i64>(encode_number(1)).await.unwrap();
-        cluster.services.remove(leader).shutdown().await;
+        cluster.services.remove(leader).shutdown().await.unwrap();
         let events = cluster.events.remove(leader).lock().unwrap().clone();
         assert_eq!(
             events.iter().filter(|event| event.starts_with("leader of")).count(),
@@ -443,9 +443,9 @@ fn start_reports_missing_or_duplicate_settings() {
         let first = builder("a:1").in_memory(&network).start(Sum::default()).await.unwrap();
         let duplicate = builder("a:1").in_memory(&network).start(Sum::default()).await;
         assert!(matches!(duplicate, Err(StartError::Duplicate(_))));
-        first.shutdown().await;
+        first.shutdown().await.unwrap();
         let restarted = builder("a:1").in_memory(&network).start(Sum::default()).await;
-        restarted.expect("shutdown must release the address").shutdown().await;
+        restarted.expect("shutdown must release the address").shutdown().await.unwrap();
     });
 }
 
@@ -481,7 +481,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
     }
     // One group shuts down, and the other continues to use the port.
     for service in services.drain(..peers.len()) {
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     }
     let remaining_nodes = runtime.node_manager().all();
     assert_eq!(remaining_nodes.len(), peers.len());
@@ -490,7 +490,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
         .find(|node| node.is_leader())
         .expect("the remaining group must keep its leader");
     assert_eq!(leader.propose::<i64>(encode_number(1)).await.unwrap(), 5);
-    runtime.shutdown().await;
+    runtime.shutdown().await.unwrap();
     assert!(runtime.node_manager().all().is_empty());
 }
 
@@ -503,7 +503,8 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
         let pending_proposal = node.propose::<i64>(encode_number(1));
         let service = cluster.services.remove(leader);
         let (second_handle, third_handle) = (node.clone(), node.clone());
-        tokio::join!(service.shutdown(), second_handle.shutdown(), third_handle.shutdown());
+        tokio::try_join!(service.shutdown(), second_handle.shutdown(), third_handle.shutdown())
+            .unwrap();
         // The proposal must complete, although it may fail because of the shutdown.
         assert!(matches!(pending_proposal.await, Ok(1) | Err(_)));
         assert_eq!(node.status().role, Role::Shutdown);
@@ -511,7 +512,7 @@ fn shutdown_rejects_requests_and_wakes_all_waiters() {
         assert!(matches!(rejected.reason, Rejection::ShuttingDown(_)), "{rejected}");
         let error = node.propose::<i64>(encode_number(1)).await.unwrap_err();
         assert!(error.is_rejected(), "{error}");
-        cluster.runtime.shutdown().await;
+        cluster.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -551,7 +552,7 @@ fn shutdown_does_not_wait_for_log_replay() {
         for proposal in proposals {
             proposal.await.unwrap();
         }
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
 
         let ((paused_tx, mut paused_rx), (resume_tx, resume)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
@@ -565,7 +566,7 @@ fn shutdown_does_not_wait_for_log_replay() {
             node.watch().until(|status| status.role == Role::Shutting).await.unwrap();
             resume_tx.send(()).unwrap();
         };
-        tokio::join!(service.shutdown(), release);
+        tokio::join!(service.shutdown(), release).0.unwrap();
         let applied = applied.load(Ordering::SeqCst);
         assert!(applied > 0 && applied < TASKS as usize, "{applied}");
     });

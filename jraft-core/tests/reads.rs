@@ -58,7 +58,7 @@ fn read_waits_until_its_index_is_applied() {
         assert_eq!(read.await.unwrap(), LogIndex(2));
         // The read index is already applied, so this read does not wait.
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -72,7 +72,7 @@ fn read_times_out_if_apply_stalls() {
         let expected = "read-index request timeout: applied index 1 has not reached read index 2;";
         assert!(reason.status().message().starts_with(expected), "{reason}");
         resume.send(true).unwrap();
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -92,7 +92,7 @@ fn local_read_times_out_if_apply_stalls() {
         assert!(matches!(result, Err(Rejection::Timeout(_))), "{result:?}");
         drop(resume);
         service.handle().read_local(|| ()).await.unwrap();
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -108,7 +108,7 @@ fn read_fails_when_state_machine_fails() {
         assert!(reason.to_string().contains("injected failure"), "{reason}");
         let reason = service.node().read_index().await.unwrap_err();
         assert!(reason.to_string().contains("halted at entry 2: injected failure"), "{reason}");
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -121,7 +121,7 @@ fn lagging_node_rejects_reads() {
         resume.send(true).unwrap();
         service.node().watch().until(|status| status.applied == LogIndex(2)).await.unwrap();
         assert_eq!(service.node().read_index().await.unwrap(), LogIndex(2));
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -187,6 +187,6 @@ fn read_on_every_node(option: ReadOnlyOption) {
                 sleep_ms(10).await;
             }
         }
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }

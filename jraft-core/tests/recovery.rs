@@ -79,7 +79,7 @@ fn bootstrap_with_snapshot() {
         let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
         assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);
         let snapshot_id = lost_member.node().snapshot().await.unwrap();
-        lost_member.shutdown().await;
+        lost_member.shutdown().await.unwrap();
 
         let backup = only_snapshot(&dir("old"));
         // In the second round, the members restart with their data, and must ignore the backup.
@@ -95,7 +95,7 @@ fn bootstrap_with_snapshot() {
             let status = services[0].node().status();
             assert!(status.last_log.index > snapshot_id.index && status.conf.peers().len() == 3);
             for service in services {
-                service.shutdown().await;
+                service.shutdown().await.unwrap();
             }
         }
     });
@@ -111,7 +111,7 @@ fn stale_backup_does_not_override_surviving_member() {
         let lost_member = start(&net, LOST_MEMBER, LOST_MEMBER, &dir("old"), None).await;
         assert_eq!(lost_member.handle().propose(42).await.unwrap(), 42);
         lost_member.node().snapshot().await.unwrap();
-        lost_member.shutdown().await;
+        lost_member.shutdown().await.unwrap();
 
         let (backup, conf) = (only_snapshot(&dir("old")), PEERS.join(","));
         let start_all = async || {
@@ -124,7 +124,7 @@ fn stale_backup_does_not_override_surviving_member() {
         let services = start_all().await;
         assert_eq!(services[2].handle().propose(1).await.unwrap(), 43);
         for service in services {
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
         PEERS[..2].iter().for_each(|name| std::fs::remove_dir_all(dir(name)).unwrap());
         let mut services = start_all().await;
@@ -136,7 +136,7 @@ fn stale_backup_does_not_override_surviving_member() {
         // Apply the remedy: start the two members without the backup, and force the configuration
         // on the member that kept its data.
         for name in &PEERS[..2] {
-            services.remove(0).shutdown().await;
+            services.remove(0).shutdown().await.unwrap();
             std::fs::remove_dir_all(dir(name)).unwrap();
             services.push(start(&net, name, &conf, &dir(name), None).await);
         }

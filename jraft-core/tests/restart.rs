@@ -58,7 +58,7 @@ fn group_restarts_on_same_engine() {
             assert_eq!(add(&service, 5).await, 5 * round, "the log must be replayed");
             let error = host.builder("g").start(Sum::default()).await.unwrap_err();
             assert!(error.to_string().contains("already registered"), "{error}");
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
     });
 }
@@ -69,7 +69,7 @@ fn failed_start_releases_log() {
         let host = Host::new();
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 7).await, 7);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // Fail to start twice: first because the metadata cannot be read, then because the port is
         // in use. Each failure must release the log, or the last start could not open it.
         // A file cannot contain a directory.
@@ -83,10 +83,10 @@ fn failed_start_releases_log() {
         let port_owner = port_owner.in_memory(&host.network).start(Sum::default()).await.unwrap();
         let error = host.builder("g").start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Listen(_)), "{error:?}");
-        port_owner.shutdown().await;
+        port_owner.shutdown().await.unwrap();
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 1).await, 8);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -128,14 +128,14 @@ fn non_blocking_engine_outlives_first_runtime() {
         let first = start("g", "a:1", meta.clone()).await.unwrap();
         let other_group = start("h", "b:1", MemoryMetaStorage::new()).await.unwrap();
         assert_eq!((add(&first, 5).await, add(&other_group, 1).await), (5, 1));
-        first.shutdown().await;
+        first.shutdown().await.unwrap();
         for round in 2..=4 {
             let restarted = start("g", "a:1", meta.clone()).await.unwrap();
             assert_eq!(add(&restarted, 5).await, 5 * round, "the log must be replayed");
-            restarted.shutdown().await;
+            restarted.shutdown().await.unwrap();
             assert_eq!(add(&other_group, 1).await, round);
         }
-        other_group.shutdown().await;
+        other_group.shutdown().await.unwrap();
         assert!(closed_rx.try_recv().is_err(), "the engine must stay open for later starts");
         drop(engine);
         closed_rx.recv_timeout(TEST_TIMEOUT).unwrap();
@@ -159,6 +159,6 @@ fn groups_share_port_with_or_without_sharing_directory() {
         let first = start("g", "one").await.unwrap();
         let (second, third) = (start("h", "one").await.unwrap(), start("i", "two").await.unwrap());
         assert_eq!((add(&first, 5).await, add(&second, 1).await, add(&third, 2).await), (5, 1, 2));
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }

@@ -345,7 +345,7 @@ fn halted_node_loads_installed_snapshot_after_restart() {
         assert_eq!(status.halted.map(|halted| halted.index.0), Some(11));
         assert_eq!(follower.text(), text_before);
 
-        follower.service.shutdown().await;
+        follower.service.shutdown().await.unwrap();
         let follower = Follower::start(dir.path()).await;
         assert_eq!(follower.text(), "twenty");
         follower.assert_is_follower_with_snapshot_at(20);
@@ -466,7 +466,7 @@ fn interrupted_download_keeps_completed_files() {
                 sleep_ms(1).await;
             }
             if should_restart {
-                follower.service.shutdown().await;
+                follower.service.shutdown().await.unwrap();
                 follower = Follower::start(dir.path()).await;
             }
             // Without a restart, the old download is still running. The new leader's first request

@@ -82,7 +82,7 @@ fn removing_snapshot_keeps_linked_files() {
         builder.data_dir(&data_dir).start(database.clone()).await.unwrap()
     };
     // Create the partial snapshot that a crash during the first save would leave behind.
-    in_virtual_time(async { start().await.shutdown().await });
+    in_virtual_time(async { start().await.shutdown().await }).unwrap();
     let partial_snapshot = data_dir.join("snapshot/1-db/temp");
     fs::create_dir_all(&partial_snapshot).unwrap();
     database.link_into(&partial_snapshot);
@@ -98,7 +98,7 @@ fn removing_snapshot_keeps_linked_files() {
                 service.node().snapshot().await.unwrap();
                 database.assert_intact();
             }
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
     });
     database.assert_intact();

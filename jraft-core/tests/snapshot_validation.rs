@@ -79,7 +79,7 @@ impl Fixture {
         assert_eq!(self.follower.install(&valid_snapshot, 1).await, install_success(1));
         self.follower.assert_is_follower_with_snapshot_at(20);
         assert_eq!(self.follower.text(), "twenty");
-        self.follower.service.shutdown().await;
+        self.follower.service.shutdown().await.unwrap();
         let restarted = Follower::start(&self.root_dir.path().join("data")).await;
         restarted.assert_is_follower_with_snapshot_at(20);
         assert_eq!(restarted.text(), "twenty");

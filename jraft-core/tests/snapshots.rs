@@ -83,7 +83,7 @@ impl Group {
     }
 
     async fn stop(&mut self, i: usize) {
-        self.members[i].take().unwrap().shutdown().await;
+        self.members[i].take().unwrap().shutdown().await.unwrap();
     }
 
     fn member(&self, i: usize) -> &Service {
@@ -138,7 +138,7 @@ impl Group {
         assert!(
             log_report(0).snapshot_save_ms.is_some() && log_report(0).snapshot_install_ms.is_none()
         );
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     }
 }
 
@@ -164,7 +164,7 @@ fn restores_snapshot_on_restart() {
             "the snapshot must be restored before the node contacts a leader"
         );
         assert_eq!(group.read(i).await, (25, 25));
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -203,7 +203,8 @@ fn saves_snapshots_periodically() {
             sleep_ms(20).await;
         }
         panic!("every member must save a snapshot within 20 s");
-    });
+    })
+    .unwrap();
 }
 
 // SOFAJRaft: NodeTest.testSnapshotSync
@@ -224,7 +225,7 @@ fn saves_snapshots_while_entries_are_applied() {
             last_index = index;
         }
         assert_eq!(group.read(1).await, (200, 200));
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -237,7 +238,7 @@ fn saves_snapshot_before_shutdown_if_configured() {
         group.stop(1).await;
         group.start_member(1).await;
         assert_eq!(group.member(1).handle().read_local(|sum| sum.0).await.unwrap(), 7);
-        group.runtime.shutdown().await;
+        group.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -281,7 +282,7 @@ fn snapshot_fails_if_unsupported() {
             let error = service.node().snapshot().await.unwrap_err();
             assert!(matches!(error, AdminError::Rejected(Rejection::Invalid(_))), "{error}");
         }
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -302,7 +303,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
         wait_for_leadership(&service).await;
         service.node().propose::<()>("x").await.unwrap();
         service.node().snapshot().await.unwrap();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         for _ in 0..2 {
             let error = start().await.unwrap_err().to_string();
             assert!(
@@ -310,7 +311,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
                 "{error}"
             );
         }
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -335,7 +336,7 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
         let service = start_single_node(&storage, false).await.unwrap();
         assert_eq!(service.handle().propose(9).await.unwrap(), 9);
         service.node().snapshot().await.unwrap();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // Simulate the loss of the log, which is tolerated only if fsync is disabled.
         storage.log = Storage::default().log;
         let error = start_single_node(&storage, true)
@@ -345,7 +346,7 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
         assert!(error.contains("the log was lost"), "{error}");
         let service = start_single_node(&storage, false).await.unwrap();
         assert_eq!(service.handle().propose(1).await.unwrap(), 10);
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -396,6 +397,6 @@ fn non_utf8_file_name_fails_only_one_snapshot() {
         let error = service.node().snapshot().await.unwrap_err();
         assert!(error.status().message().contains(r"caf\xE9"), "{error}");
         service.node().snapshot().await.unwrap();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }

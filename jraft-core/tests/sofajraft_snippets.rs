@@ -141,7 +141,7 @@ fn documented_rust_equivalents_work() {
         second_service.node().watch().until(|status| status.applied == last_index).await.unwrap();
         assert_eq!(response, UserMessage::new("demo.Added", last_index.to_string()));
         assert!(second_service.node().is_leader());
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
         Ok::<(), AnyError>(())
     });
     result.unwrap();

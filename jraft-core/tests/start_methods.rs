@@ -41,7 +41,7 @@ struct Started(Node, futures_util::future::LocalBoxFuture<'static, ()>);
 
 async fn start(builder: RaftGroupBuilder, method: &str) -> Result<Started, StartError> {
     fn erase<H: 'static>(service: jraft_core::RaftGroupService<H>) -> Started {
-        Started(service.node().clone(), Box::pin(async move { service.shutdown().await }))
+        Started(service.node().clone(), Box::pin(async move { service.shutdown().await.unwrap() }))
     }
     match method {
         "start" => builder.start(Lenient).await.map(erase),

@@ -30,7 +30,7 @@ fn node_without_configuration_waits_to_be_added() {
             first.node().add_peer(address.parse().unwrap()).await.unwrap();
             joiner.handle().propose(1).await.unwrap();
             first.node().remove_peer(address.parse().unwrap()).await.unwrap();
-            joiner.shutdown().await;
+            joiner.shutdown().await.unwrap();
         }
         for (conf, reason) in [("d:1,-", "peer id \"-\""), ("d:1,e:1,e:1", "e:1 is listed twice")] {
             let error = start("d:1", conf).await.err().unwrap();
@@ -58,7 +58,7 @@ fn members_with_different_initial_configurations_do_not_bootstrap() {
             let reason = service.node().status().no_leader.expect("no leader").to_string();
             assert!(reason.contains(" a:1,b:1,c:1") && reason.contains(" a:1,c:1"), "{reason}");
         }
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         let c = start("c:1", "a:1,b:1,c:1").await;
         b.handle().propose(1).await.unwrap();
         // A leader adds a member whatever its initial configuration is.
@@ -91,7 +91,7 @@ fn names_member_of_destroyed_group_that_prevents_bootstrap() {
         assert!(reason.contains("If that group was destroyed, stop old:1"), "{reason}");
         let reason = b.node().status().no_leader.unwrap().to_string();
         assert!(reason.contains("a:1 rejected") && !reason.contains("reset-peers"), "{reason}");
-        old.shutdown().await;
+        old.shutdown().await.unwrap();
         b.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
         assert_eq!(b.handle().propose(5).await.unwrap(), 5);
     });
@@ -118,7 +118,7 @@ fn unbindable_address_error_suggests_listen_address() {
             start(&|builder| builder.listen(format!("127.0.0.2:{port_number}"))).await.unwrap();
         assert!(TcpStream::connect(("127.0.0.2", port_number)).is_ok());
         assert!(TcpStream::connect(("127.0.0.1", port_number)).is_err());
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         assert!(start(&|builder| builder.listen("nonsense")).await.is_err());
     });
 }

@@ -117,7 +117,7 @@ fn node_responds_while_its_rpcs_hang() {
             panic!()
         };
         assert_eq!((leader, node.status().term), (peer("b:1"), Term(7)));
-        within_millis(2000, service.shutdown()).await;
+        within_millis(2000, service.shutdown()).await.unwrap();
     });
 }
 
@@ -170,7 +170,7 @@ fn concurrent_readers_see_consistent_status() {
             }
             nodes[leader].propose::<i64>(encode_number(1)).await.unwrap();
         }
-        cluster.services.remove(leader).shutdown().await;
+        cluster.services.remove(leader).shutdown().await.unwrap();
         cluster.leader().await;
         stop.store(true, Ordering::Relaxed);
         for reader in readers {
@@ -200,7 +200,7 @@ fn leader_watch_is_not_woken_by_appends() {
         node.propose::<i64>(encode_number(1)).await.unwrap();
         assert!(poll_once(pin!(full_watch.changed())).is_ready());
         assert!(poll_once(leader_change.as_mut()).is_pending());
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // Roles are ordered, so this means that the node is shutting down or has shut down.
         assert!(leader_change.await.unwrap().role >= Role::Shutting);
     });
@@ -255,7 +255,7 @@ fn role_changes_are_logged_with_terms_and_reason() {
         let builder = builder.runtime(&runtime()).logger(logger).in_memory(&memory::Network::new());
         let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let lines = lines.0.lock().unwrap().clone();
         for expected in [
             "not started (term 0) to follower (term 0) reason=started",
@@ -295,7 +295,7 @@ fn blocked_logger_stalls_neither_node_nor_shutdown() {
         let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 

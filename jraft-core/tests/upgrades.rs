@@ -180,7 +180,7 @@ fn rolling_upgrade_under_load_enables_new_command() {
         for (i, service) in old_members.into_iter().enumerate() {
             sleep_ms(100).await;
             endpoints.lock().unwrap()[i] = ClientEndpoint::Closed;
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
             new_members.push(builder(i).start_app(NewApp::default()).await.unwrap());
             endpoints.lock().unwrap()[i] = ClientEndpoint::New(new_members[i].handle().clone());
             if i < 2 {
@@ -205,7 +205,7 @@ fn rolling_upgrade_under_load_enables_new_command() {
         assert_eq!(doubled, 2 * acked);
         assert_eq!(new_members[1].handle().propose(NewCommand::Add(1)).await.unwrap(), doubled + 2);
         // Restart one member. Replaying the whole log must lead it to the same state as the others.
-        new_members.pop().unwrap().shutdown().await;
+        new_members.pop().unwrap().shutdown().await.unwrap();
         new_members.push(builder(2).start_app(NewApp::default()).await.unwrap());
         for service in &new_members {
             let state = service.handle().read(|app| (app.total, app.doubled)).await.unwrap();
@@ -235,14 +235,14 @@ fn stopped_old_member_blocks_version_until_removed() {
         let c = host.builder(2).start_app(OldApp::default()).await.unwrap();
         transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
         a.handle().propose(NewCommand::Add(5)).await.unwrap();
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         sleep_ms(30_000).await;
         let reason = propose_double_expecting_rejection(&b).await;
         assert!(reason.contains("c:1 runs version 1: upgrade c:1 first, or remove it"), "{reason}");
 
         // The group is still at version 1, so an upgraded member can be rolled back.
-        a.shutdown().await;
-        b.shutdown().await;
+        a.shutdown().await.unwrap();
+        b.shutdown().await.unwrap();
         let a = start_new(&host, 0).await;
         let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
         assert_eq!(b.handle().propose(OldCommand::Add(1)).await.unwrap(), 6);
@@ -250,7 +250,7 @@ fn stopped_old_member_blocks_version_until_removed() {
 
         // The current process of `a` started after `c` had stopped, so it does not know the version
         // of `c`. Once `b` has also restarted, no running member does.
-        b.shutdown().await;
+        b.shutdown().await.unwrap();
         let b = start_new(&host, 1).await;
         transfer_leadership_to(b.node(), &[a.node(), b.node()]).await;
         sleep_ms(30_000).await;
@@ -272,10 +272,10 @@ fn stopped_upgraded_member_blocks_version_increase() {
         let b = host.builder(1).start_app(OldApp::default()).await.unwrap();
         transfer_leadership_to(a.node(), &[a.node(), b.node(), c.node()]).await;
         sleep_ms(2000).await;
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         sleep_ms(30_000).await;
         let term = a.node().status().term;
-        b.shutdown().await;
+        b.shutdown().await.unwrap();
         let _b = start_new(&host, 1).await;
         sleep_ms(30_000).await;
         assert_eq!((a.node().is_leader(), a.node().status().term), (true, term));
@@ -312,14 +312,14 @@ fn recorded_version_persists_while_member_is_down() {
         let [a, b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         let c = start_new(&host, 2).await;
         wait_until(|| a.handle().common_version() == 2).await;
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         assert_eq!(a.handle().propose(NewCommand::Add(0)).await.unwrap(), 1);
         for (leader, total) in [(&a, 2), (&b, 4)] {
             transfer_leadership_to(leader.node(), &[a.node(), b.node()]).await;
             assert_eq!(leader.handle().propose(NewCommand::Double).await.unwrap(), total);
         }
-        a.shutdown().await;
-        b.shutdown().await;
+        a.shutdown().await.unwrap();
+        b.shutdown().await.unwrap();
         let [a, _b] = [start_new(&host, 0).await, start_new(&host, 1).await];
         assert_eq!(a.handle().propose(NewCommand::Double).await.unwrap(), 8);
     });
@@ -360,7 +360,7 @@ fn leader_timestamps_commands_during_log_replay() {
         let members = [start(0).await, start(1).await, start(2).await];
         let first_reply = members[0].handle().propose("").await.unwrap();
         for member in members {
-            member.shutdown().await;
+            member.shutdown().await.unwrap();
         }
         sleep_ms(10_000).await;
         gate_tx.send_replace(false);

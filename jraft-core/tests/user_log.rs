@@ -223,7 +223,7 @@ fn reads_wal_after_restart_without_tokio() {
         block_on(node.propose::<Bytes>(format!("hello{round}"))).unwrap();
         let expected = [hello_entry(2, 0).unwrap(), hello_entry(4, 1).unwrap()];
         assert_eq!(block_on(scan(node)), expected[..=round]);
-        block_on(service.shutdown());
+        block_on(service.shutdown()).unwrap();
     }
 }
 

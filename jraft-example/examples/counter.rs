@@ -30,6 +30,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         };
         result.map_or_else(|error| println!("{error}"), |total| println!("{total}"));
     }
-    service.shutdown().await;
+    service.shutdown().await?;
     Ok(())
 }

@@ -152,7 +152,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let count: usize = service.node().propose(line).await?;
         println!("{line} is line {count}");
     }
-    service.shutdown().await;
+    service.shutdown().await?;
     let (first, last) = kv.bounds(&"lines".parse()?);
     println!("the store holds entries {first} to {last}");
     Ok(())

@@ -105,6 +105,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ = terminate.recv() => {}
     }
     // A leader transfers leadership before it exits, so clients see no errors.
-    service.shutdown().await;
+    service.shutdown().await?;
     Ok(())
 }

@@ -188,7 +188,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // has stalled.
     SHUTDOWN.set(())?;
     tokio::time::timeout(Duration::from_secs(5), server).await.ok();
-    service.shutdown().await; // a leader transfers leadership
+    service.shutdown().await?; // a leader transfers leadership
     Ok(())
 }
 

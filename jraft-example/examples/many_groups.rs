@@ -131,6 +131,6 @@ async fn main() -> Result<()> {
         let result = host.execute(&runtime, line?.trim()).await;
         println!("{}", result.unwrap_or_else(|error| error.to_string()));
     }
-    runtime.shutdown().await;
+    runtime.shutdown().await?;
     Ok(())
 }

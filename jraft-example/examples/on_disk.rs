@@ -129,6 +129,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
             Err(error) => println!("{error}"),
         }
     }
-    service.shutdown().await;
+    service.shutdown().await?;
     Ok(())
 }

@@ -56,7 +56,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let total = service.handle().propose(line?.trim().parse()?).await?;
         tracing::info!(total, "counted");
     }
-    runtime.shutdown().await;
+    runtime.shutdown().await?;
     // Flushes the queued records.
     log_provider.shutdown()?;
     Ok(())

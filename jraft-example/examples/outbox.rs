@@ -88,6 +88,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
             Err(error) => println!("{error}"),
         }
     }
-    service.shutdown().await;
+    service.shutdown().await?;
     Ok(())
 }

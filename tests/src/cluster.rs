@@ -185,7 +185,7 @@ impl TestCluster {
     /// Stops the node of member `index`.
     pub fn stop(&mut self, index: usize) {
         let (service, _) = self.members[index].running.take().unwrap();
-        self.world.block_on(service.shutdown());
+        self.world.block_on(service.shutdown()).expect("the node must stop");
         if !self.world.has_virtual_time() {
             // The port may stay open briefly: if another test is spawning a child process, the
             // child holds a copy of the listening socket between `fork` and `exec`.

@@ -280,7 +280,7 @@ fn unlisted_member_is_excluded_from_replication() {
         // connections between them, and new ones must fail.
         transport.tls.change(world.certificate(&[NAMES[0]]).members(NAMES[..2].to_vec())).unwrap();
         world.env.sleep(Duration::from_millis(100)).await;
-        n1.shutdown().await;
+        n1.shutdown().await.unwrap();
         let last_log = n2.node().status().last_log;
         n0.handle().propose(1).await.unwrap_err();
         assert_eq!(n2.node().status().last_log, last_log);

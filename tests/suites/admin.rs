@@ -142,7 +142,7 @@ fn commands_change_members_and_leadership() {
     let rows = status["members"].as_array().unwrap();
     assert_eq!(rows.len(), 3, "{status}");
     assert!(rows.iter().all(|row| row["reachable"] == true && row["kind"] == "voter"), "{status}");
-    block_on(service.shutdown());
+    block_on(service.shutdown()).unwrap();
     cluster.shutdown();
 }
 
@@ -203,14 +203,14 @@ fn status_shows_versions_only_while_they_differ() {
     assert!(line(&old).ends_with("; app version 1"), "{status}");
     assert!(line(&new).ends_with("; app version 2"), "{status}");
 
-    block_on(first.shutdown());
+    block_on(first.shutdown()).unwrap();
     world.until("the port is closed", || TcpStream::connect(&old).is_err());
     let first = block_on(builder(&old, "old").start_app(Number::<2>(0))).unwrap();
     block_on(first.node().wait_for_leader(Duration::from_secs(30))).unwrap();
     let (_, status, _) = admin.run(&["status"]);
     assert!(!status.contains("app version"), "{status}");
-    block_on(first.shutdown());
-    block_on(second.shutdown());
+    block_on(first.shutdown()).unwrap();
+    block_on(second.shutdown()).unwrap();
 }
 
 /// Starts a member of the group `peers` in `dir`, from `backup` if there is one.
@@ -240,13 +240,13 @@ fn snapshot_fails_if_it_may_lack_acknowledged_writes() {
     let (leader, member) = (start(&voter), start(&learner));
     block_on(member.handle().propose(1)).unwrap();
     admin.run_ok(&["snapshot", &learner]);
-    block_on(member.shutdown());
+    block_on(member.shutdown()).unwrap();
     block_on(leader.handle().propose(1)).unwrap();
-    block_on(leader.shutdown());
+    block_on(leader.shutdown()).unwrap();
     let member = start(&learner);
     let (exit, out, _) = admin.run(&["snapshot", &learner]);
     assert!(exit == 1 && out.contains("may lack acknowledged writes"), "{exit} {out}");
-    block_on(member.shutdown());
+    block_on(member.shutdown()).unwrap();
 }
 
 #[test]
@@ -265,15 +265,15 @@ fn status_fails_for_old_disk_after_restore() {
     // The leader's response can arrive before the entry does.
     block_on(member.handle().read(|_| ())).unwrap();
     block_on(member.node().snapshot()).unwrap();
-    block_on(member.shutdown());
-    block_on(leader.shutdown());
+    block_on(member.shutdown()).unwrap();
+    block_on(leader.shutdown()).unwrap();
     let backup = dir.path().join(format!("lost/snapshot/1-unit/snapshot_{index}"));
     let (leader, member) = (start(&voter, "new", Some(&backup)), start(&learner, "old", None));
     world.until("the leader is rejected", || member.node().status().no_leader.is_some());
     let (exit, out, _) = admin.run(&["status"]);
     assert!(exit == 1 && out.contains("discard its data for this group"), "{exit} {out}");
-    block_on(member.shutdown());
-    block_on(leader.shutdown());
+    block_on(member.shutdown()).unwrap();
+    block_on(leader.shutdown()).unwrap();
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Process {
     }
 
     fn stop(self) {
-        block_on(self.runtime.shutdown());
+        block_on(self.runtime.shutdown()).unwrap();
     }
 }
 

@@ -34,7 +34,7 @@ fn node_starts_and_shuts_down() {
         let status = service.node().status();
         assert_eq!((status.role, status.leader), (Role::Follower, None));
         let node = service.node().clone();
-        world.block_on(service.shutdown());
+        world.block_on(service.shutdown()).unwrap();
         assert_eq!(node.status().role, Role::Shutdown);
         let rejected = node.apply(Task::new(vec![0; 8])).unwrap_err();
         assert!(matches!(rejected.reason, Rejection::ShuttingDown(_)), "{rejected}");
@@ -76,7 +76,7 @@ fn overloaded_node_completes_every_task() {
     world.wait(Duration::from_millis(50));
     assert_eq!(completed.load(Ordering::SeqCst), 10, "each callback must run exactly once");
     assert_eq!(history.numbers().len() as u64, committed.load(Ordering::SeqCst));
-    world.block_on(service.shutdown());
+    world.block_on(service.shutdown()).unwrap();
 }
 
 // SOFAJRaft: NodeTest.testSingleNode, NodeTest.testBootStrapWithoutSnapshot
@@ -95,7 +95,7 @@ fn single_node_group_commits() {
         assert_eq!(world.block_on(reply).unwrap() as i64, number + 1);
     }
     assert_eq!(history.numbers(), (0..10).collect::<Vec<_>>());
-    world.block_on(service.shutdown());
+    world.block_on(service.shutdown()).unwrap();
 }
 
 #[test]

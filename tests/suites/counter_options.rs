@@ -123,7 +123,7 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     world.until("three vote requests are sent", || {
         count_votes(&peer_stub.sent.lock().unwrap()) >= 3
     });
-    world.block_on(service.shutdown());
+    world.block_on(service.shutdown()).unwrap();
     peer_stub.sent.lock().unwrap().clone()
 }
 

@@ -64,7 +64,7 @@ impl<const N: usize> TestGroup<N> {
     }
 
     fn stop(&mut self, index: usize) {
-        self.world.block_on(self.running[index].take().unwrap().0.shutdown());
+        self.world.block_on(self.running[index].take().unwrap().0.shutdown()).unwrap();
     }
 
     fn node(&self, index: usize) -> &Node {

@@ -103,7 +103,7 @@ fn readiness_requires_leader_but_liveness_does_not() {
     let (status, page) = get(&port, "/");
     assert!(status == 200 && page.contains("Leader is"), "{page}");
     for _ in 0..2 {
-        block_on(services.remove(0).shutdown());
+        block_on(services.remove(0).shutdown()).unwrap();
     }
     until("the process is no longer ready", TIMEOUT, || {
         let (status, checks) = get(&port, "/readyz");
@@ -111,7 +111,7 @@ fn readiness_requires_leader_but_liveness_does_not() {
         status == 503 && checks.contains("[-]unit c:1 leader")
     });
     assert_eq!(get(&port, "/livez").0, 200, "a process without a leader must stay live");
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 }
 
 /// Returns the value of the Prometheus series `series`.
@@ -248,7 +248,7 @@ fn totals_replace_series_of_groups() {
     for path in ["/", "/metrics", "/readyz", "/status.json"] {
         assert_eq!(get(&port, &format!("{path}?group=g0")).0, 404, "{path}");
     }
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 }
 
 /// If the groups were queried one by one, the hung member would make the requests time out.
@@ -285,7 +285,7 @@ fn page_summarizes_many_groups_despite_hung_member() {
     let json: serde_json::Value = serde_json::from_str(&get(&port, "/status.json").1).unwrap();
     assert_eq!(json["cluster"]["total_groups"], 61);
     assert_eq!(json["cluster"]["groups"].as_array().unwrap().len(), 50);
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 }
 
 #[test]

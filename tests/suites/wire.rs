@@ -456,7 +456,7 @@ fn responses_match_sofajraft_recordings() {
         let status = service.node().status();
         assert_eq!((status.term, status.committed), (Term(1), LogIndex(1)), "{version}");
         assert_eq!(status.leader.unwrap().to_string(), "127.0.0.1:18181", "{version}");
-        world.block_on(service.shutdown());
+        world.block_on(service.shutdown()).unwrap();
     }
 }
 

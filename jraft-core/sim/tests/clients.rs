@@ -181,7 +181,7 @@ fn clients_can_use_tokio_time_and_tasks() {
 #[ignore = "takes several seconds"]
 fn detects_client_that_never_yields() {
     let message = failure_message(Sim::client(Bank::default, |bank, _| async move {
-        bank.node().shutdown().await;
+        bank.node().shutdown().await.unwrap();
         while bank.read(|bank| bank.0.len()).await.is_err() {}
     }));
     assert!(message.starts_with("client: panic: 10000 calls without yielding"), "{message}");

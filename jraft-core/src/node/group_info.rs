@@ -91,7 +91,7 @@ mod tests {
             };
             wait_until(|| nodes.iter().any(names_lowest_member)).await;
             for service in services {
-                service.shutdown().await;
+                service.shutdown().await.unwrap();
             }
         });
     }

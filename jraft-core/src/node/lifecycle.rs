@@ -224,16 +224,11 @@ impl NodeImpl {
 
     /// Shuts the node down, and waits until its workers have stopped and its log is closed.
     pub(crate) async fn shutdown_without_timeout(self: &Arc<Self>) {
-        self.start_shutdown();
-        self.watch_leader().until_or_shutdown(|status| status.role == Role::Shutdown).await;
-    }
-
-    /// Starts the shutdown without waiting for it. Idempotent.
-    pub(crate) fn start_shutdown(self: &Arc<Self>) {
         if !self.lifecycle.is_stopping.swap(true, Ordering::SeqCst) {
             let node = Arc::clone(self);
             self.env.spawn_on_loop("shutdown", async move { node.run_shutdown().await });
         }
+        self.watch_leader().until_or_shutdown(|status| status.role == Role::Shutdown).await;
     }
 
     async fn run_shutdown(self: &Arc<Self>) {

@@ -337,7 +337,7 @@ impl RaftGroupBuilder {
     ///
     /// let builder = RaftGroupService::builder("counter", "a:1").initial_conf("a:1");
     /// let service = builder.in_memory(&Network::new()).start(Counter(0)).await?;
-    /// # service.shutdown().await;
+    /// # service.shutdown().await.unwrap();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```

@@ -135,7 +135,7 @@ impl Group {
     }
 
     pub(super) async fn stop(&mut self, address: &str) {
-        self.members.remove(address).unwrap().shutdown().await;
+        self.members.remove(address).unwrap().shutdown().await.unwrap();
     }
 
     pub(super) fn leader(&self) -> String {

@@ -135,7 +135,7 @@ fn large_call_is_decoded_outside_the_event_loop() {
         let error = client.propose(Command::Ignore("x".repeat(1 << 20))).await.unwrap_err();
         assert_error(error, RaftError::EINVAL, "limit 1048576 (option `max_call_bytes`)");
         assert_error(add(&client, 1).await.unwrap_err(), RaftError::EACCES, "does not allow");
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 

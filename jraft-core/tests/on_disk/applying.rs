@@ -101,7 +101,7 @@ fn leader_with_stalled_log_applies_nothing_and_steps_down() {
 
         let stalled = disks[leader].faults.stalled_syncs.lock().unwrap().take().unwrap();
         stalled.into_iter().for_each(|sync| sync.succeed());
-        services.remove(leader).shutdown().await;
+        services.remove(leader).shutdown().await.unwrap();
         let service = start(leader).await;
         wait_until(|| service.node().report().is_ready()).await;
         let database = databases[leader].clone();

@@ -87,7 +87,7 @@ impl Cluster {
     /// Shuts the members down, which saves a checkpoint.
     async fn stop(&mut self, members: &[usize]) {
         for &i in members {
-            self.services[i].take().unwrap().shutdown().await;
+            self.services[i].take().unwrap().shutdown().await.unwrap();
         }
     }
 

@@ -43,14 +43,14 @@ fn destroys_stored_group_whether_or_not_directory_is_open() {
         let (host, gone) = (Host::alone(SimDisk::new(1)), "gone".parse().unwrap());
         host.runtime.destroy_stored_group(DIR, &gone).await.unwrap();
         assert!(host.disk.files().is_empty());
-        start_with_snapshot(&host, "kept").await.shutdown().await;
+        start_with_snapshot(&host, "kept").await.shutdown().await.unwrap();
         for is_open in [false, true] {
             let _kept = if is_open { Some(host.start("kept").await) } else { None };
             let service = start_with_snapshot(&host, "gone").await;
             let error = host.runtime.destroy_stored_group(DIR, &gone).await.unwrap_err();
             assert!(error.to_string().ends_with("shut it down first"), "{error}");
             assert_eq!(add(&service, 1).await, 4);
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
             host.runtime.destroy_stored_group(DIR, &gone).await.unwrap();
             assert!(host.files("-gone/").is_empty());
             let restarted = Host::alone(host.disk.fork().crash(Crash::LoseUnsynced));
@@ -84,10 +84,10 @@ fn crash_at_any_step_leaves_group_intact_or_removed() {
                 let totals = (add(&services[0], 1).await, add(&services[1], 1).await);
                 assert_eq!(totals, (4, if is_removed { 1 } else { 4 }), "step {steps}, {crash:?}");
                 outcomes.push((is_confirmed, is_removed));
-                host.runtime.shutdown().await;
+                host.runtime.shutdown().await.unwrap();
             }
             let has_crashed = step.load(Ordering::Relaxed) > steps;
-            host.runtime.shutdown().await;
+            host.runtime.shutdown().await.unwrap();
             if !has_crashed {
                 break;
             }
@@ -112,17 +112,17 @@ fn member_created_again_counts_as_having_lost_its_data() {
             [hosts[0].start("g").await, hosts[1].start("g").await, hosts[2].start("g").await];
         add(leader(&[&a, &b, &c]).await, 1).await;
         sleep_ms(1000).await;
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
         sleep_ms(2000).await;
         assert_eq!(add(leader(&[&a, &b]).await, 10).await, 11);
-        a.shutdown().await;
+        a.shutdown().await.unwrap();
         b.destroy().await.unwrap();
 
         let (b, c) = (hosts[1].start("g").await, hosts[2].start("g").await);
         c.node().wait_for_leader(Duration::from_secs(5)).await.unwrap_err();
         let a = hosts[0].start("g").await;
         wait_until(|| [&a, &b, &c].iter().all(|member| member.node().report().is_ready())).await;
-        a.shutdown().await;
+        a.shutdown().await.unwrap();
         assert_eq!(add(leader(&[&b, &c]).await, 100).await, 111);
     });
 }
@@ -149,7 +149,7 @@ fn deletes_nothing_with_separate_metadata_or_after_runtime_shutdown() {
         let error = builder.start(ByteCount::default()).await.unwrap().destroy().await.unwrap_err();
         assert!(error.to_string().ends_with("its metadata is not stored in the log"), "{error}");
         let service = host.start("b").await;
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
         let error = service.destroy().await.unwrap_err();
         assert!(error.to_string().ends_with("its runtime has been shut down"), "{error}");
         assert_eq!(host.stored_groups().await, ["a", "b"]);

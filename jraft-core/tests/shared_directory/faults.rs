@@ -92,7 +92,7 @@ fn hung_disk_makes_all_its_leaders_step_down() {
             assert!(add(leader(&[&group[1], &group[2]]).await, 1).await > 1);
         }
         is_hung.0.send(false).unwrap();
-        runtime.shutdown().await;
+        runtime.shutdown().await.unwrap();
     });
 }
 
@@ -107,7 +107,7 @@ fn corrupt_entry_affects_only_its_group_and_is_repaired_by_second_start() {
         for _ in 0..20 {
             add(&other, 10 << 10).await;
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
         flip_bit_in(&host, "marker");
 
         let victim = host.start("victim").await;
@@ -173,14 +173,14 @@ fn leader_replaces_corrupt_entry_with_snapshot_with_default_options() {
         add(&service, 1).await;
         service.node().propose::<usize>("marker").await.unwrap();
         // After a restart, the leader must read the entries for a new member from its disk.
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let service = start_with_default_options(&a, "g").await;
         add(&service, 1).await;
         flip_bit_in(&a, "marker");
         let learner = b.start("g").await;
         add_learner_b(&service).await;
         wait_until(|| learner.node().report().log.snapshot > 0).await;
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         assert_eq!(add(&start_with_default_options(&a, "g").await, 1).await, 9);
     });
 }
@@ -228,7 +228,7 @@ fn failed_reads_are_retried() {
         for _ in 0..20 {
             add(&service, 10 << 10).await;
         }
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         // The entries must be read for the state machine, and then for the new member.
         let fail_reads_for_3_seconds = async || {
             let is_old = |path: &Path| path.ends_with("00000000000000000002.wal");
@@ -259,7 +259,7 @@ fn group_that_has_not_bootstrapped_starts_after_losses_in_shared_log() {
             Host::new((address, "a:1,b:1"), SimDisk::new(seed), &net, &runtime())
         });
         for _ in 0..2 {
-            a.start("new").await.shutdown().await;
+            a.start("new").await.shutdown().await.unwrap();
             a.disk.remove_file(&a.files("/END")[0]);
         }
         let services = [a.start("new").await, b.start("new").await];

@@ -31,7 +31,7 @@ fn groups_are_listed_and_restart_after_power_loss() {
         for (group, total) in [("b", 102), ("a", 111), ("c", 103)] {
             let service = host.start(group).await;
             assert_eq!(add(&service, 100).await, total);
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
     });
 }
@@ -53,7 +53,7 @@ fn all_spellings_of_new_directory_share_its_log() {
         for service in &services {
             assert_eq!(add(service.as_ref().unwrap(), 1).await, 1);
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -182,7 +182,7 @@ fn groups_of_custom_engine_keep_separate_snapshots() {
                 let service = builder.start(ByteCount::default()).await.unwrap();
                 assert_eq!(add(&service, bytes).await, round * bytes);
                 service.node().snapshot().await.unwrap();
-                service.shutdown().await;
+                service.shutdown().await.unwrap();
             }
         }
         assert!(!host.files("/data/groups/b/snapshot/snapshot_").is_empty());

@@ -43,7 +43,7 @@ fn one_group_is_restored_while_another_runs() {
         let restored = restore(&host, "g", BACKUP).await.unwrap();
         assert_eq!((add(&restored, 1).await, add(&other, 2).await), (6, 102));
         assert!(restore(&host, "g", BACKUP).await.is_err(), "a running group must not be restored");
-        restored.shutdown().await;
+        restored.shutdown().await.unwrap();
         assert_eq!(add(&restore(&host, "g", "/deleted").await.unwrap(), 1).await, 7);
 
         let builder = host.builder("custom").recover_from(BACKUP);
@@ -69,7 +69,7 @@ fn group_with_entries_is_restored_only_after_it_is_destroyed() {
         let (host, _other) = host_with_backup().await;
         let service = host.start("g").await;
         add(&service, 30).await;
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let error = restore(&host, "g", BACKUP).await.unwrap_err().to_string();
         assert!(error.contains("`Runtime::destroy_stored_group`"), "{error}");
         host.runtime.destroy_stored_group(DIR, &"g".parse().unwrap()).await.unwrap();
@@ -110,7 +110,7 @@ fn interrupted_restore_can_be_retried_and_never_bootstraps_empty_group() {
                 let host = restart();
                 let restored = restore(&host, "g", BACKUP).await.unwrap();
                 assert_eq!(add(&restored, 1).await, 6, "step {steps}, {crash:?}");
-                host.runtime.shutdown().await;
+                host.runtime.shutdown().await.unwrap();
 
                 let host = restart();
                 if host.stored_groups().await.contains(&"g".into())
@@ -121,9 +121,9 @@ fn interrupted_restore_can_be_retried_and_never_bootstraps_empty_group() {
                         Err(_) => waiting_members += 1,
                     }
                 }
-                host.runtime.shutdown().await;
+                host.runtime.shutdown().await.unwrap();
             }
-            host.runtime.shutdown().await;
+            host.runtime.shutdown().await.unwrap();
             if is_complete {
                 break;
             }

@@ -209,7 +209,7 @@ impl Cluster {
     }
 
     pub(crate) async fn stop(&mut self, i: usize) {
-        self.services[i].take().unwrap().shutdown().await;
+        self.services[i].take().unwrap().shutdown().await.unwrap();
     }
 
     pub(crate) fn node(&self, i: usize) -> &Node {

@@ -109,7 +109,7 @@ fn old_follower_halts_on_unknown_field_until_upgraded() {
         a.handle().propose(DEPOSIT_WITH_POINTS).await.unwrap();
         sleep_ms(1000).await;
         let (reason, snapshot) = (halt_reason(c.node()), c.node().snapshot().await);
-        c.shutdown().await;
+        c.shutdown().await.unwrap();
 
         let c = start_new("c:1").await;
         assert_eq!(c.handle().read(|app| (app.balance, app.points)).await.unwrap(), (5, 7));
@@ -139,7 +139,7 @@ fn rollback_does_not_drop_unknown_field_from_snapshot() {
         let new = builder().start_app(NewAccount::default()).await.unwrap();
         new.handle().propose(DEPOSIT_WITH_POINTS).await.unwrap();
         new.node().snapshot().await.unwrap();
-        new.shutdown().await;
+        new.shutdown().await.unwrap();
 
         let error = builder().start_app(OldAccount::default()).await.unwrap_err().to_string();
         assert!(error.contains("unknown field `points`"), "{error}");
@@ -201,7 +201,7 @@ where
     let second = service.node().snapshot().await;
     sleep_ms(1000).await;
     let latest_snapshot = service.node().report().log.snapshot;
-    service.shutdown().await;
+    service.shutdown().await.unwrap();
 
     let service = start().await.unwrap();
     assert_eq!(service.handle().read(|items| items.0.len()).await.unwrap(), 2);
@@ -342,7 +342,7 @@ fn change_fails_until_new_voter_can_apply_log() {
         let error = a.node().change_peers(vec![peer("b:1")]).await.unwrap_err().to_string();
         assert!(error.contains("cannot decode the command"), "{error}");
 
-        b.shutdown().await;
+        b.shutdown().await.unwrap();
         let b = host.builder("b:1", "").start_app(NewAccount::default()).await.unwrap();
         a.node().change_peers(vec![peer("b:1")]).await.unwrap();
         assert_eq!(b.handle().read(|app| app.points).await.unwrap(), 7);
@@ -389,7 +389,7 @@ fn external_state_must_be_cleared_before_each_start() {
             let service = host.builder("a:1", "a:1").start(machine).await.unwrap();
             service.node().propose::<Bytes>(command).await.unwrap();
             totals.push(*total.lock());
-            service.shutdown().await;
+            service.shutdown().await.unwrap();
         }
         totals
     };

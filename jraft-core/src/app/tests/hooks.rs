@@ -142,7 +142,7 @@ fn older_version_halts_on_newer_snapshot() {
         let status = older.node().watch().until(|status| status.halted.is_some()).await.unwrap();
         let error = status.halted.unwrap().reason.to_string();
         assert!(error.contains("the group runs version 2 of the application"), "{error}");
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -163,7 +163,7 @@ fn lock_expires_without_further_commands() {
         }
         let next = members[2].handle().propose(lock()).await.unwrap().unwrap();
         assert!(next > token);
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -194,7 +194,7 @@ fn snapshot_uses_fork_and_restore_keeps_local_fields() {
             joiner.handle().read_after(index, |locks| Arc::clone(&locks.fork_count)).await.unwrap();
         assert!(Arc::ptr_eq(&restored_fork_count, &joiner_fork_count));
         assert_eq!(joiner.node().status().snapshot.index, leader.node().status().snapshot.index);
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -208,7 +208,7 @@ fn read_after_sees_own_writes_on_any_member() {
             let reader = members[(number + 1) % 3].handle();
             assert!(reader.read_after(index, |counter| counter.0).await.unwrap() >= sum);
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
         let read = members[0].handle().read_after(LogIndex(10_000), |counter| counter.0);
         assert!(matches!(read.await, Err(Rejection::ShuttingDown(_))));
     });
@@ -224,7 +224,7 @@ fn wait_for_sees_own_writes_on_any_member() {
             let sum = member.propose(1).await.unwrap();
             assert!(member.wait_for(|counter| Some(counter.0)).await.unwrap() >= sum);
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -262,7 +262,7 @@ fn while_leading_runs_only_on_leader() {
             leader.node().transfer_leadership(None, Duration::from_secs(5)).await.unwrap();
             leader.node().watch().until(|status| status.role == Role::Follower).await.unwrap();
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -315,7 +315,7 @@ fn unordered_state_is_not_reported_as_diverged() {
             check.states().is_empty() && check.to_string().contains("use `BTreeMap`"),
             "{check}"
         );
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -326,12 +326,12 @@ fn errors_mention_dropped_service() {
         let service = host.builder("a:1", "a:1").start_app(Counter(0)).await.unwrap();
         let handle = service.handle().clone();
         drop(service);
-        handle.node().shutdown().await;
+        handle.node().shutdown().await.unwrap();
         let propose_error = handle.propose(1).await.unwrap_err().to_string();
         let read_error = handle.read(|counter| counter.0).await.unwrap_err().to_string();
         for error in [propose_error, read_error] {
             assert!(error.contains("was its `RaftGroupService` dropped?"), "{error}");
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }

@@ -114,7 +114,7 @@ fn rejects_undecodable_forwarded_command() {
         let body = vec![1, 0, 5];
         host.forward_payload(&service, body).await.unwrap();
         assert_eq!(service.handle().propose(2).await.unwrap(), 7);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -162,7 +162,7 @@ fn rejects_too_deeply_nested_command() {
         assert!(status.is(RaftError::EINVAL), "{status}");
         // Nothing was applied, and a command within the limit is accepted.
         assert_eq!(propose(MAX_DEPTH - 1).await.unwrap(), 1);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
     });
 }
 
@@ -205,7 +205,7 @@ fn rejects_invalid_command_without_retry() {
         let status = rejection_status(&error);
         assert!(status.is(RaftError::EINVAL), "{status}");
         assert!(status.message().starts_with("a:1 cannot decode"), "{status}");
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -219,7 +219,7 @@ fn rejects_unsent_commands_on_shutdown() {
         let service = builder.start_app(Counter::default()).await.unwrap();
         let handle = service.handle().clone();
         let pending_proposal = handle.propose(1);
-        service.shutdown().await;
+        service.shutdown().await.unwrap();
         let mut errors = vec![pending_proposal.await.unwrap_err()];
         errors.push(handle.propose(2).await.unwrap_err());
         drop(host.runtime);
@@ -294,7 +294,7 @@ fn reply_is_identical_on_every_member() {
             assert!(status.is(RaftError::EINTERNAL), "{status}");
             assert!(status.message().ends_with("injected failure"), "{status}");
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -372,6 +372,6 @@ fn reads_never_block_or_see_partial_apply() {
             let error = read.unwrap_err();
             assert!(matches!(&error, Rejection::Failed(_)), "{error:?}");
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }

@@ -81,11 +81,11 @@ fn watch_on_restarted_member_waits_for_replay() {
         let start = || faulty.durable_builder("b:1", conf, dir.path()).start_app(Counter(0));
         let member = start().await.unwrap();
         assert_eq!(member.handle().propose(5).await.unwrap(), 5);
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
         let member = start().await.unwrap();
         assert_eq!(current_value(&member).await, Ok(5));
         drop(leader);
-        faulty.host.runtime.shutdown().await;
+        faulty.host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -100,7 +100,7 @@ fn watch_on_lagging_member_sees_earlier_writes() {
         assert_eq!(within(1000, &mut watch).await, None);
         faulty.heal();
         assert_eq!(watch.await, Ok(6));
-        faulty.host.runtime.shutdown().await;
+        faulty.host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -116,7 +116,7 @@ fn watch_fails_on_removed_member() {
         {
             assert!(matches!(error, Rejection::NotMember { .. }), "{error}");
         }
-        faulty.host.runtime.shutdown().await;
+        faulty.host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -133,7 +133,7 @@ fn watch_fails_without_leader() {
             assert!(matches!(error, Rejection::Timeout(_)), "{error}");
             assert!(error.to_string().contains("no leader"), "{error}");
         }
-        faulty.host.runtime.shutdown().await;
+        faulty.host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -150,7 +150,7 @@ fn watch_fails_on_isolated_learner_and_on_lagging_member() {
             members[0].handle().propose(5).await.unwrap();
             let error = expect_failure(watch).await;
             assert!(matches!(error, Rejection::Timeout(_)), "{fault:?}: {error}");
-            faulty.host.runtime.shutdown().await;
+            faulty.host.runtime.shutdown().await.unwrap();
         });
     }
 }
@@ -174,7 +174,7 @@ fn watch_survives_idle_group_election_and_snapshot() {
         faulty.heal();
         assert_eq!(watch.await, Ok(10));
         wait_until(|| members[3].node().status().snapshot == snapshot).await;
-        faulty.host.runtime.shutdown().await;
+        faulty.host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -228,7 +228,7 @@ fn dropped_waiters_free_their_memory() {
         assert_pending(Box::pin(handle.read_local(holding_memory())).as_mut());
         assert_eq!(Arc::strong_count(&memory), 1);
         resume.notify_one();
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -251,7 +251,7 @@ fn waiters_fail_while_state_machine_is_blocked() {
         }
         assert_eq!(service.node().inner().fsm.waiters.len(), 0, "failed reads must be freed");
         resume.notify_one();
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -265,7 +265,7 @@ fn shutdown_fails_all_waiters() {
         let mut read = Box::pin(handle.read_after(LogIndex(1000), |counter| counter.0));
         assert_pending(read.as_mut());
         let mut status_watch = handle.node().watch();
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
         for result in [within(1, watch).await, within(1, read).await] {
             assert!(matches!(result, Some(Err(Rejection::ShuttingDown(_)))), "{result:?}");
         }

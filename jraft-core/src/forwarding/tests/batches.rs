@@ -234,7 +234,7 @@ fn graceful_shutdown_completes_pending_commands() {
             let member = group.members.remove(position);
             let handle = member.handle().clone();
             let proposals: Vec<_> = (0..50).map(|number| handle.propose(number)).collect();
-            member.shutdown().await;
+            member.shutdown().await.unwrap();
             assert!(join_all(proposals).await.into_iter().map(Result::unwrap).eq(1..=50));
             let late = handle.propose(50).await;
             assert!(matches!(late, Err(ProposeError::Rejected(Rejection::ShuttingDown(_)))));

@@ -114,7 +114,7 @@ fn retried_request_is_applied_once_on_any_member() {
         let other_id = members[2].handle().new_request_id();
         assert_eq!(members[2].handle().propose_once(other_id, "buy").await.unwrap(), "2 buy");
         assert_eq!(members[1].handle().propose("buy").await.unwrap(), "3 buy");
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -137,7 +137,7 @@ fn snapshot_restores_dedup_table() {
         leader.node().transfer_leadership(None, Duration::from_secs(10)).await.unwrap();
         joiner.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(joiner.handle().propose_once(id, "buy").await.unwrap(), "1 buy");
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -153,7 +153,7 @@ fn rejects_request_id_with_future_timestamp() {
             error.is_rejected() && error.to_string().contains("ahead of the group time"),
             "{error}"
         );
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }
 
@@ -192,7 +192,7 @@ fn hash_check_names_diverged_member() {
             "c:1 diverged from a:1 and b:1 at index {index}; all states matched at index {last_match}."
         );
         assert!(failed_check.to_string().starts_with(&expected), "{failed_check}");
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -234,7 +234,7 @@ fn divergence_is_reported_until_check_passes() {
         let passed_check = cli.check_hash(&group, &conf).await.unwrap();
         assert!(passed_check.is_consistent(), "{passed_check}");
         wait_for_reporters(0).await;
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -253,14 +253,14 @@ fn empty_member_receives_snapshot_after_divergence() {
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let check = cli.check_hash(&group, &conf).await.unwrap();
         assert!(check.has_diverged(), "{check}");
-        members.pop().unwrap().shutdown().await;
+        members.pop().unwrap().shutdown().await.unwrap();
         let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
         let empty_member = empty_member.await.unwrap();
         // `log.snapshot` is the last index that the member's snapshot includes.
         while empty_member.node().report().log.snapshot < check.index.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -288,7 +288,7 @@ fn raw_state_machine_has_no_periodic_hash_check() {
             .unwrap();
         app.node().watch().until(|status| status.applied > LogIndex(2)).await.unwrap();
         assert_eq!(raw_member.node().status().last_log.index, last_index);
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -319,7 +319,7 @@ fn periodic_hash_check_reports_divergence() {
             diverged.warnings.contains(diverged.state_divergence.as_ref().unwrap()),
             "{diverged:?}"
         );
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -372,7 +372,7 @@ fn request_id_does_not_depend_on_wall_clock() {
         let id = learner.handle().new_request_id();
         assert!(id.created_at() - valid_id.created_at() < Duration::from_secs(10), "{id}");
         assert_eq!(learner.handle().propose_once(id, "buy").await.unwrap(), "2 buy");
-        learner.shutdown().await;
-        host.runtime.shutdown().await;
+        learner.shutdown().await.unwrap();
+        host.runtime.shutdown().await.unwrap();
     });
 }

@@ -25,9 +25,9 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
             assert!(reader.read_barrier().await.unwrap() >= index);
             assert_eq!(applied_on_reader.lock().len(), count);
         }
-        members[2].node().shutdown().await;
+        members[2].node().shutdown().await.unwrap();
         assert!(matches!(reader.read_barrier().await, Err(Rejection::ShuttingDown(_))));
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }
 
@@ -56,6 +56,6 @@ fn non_bytes_reply_is_invalid_on_every_member() {
             let error = member.handle().propose("x").await.unwrap_err();
             assert!(matches!(error, ProposeError::InvalidReply { .. }), "{error}");
         }
-        host.runtime.shutdown().await;
+        host.runtime.shutdown().await.unwrap();
     });
 }

@@ -75,13 +75,13 @@ fn future_ids_do_not_lock_out_other_clients() {
         // The limit also holds after a restart, first from the log and then from a snapshot.
         let mut member = member;
         for _ in 0..2 {
-            member.shutdown().await;
+            member.shutdown().await.unwrap();
             member = start_durable(&faulty, dir.path()).await;
             assert_eq!(flood(&member, 9 * MINUTE_MS, "flood").await, 0);
             assert_serves_new_request(&member).await;
             member.node().snapshot().await.unwrap();
         }
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }
 
@@ -97,7 +97,7 @@ fn lockout_ends_5_seconds_after_flood() {
         assert!(result.unwrap_err().to_string().contains("the group time is"));
         sleep_ms(5_000).await;
         assert_serves_new_request(&member).await;
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }
 
@@ -117,7 +117,7 @@ fn future_ids_do_not_evict_replies_of_other_clients() {
             sleep_ms(1_500).await;
         }
         assert_serves_new_request(&member).await;
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }
 
@@ -134,10 +134,10 @@ fn reused_id_is_detected_also_after_snapshot() {
                 assert!(matches!(result, Err(ProposeError::RequestIdReused { .. })), "{result:?}");
             }
             member.node().snapshot().await.unwrap();
-            member.shutdown().await;
+            member.shutdown().await.unwrap();
             member = start_durable(&faulty, dir.path()).await;
         }
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }
 
@@ -162,6 +162,6 @@ fn idle_group_forgets_old_ids() {
         assert_eq!(table_file_len().await, (index.next(), len_without_old));
         assert!(is_stale(&member.handle().propose_once(old, "old").await));
         assert_eq!(member.handle().propose_once(recent, "recent").await.unwrap(), "1 recent");
-        member.shutdown().await;
+        member.shutdown().await.unwrap();
     });
 }

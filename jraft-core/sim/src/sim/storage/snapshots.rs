@@ -10,7 +10,7 @@ use jraft_core::members::GroupId;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_core::storage::{LogId, StorageError};
+use jraft_core::storage::StorageError;
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 

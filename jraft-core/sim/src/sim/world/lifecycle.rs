@@ -257,7 +257,8 @@ impl World {
         self.fault_counts.lock().increment("shutdown");
         let world = Arc::clone(self);
         let task = async move {
-            service.shutdown().await;
+            // After a timeout, the end of the process stops the blocked worker.
+            drop(service.shutdown().await);
             if world.executor.is_alive(pid) {
                 world.end_process(pid.node, CrashMode::Kill);
                 callback();

@@ -89,7 +89,7 @@ impl Fixture {
     fn shutdown(&self) -> Call {
         let node = self.node.clone();
         Box::new(move || {
-            block_on(node.shutdown());
+            block_on(node.shutdown()).unwrap();
             assert_eq!(node.status().role, Role::Shutdown);
         })
     }

@@ -73,7 +73,7 @@ async fn snapshot_gives_new_replica_equal_state() {
     let (cli, status) = (CliService::in_memory(&runtime, &network), a.service.node().status());
     let check = cli.check_hash(&status.group, &status.conf).await.unwrap();
     assert!(check.is_consistent() && check.members.len() == 2, "{check:?}");
-    runtime.shutdown().await;
+    runtime.shutdown().await.unwrap();
 }
 
 /// A key cannot reappear if the log has passed its deadline before any read misses it.
@@ -100,5 +100,5 @@ async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
         assert!(replica.database.header(0).unwrap().unwrap().time >= expiry.deadline);
         assert_eq!(other.read(read("get k")).await, Reply::Null);
     }
-    runtime.shutdown().await;
+    runtime.shutdown().await.unwrap();
 }

@@ -110,7 +110,7 @@ async fn run(args: Arguments) -> Result<ExitCode, Box<dyn Error>> {
         response["since_open_s"] = (started.elapsed() - open_time).as_secs_f64().into();
         writeln!(out, "{response}")?;
     }
-    service.shutdown().await;
+    service.shutdown().await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -226,11 +226,11 @@ impl Cluster {
             self.with_member(pid, group, |member| member.running = None);
             let (pause, fault) = match stop {
                 Stop::Exit => {
-                    service.shutdown().await;
+                    service.shutdown().await?;
                     return Ok(());
                 }
                 Stop::Restart(pause) => {
-                    service.shutdown().await;
+                    service.shutdown().await?;
                     (pause, "member restarted")
                 }
                 Stop::Recreate(pause) => {
