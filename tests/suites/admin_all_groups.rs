@@ -214,7 +214,7 @@ fn reset_that_elects_no_leader_fails() {
     third.stop();
     // After the restart, no member campaigns for an hour.
     let survivors = [(a, first), (b, second)].map(|(me, old)| {
-        block_on(old.runtime.shutdown());
+        block_on(old.runtime.shutdown()).unwrap();
         (me, Process::without_groups(&world, old.dir))
     });
     let survivors = survivors.map(|(me, mut process)| {
@@ -299,5 +299,5 @@ fn status_fails_until_a_group_has_started() {
     let ([a], runtime) = (world.addresses(), world.runtime().build().unwrap());
     block_on(runtime.listen(&*a)).unwrap();
     assert_prints(&format!("--all-groups {a} status"), 1, "No groups found");
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 }

@@ -144,7 +144,7 @@ fn series_keep_their_labels_when_groups_are_added() {
     let current = series(&runtime, &names);
     expected.retain(|series| !current.contains(series));
     assert_eq!(expected, [""; 0], "these series have disappeared");
-    world.block_on(runtime.shutdown());
+    world.block_on(runtime.shutdown()).unwrap();
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn process_is_not_ready_while_stored_group_is_not_running() {
     };
     let runtime = world.runtime().build().unwrap();
     let _services = ["a", "b", "c"].map(|group| start(&runtime, group));
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 
     let runtime = world.runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
@@ -168,9 +168,9 @@ fn process_is_not_ready_while_stored_group_is_not_running() {
     let b = start(&runtime, "b");
     block_on(runtime.destroy_stored_group(dir.path(), &"c".parse().unwrap())).unwrap();
     world.until("the process is ready", || get(&port, "/readyz").0 == 200);
-    block_on(b.shutdown());
+    block_on(b.shutdown()).unwrap();
     assert!(get(&port, "/readyz").1.contains("are not running: b."));
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn removed_members_do_not_affect_readiness_of_process() {
     world.until("the removal has arrived", || get(&port, "/readyz?group=moved").0 == 503);
     let (status, checks) = get(&port, "/readyz");
     assert!(status == 200 && checks.contains("removed"), "{checks}");
-    block_on(runtime.shutdown());
+    block_on(runtime.shutdown()).unwrap();
 
     let runtime = world.runtime().build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
@@ -204,7 +204,7 @@ fn removed_members_do_not_affect_readiness_of_process() {
     world.until("the restarted process is ready", || get(&port, "/readyz").0 == 200);
     block_on(kept.destroy()).unwrap();
     assert_eq!(get(&port, "/readyz").0, 503, "the process is not a member of any group");
-    [runtime, other_runtime].iter().for_each(|runtime| block_on(runtime.shutdown()));
+    [runtime, other_runtime].iter().for_each(|runtime| block_on(runtime.shutdown()).unwrap());
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn totals_replace_series_of_groups() {
     assert!(sample(&metrics, &shared_log).is_some(), "{metrics}");
     assert_eq!(metrics.matches("\njraft_log_entries_total{").count(), 1);
 
-    block_on(services.remove(0).shutdown());
+    block_on(services.remove(0).shutdown()).unwrap();
     let metrics = get(&port, "/metrics").1;
     assert!(!metrics.contains("group=\""), "{metrics}");
     let count =

@@ -112,7 +112,7 @@ impl Host {
         let is_unused = |_: &Group, replica: &mut Replica| *replica.service.node().group() != name;
         for (_, replica) in self.running.extract_if(.., is_unused).collect::<Vec<_>>() {
             let unused = replica.service.node().status();
-            replica.service.shutdown().await;
+            replica.service.shutdown().await?;
             // A stored group that is not running would keep this process from becoming ready.
             if unused.last_log.index.0 == 0 {
                 self.runtime.destroy_stored_group(&self.raft_dir, &unused.group).await?;
