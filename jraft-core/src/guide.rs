@@ -16,9 +16,10 @@
 //! 14. [`options`]: setting options
 //! 15. [`threads`]: the threading model, blocking and cancellation
 //! 16. [`groups`]: many groups in one process
-//! 17. [`extending`]: custom requests, storage and transports
-//! 18. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
-//! 19. [`guarantees`]: each guarantee, its assumptions, and the tests that check it
+//! 17. [`resources`]: the limits on disk, memory, transfers, threads and file descriptors
+//! 18. [`extending`]: custom requests, storage and transports
+//! 19. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
+//! 20. [`guarantees`]: each guarantee and its assumptions
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -29,5 +30,5 @@ macro_rules! pages {
 
 pages! {
     first_node commands state time reading clients effects snapshots on_disk members
-    upgrades testing operating options threads groups extending from_sofajraft guarantees
+    upgrades testing operating options threads groups resources extending from_sofajraft guarantees
 }

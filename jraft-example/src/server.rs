@@ -154,16 +154,19 @@ async fn run_until_exit<H>(
     out.flush()?;
     let exit = wait_for_exit(&services, signal, args.exit_on_eof).await?;
     let (reason, result) = match exit {
-        Exit::Requested(reason) => (reason.to_owned(), Ok(ExitCode::SUCCESS)),
-        Exit::NodeStopped(status) => (status.to_string(), Err(status.into())),
+        Exit::Requested(reason) => (reason.to_owned(), Ok(())),
+        Exit::NodeStopped(status) => (status.to_string(), Err(status)),
     };
-    // Acknowledged writes are durable, so an incomplete shutdown loses nothing.
     let shutdowns = join_all(services.into_iter().map(RaftGroupService::shutdown));
-    real_time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await;
+    let shutdowns = real_time::timeout(SHUTDOWN_TIMEOUT, shutdowns).await;
     // Print only after the shutdown, because the write blocks if stdout is a full pipe. Ignore
     // errors, because the process that reads the pipe may have exited.
     let _ = writeln!(out, "exiting: {reason}");
-    result
+    result?;
+    for shutdown in shutdowns.ok_or("the shutdown timed out; acknowledged writes are durable")? {
+        shutdown?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Starts a member that serves client requests on its Raft port.

@@ -194,8 +194,8 @@ impl Accept for TcpAccept {
         &self.addresses
     }
 
-    /// Returns half of the file descriptor limit. The other half is reserved for files, because a
-    /// node stops if it cannot open a log file.
+    /// Returns half of the file descriptor limit. The other half is reserved for files, without
+    /// which a node cannot accept writes.
     fn connection_limit(&self) -> usize {
         std::fs::read_to_string("/proc/self/limits")
             .ok()
