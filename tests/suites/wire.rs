@@ -371,7 +371,8 @@ fn rejects_requests_for_other_group_or_peer() {
 #[test]
 fn tolerates_partial_frames_and_connection_floods() {
     let mut fixture = Fixture::new("unit");
-    let valid_frame = frame(b"x", b"", b"");
+    let valid_frame =
+        frame(b"com.alipay.sofa.jraft.rpc.RpcRequests$AppendEntriesRequest", b"", b"");
     // This frame announces 64 MiB of content, but none of the content arrives. The node must not
     // allocate the announced size.
     let partial = [&valid_frame[..18], &(64_i32 << 20).to_be_bytes(), &valid_frame[22..]].concat();
@@ -381,7 +382,7 @@ fn tolerates_partial_frames_and_connection_floods() {
         connection.send(&partial);
         held.push(connection);
     }
-    check_reaction("a partial frame", &mut held[49], &Expect::Waits);
+    check_reaction("a partial frame", &mut held[0], &Expect::Waits);
     fixture.assert_healthy("partial frames held open");
     drop(held);
     for _ in 0..10 {

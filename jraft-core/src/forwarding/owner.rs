@@ -4,8 +4,6 @@ use bytes::Buf;
 use jraft_spi::identity::Identity;
 use jraft_spi::snapshot::sha256;
 
-use super::dedup::Fingerprint;
-
 /// A hash of the names in the certificate of a remote client. The log and snapshots store it, so
 /// the function must not change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,13 +20,16 @@ impl Owner {
         let mut names = Vec::from_iter(&identity.names);
         names.sort_unstable();
         let mut bytes = Vec::new();
-        names.iter().for_each(|name| super::wire::put_bytes(&mut bytes, name.as_bytes()));
+        for name in names {
+            bytes.extend_from_slice(&(name.len() as u32).to_be_bytes());
+            bytes.extend_from_slice(name.as_bytes());
+        }
         Self((secure_hash(&bytes) as u64).max(1))
     }
 
     /// Returns a fingerprint of a command that no other owner can produce. A checksum would not do,
     /// because it is easy to find a command with a given checksum.
-    pub(super) fn bind(self, fingerprint: Fingerprint) -> Fingerprint {
+    pub(super) fn bind(self, fingerprint: u64) -> u64 {
         if self == Self::NONE {
             return fingerprint;
         }
