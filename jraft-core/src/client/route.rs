@@ -53,7 +53,7 @@ impl Route {
             return;
         }
         // A member without a leader may have been removed long ago, so its list only adds
-        // addresses. Without a cluster, it has only its initial list, which nobody has confirmed.
+        // addresses. Without a cluster, it has only its initial list, which is unconfirmed.
         if info.leader.is_empty() {
             if info.cluster_id != 0 {
                 let members = parse::<Configuration>(&info.members).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! The `GROUPS` file, a copy of the numbers and names of the groups in the log.
 //!
-//! If corruption destroys the record that created a group, the log alone cannot tell that group
+//! If corruption destroys the record that created a group, the log cannot distinguish it
 //! from a new one, which would bootstrap with an empty state. The file lists only groups whose
 //! creation is durable, so a crash cannot leave it ahead of the log.
 

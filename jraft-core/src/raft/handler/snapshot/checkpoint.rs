@@ -56,7 +56,7 @@ impl NodeState {
         }
     }
 
-    /// Deletes the full snapshot once a checkpoint covers it and nobody needs it.
+    /// Deletes the full snapshot once a checkpoint covers it and it is no longer in use.
     pub(super) fn release_unused_snapshot(&mut self, step: &mut Step) {
         let Some(checkpoints) = &self.snapshots.checkpoints else { return };
         let Some(full) = checkpoints.full else { return };
