@@ -13,6 +13,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use jraft_spi::storage::{DATA_LOSS_REMEDY, StorageError};
 
@@ -144,6 +145,9 @@ pub trait DiskFile: Send + Sync {
     /// Returns any I/O error. Do not retry: unsynced data may be lost even if a later call
     /// succeeds.
     fn sync_data(&self) -> io::Result<()>;
+    /// Blocks for `delay` before a failed read is retried. By default it returns at once, which
+    /// suits a simulated disk.
+    fn back_off(&self, _delay: Duration) {}
 }
 
 /// A guard for a lock taken by [`Disk::lock`]. Dropping it releases the lock.
@@ -281,6 +285,11 @@ impl DiskFile for File {
     fn sync_data(&self) -> io::Result<()> {
         Self::sync_data(self)
     }
+
+    #[expect(clippy::disallowed_methods, reason = "a real file runs in real time")]
+    fn back_off(&self, delay: Duration) {
+        std::thread::sleep(delay);
+    }
 }
 
 /// An `flock` lock. It belongs to the open file description, so it also excludes other users of the
@@ -403,39 +412,44 @@ pub(crate) fn into_retryable(error: StorageError, dir: &Path) -> StorageError {
     StorageError::Full { dir: dir.to_owned(), source, appended: 0 }
 }
 
+/// The result of [`read_or_fill`].
+pub(crate) struct Filled {
+    pub(crate) len: usize,
+    /// The offset at which the last unreadable page ends, or zero if there is none.
+    pub(crate) unreadable_end: u64,
+}
+
 /// Reads like [`DiskFile::read_at`], but fills each page that the disk cannot read with `0xff`. The
 /// caller's checksums then report such a page like any other corruption.
 pub(crate) fn read_or_fill(
     file: &dyn DiskFile,
     offset: u64,
     buffer: &mut [u8],
-) -> io::Result<usize> {
-    match file.read_at(offset, buffer) {
-        Err(error) if is_bad_sector(&error) => {}
-        result => return result,
+) -> io::Result<Filled> {
+    for delay in READ_RETRY_DELAYS {
+        match file.read_at(offset, buffer) {
+            Err(error) if is_bad_sector(&error) => file.back_off(delay),
+            result => return result.map(|len| Filled { len, unreadable_end: 0 }),
+        }
     }
-    let mut total = 0;
-    while total < buffer.len() {
-        let position = offset + total as u64;
-        let end = buffer.len().min(total + (PAGE_BYTES - position % PAGE_BYTES) as usize);
-        total += read_or_fill_page(file, position, &mut buffer[total..end])?;
-        if total < end {
+    let mut filled = Filled { len: 0, unreadable_end: 0 };
+    while filled.len < buffer.len() {
+        let position = offset + filled.len as u64;
+        let end = buffer.len().min(filled.len + (PAGE_BYTES - position % PAGE_BYTES) as usize);
+        let page = &mut buffer[filled.len..end];
+        filled.len += match file.read_at(position, page) {
+            Err(error) if is_bad_sector(&error) => {
+                page.fill(0xff);
+                filled.unreadable_end = (position + 1).next_multiple_of(PAGE_BYTES);
+                page.len()
+            }
+            result => result?,
+        };
+        if filled.len < end {
             break;
         }
     }
-    Ok(total)
-}
-
-fn read_or_fill_page(file: &dyn DiskFile, offset: u64, page: &mut [u8]) -> io::Result<usize> {
-    for _ in 0..PAGE_READ_ATTEMPTS {
-        match file.read_at(offset, page) {
-            Err(error) if is_bad_sector(&error) => {}
-            result => return result,
-        }
-    }
-    // Recovery overwrites nonzero bytes after the end of the log, which makes them readable again.
-    page.fill(0xff);
-    Ok(page.len())
+    Ok(filled)
 }
 
 /// Returns whether a read may have failed on a bad sector or on a checksum of the file system.
@@ -446,8 +460,13 @@ fn is_bad_sector(error: &io::Error) -> bool {
 
 /// The unit in which the operating system reports unreadable data.
 const PAGE_BYTES: u64 = 4096;
-/// The number of failed reads after which a page counts as unreadable.
-const PAGE_READ_ATTEMPTS: usize = 3;
+/// The delays between the attempts to read a page, after which it counts as unreadable.
+const READ_RETRY_DELAYS: [Duration; 4] = [
+    Duration::from_millis(10),
+    Duration::from_millis(100),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+];
 
 /// Returns whether the disk is full or the user's quota is exceeded.
 fn is_full(error: &io::Error) -> bool {

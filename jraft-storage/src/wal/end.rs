@@ -76,7 +76,7 @@ impl EndFile {
         if disk.exists(&path).context("stat", &path)? {
             let file = disk.open(&path).context("open", &path)?;
             let mut bytes = vec![0; FILE_BYTES];
-            let length = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?;
+            let length = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?.len;
             let valid_slots = bytes.chunks(SLOT_DISTANCE).filter_map(|s| decode(s, directory_id));
             state = EndState::Corrupt;
             if let Some((sequence, record)) = valid_slots.max_by_key(|(sequence, _)| *sequence) {

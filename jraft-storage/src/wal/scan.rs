@@ -32,8 +32,8 @@ pub(super) struct TailScan {
     /// The highest durable watermark in any valid batch header. A header's watermark is the
     /// position up to which the log had been fsynced when that batch was written.
     pub(super) durable_watermark: Option<Position>,
-    /// The offset at which the last batch ends, or the start offset of the scan if it found no
-    /// batch.
+    /// The offset at which the last batch or unreadable page ends, or the start offset of the scan
+    /// if it found neither.
     pub(super) batches_end: u64,
     /// The offset after the last non-zero byte. If all bytes are zero, the start offset of the
     /// scan.
@@ -142,7 +142,7 @@ impl SegmentReader {
             // Chunks overlap, so that a header that spans a boundary is still found.
             offset += (step as u64).next_multiple_of(ALIGN);
         }
-        tail.batches_end = tail.batches_end.min(size);
+        tail.batches_end = tail.batches_end.max(self.segment.unreadable_end()).min(size);
         Ok(tail)
     }
 }

@@ -1,7 +1,7 @@
 //! Segment files: naming, header validation and file access.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use jraft_spi::entity::LogIndex;
@@ -28,6 +28,8 @@ pub(super) struct Segment {
     is_retired: AtomicBool,
     /// Whether the file is set aside instead of recycled when the segment is retired.
     is_preserved: AtomicBool,
+    /// The offset at which the last page ends that the disk has failed to read, or zero.
+    unreadable_end: AtomicU64,
 }
 
 impl Segment {
@@ -49,6 +51,7 @@ impl Segment {
             file: weak,
             is_retired: AtomicBool::new(false),
             is_preserved: AtomicBool::new(false),
+            unreadable_end: AtomicU64::new(0),
         }
     }
 
@@ -63,14 +66,16 @@ impl Segment {
         let path = dir.join(Self::file_name(sequence));
         let file = file_cache.disk.open(&path).context("open", &path)?;
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
-        if read_or_fill(&*file, 0, &mut bytes).context("read", &path)? < SEGMENT_HEADER_BYTES {
+        let filled = read_or_fill(&*file, 0, &mut bytes).context("read", &path)?;
+        if filled.unreadable_end > 0 {
+            return Ok(Err(UNREADABLE_HEADER.to_owned()));
+        }
+        if filled.len < SEGMENT_HEADER_BYTES {
             return Ok(Err("file is shorter than the segment header".to_owned()));
         }
         let header = match SegmentHeader::decode(&bytes) {
             Ok(header) => header,
-            Err(HeaderError::Magic) => {
-                return Ok(Err("not a log segment, or unreadable".to_owned()));
-            }
+            Err(HeaderError::Magic) => return Ok(Err("not a log segment".to_owned())),
             Err(HeaderError::Checksum) => return Ok(Err("header checksum mismatch".to_owned())),
             Err(HeaderError::Version(version)) => {
                 return Err(StorageError::Other(format!(
@@ -125,7 +130,14 @@ impl Segment {
 
     /// Reads like [`read_or_fill`].
     pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
-        read_or_fill(&*self.file()?, offset, buffer).context("read", &self.path)
+        let filled = read_or_fill(&*self.file()?, offset, buffer).context("read", &self.path)?;
+        self.unreadable_end.fetch_max(filled.unreadable_end, Ordering::Relaxed);
+        Ok(filled.len)
+    }
+
+    /// Returns the offset at which the last page ends that the disk has failed to read, or zero.
+    pub(super) fn unreadable_end(&self) -> u64 {
+        self.unreadable_end.load(Ordering::Relaxed)
     }
 
     /// Fails if the file was removed.
@@ -216,5 +228,7 @@ pub(super) fn set_aside_path(path: &Path) -> PathBuf {
     path.with_extension(format!("wal{CORRUPT_SUFFIX}"))
 }
 
+/// The reason that [`Segment::open`] gives for a read error.
+pub(super) const UNREADABLE_HEADER: &str = "its header cannot be read";
 /// Ends the name of a segment that a repair has set aside.
 pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";

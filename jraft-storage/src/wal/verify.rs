@@ -12,7 +12,7 @@ use super::listing::Listing;
 use super::names::{GROUPS, Names};
 use super::replay::{Replay, read_index};
 use super::scan::{NO_BATCH, SegmentReader, TailScan};
-use super::segment::Segment;
+use super::segment::{Segment, UNREADABLE_HEADER};
 
 /// The result of [`verify`].
 pub(super) struct Verdict {
@@ -45,7 +45,7 @@ pub(super) fn verify(
     for segment in later_segments {
         let tail = SegmentReader::new(Arc::clone(segment)).scan_tail(DATA_START)?;
         watermark = watermark.max(tail.durable_watermark);
-        if tail.durable_watermark.is_some() {
+        if tail.batches_end > DATA_START {
             last_used_segment = last_used_segment.max(segment.sequence());
         }
     }
@@ -55,7 +55,8 @@ pub(super) fn verify(
         tail = scan_tail(&replay)?;
     }
     let lost_creation = names.and_then(|names| restore_names(&mut replay, names));
-    let data_loss = corruption_at_end(listing, &replay, durable)?.or(lost_creation);
+    let data_loss = corruption_at_end(listing, &replay, durable)?;
+    let data_loss = data_loss.or_else(|| unreadable_tail(listing, &replay)).or(lost_creation);
     if data_loss.is_some() {
         replay.salvage(&Arc::clone(&replay.segment), replay.offset)?;
         later_segments.iter().try_for_each(|segment| replay.salvage(segment, DATA_START))?;
@@ -130,6 +131,23 @@ fn corruption_at_end(
     };
     let path = replay.segment.path.display();
     Ok(Some(format!("{path} is corrupt at byte {}: {problem}", end.offset)))
+}
+
+/// Describes a read error after the end of `replay`. A crash does not cause one, and the page may
+/// have held durable batches, so this is never a torn tail.
+fn unreadable_tail(listing: &Listing, replay: &Replay) -> Option<String> {
+    let end = replay.end();
+    let mut headers = listing.unreadable.range(end.segment..);
+    if let Some((&sequence, _)) = headers.find(|(_, reason)| *reason == UNREADABLE_HEADER) {
+        return Some(describe_segment(listing, sequence));
+    }
+    let mut segments = listing.segments_after(end.segment - 1).iter();
+    let segment = segments.find(|segment| {
+        let offset = segment.unreadable_end();
+        offset > 0 && Position::new(segment.sequence(), offset) > end
+    })?;
+    let (path, offset) = (segment.path.display(), segment.unreadable_end());
+    Some(format!("{path} is corrupt: the page that ends at byte {offset} cannot be read"))
 }
 
 /// Locates the entries in the earlier segments, without reading them. Marks a group as suspect if

@@ -400,11 +400,30 @@ fn unreadable_page_is_repaired_like_corrupt_one() {
     assert_intact_from(&open(&disk).unwrap(), 1);
 }
 
+/// After a crash, neither `END` nor a later batch shows that the last batches were durable.
+#[test]
+fn unreadable_page_is_never_a_torn_tail() {
+    for (count, is_header) in [(30, false), (21, true)] {
+        let disk = new_disk();
+        let (mut log, _executor) = open_with_worker(&disk, SMALL_SEGMENT);
+        for entry in &written()[..count] {
+            log.storage.append(std::slice::from_ref(entry)).unwrap();
+            log.sync().unwrap();
+        }
+        let disk = disk.crash(Crash::LoseUnsynced);
+        let (file, offset) = locate(&disk, count as u64);
+        let page = if is_header { 0 } else { offset / 4096 * 4096 };
+        fail_reads(&disk, file, page, usize::MAX);
+        let loss = open(&disk).unwrap().recovered.data_loss;
+        assert!(loss.as_ref().is_some_and(|loss| loss.contains("cannot be read")), "{loss:?}");
+    }
+}
+
 #[test]
 fn transient_read_error_is_not_corruption() {
     for file in [2, 3] {
         let disk = closed_log();
-        fail_reads(&disk, segment(file), /* page */ 8192, /* count */ 2);
+        fail_reads(&disk, segment(file), /* page */ 8192, /* count */ 4);
         assert_intact_from(&Log::open(engine(&disk)).unwrap(), 1);
     }
 }
