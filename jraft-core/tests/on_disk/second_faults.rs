@@ -1,8 +1,10 @@
 //! Lost and swapped databases, combined with a recovery of the group or a halt.
 
+use tokio::sync::oneshot;
+
 use super::startup::corrupt_checkpoint;
 use super::*;
-use crate::support::{FAIL, in_virtual_time};
+use crate::support::{FAIL, blocking_runtime, in_virtual_time};
 
 impl Cluster {
     /// Deletes the data directory and the database of member `i`.
@@ -115,5 +117,36 @@ fn empty_members_do_not_bootstrap_beside_lost_database() {
         cluster.start(&ALL).await;
         sleep_ms(10_000).await;
         assert_eq!(ALL.map(|i| cluster.node(i).leader()), [None, None, None]);
+    });
+}
+
+/// The save for B's repair does not end. B is needed for the quorum meanwhile, with or without its
+/// database.
+#[test]
+fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[A]).await;
+        cluster.try_start(A, cluster.builder(A).runtime(&blocking_runtime())).await.unwrap();
+        cluster.make_leader(A).await;
+        cluster.stop(&[B]).await;
+        let rows = cluster.databases[B].rows();
+        let (stall, end) = oneshot::channel();
+        cluster.databases[A].lock().stall = Some(("save", end));
+        cluster.databases[B].set_rows(Rows::default());
+        cluster.start(&[B]).await;
+        cluster.add(A, 1).await;
+        wait_until(|| cluster.databases[A].lock().stall.is_none()).await;
+        cluster.stop(&[C]).await;
+        cluster.add(A, 3).await;
+
+        cluster.stop(&[B]).await;
+        cluster.databases[B].set_rows(rows);
+        cluster.start(&[B, C]).await;
+        cluster.assert_sum(6).await;
+        drop(stall);
+        sleep_ms(5000).await;
+        assert_eq!(cluster.databases[B].lock().loads, 0);
     });
 }

@@ -130,7 +130,10 @@ impl StateMachine for Blocking {
         }))
     }
 
-    fn on_snapshot_load(&mut self, _: &SnapshotReader) -> Result<(), ApplyError> {
+    fn on_snapshot_load(&mut self, snapshot: &SnapshotReader) -> Result<(), ApplyError> {
+        if self.is_on_disk() {
+            let _ = snapshot.position();
+        }
         Ok(())
     }
 }
@@ -205,6 +208,34 @@ fn follower_that_does_not_compact_rejects_entries() {
         let follower = b.builder("g").configure(limit_to_8_mib).start(machine).await.unwrap();
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
         leader.node().change_members(change).await.unwrap();
+        assert_backpressure(&leader, (&b, &follower), sender).await;
+    });
+}
+
+/// The leader's save for the repair does not end.
+#[test]
+fn follower_without_its_database_rejects_entries() {
+    in_virtual_time(async {
+        let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
+        let [a, b] = [(("a:1", "a:1"), 1), (("b:1", ""), 2)].map(|(addresses, seed)| {
+            Host::new(addresses, SimDisk::new(seed), &net, &blocking_runtime())
+        });
+        let machine =
+            || Blocking { blocked: Blocked::Backup, release: release.clone(), has_applied: false };
+        let leader = a.builder("g").start(machine()).await.unwrap();
+        add(&leader, 1).await;
+        let start_follower = async || {
+            let builder = b.builder("g").configure(limit_to_8_mib);
+            let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
+            builder.start(machine()).await.unwrap()
+        };
+        let follower = start_follower().await;
+        let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
+        leader.node().change_members(change).await.unwrap();
+        wait_until(|| follower.node().report().is_ready()).await;
+        follower.shutdown().await.unwrap();
+        // `Blocking` always opens an empty database.
+        let follower = start_follower().await;
         assert_backpressure(&leader, (&b, &follower), sender).await;
     });
 }

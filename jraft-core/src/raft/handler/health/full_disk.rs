@@ -75,7 +75,7 @@ impl NodeState {
                 let message = format!(
                     "the data directory exceeds `log_dir_bytes`, and this group has more than \
                      {max_bytes} bytes of entries that no snapshot covers; this node rejects new \
-                     entries until it has saved one"
+                     entries until it has one"
                 );
                 let reason = Status::new(RaftError::EBUSY, message);
                 step.record(LogEvent::DiskFull(reason.clone()));
@@ -98,7 +98,10 @@ impl NodeState {
         }
         let covered = self.snapshots.last.index.min(applied).max(self.log.first().prev());
         let retention = &self.snapshots.retention;
-        retention.bytes_after(covered).saturating_sub(retention.bytes_after(self.committed()))
+        // A node without its database commits nothing, and gets its snapshot from the leader.
+        let leader = self.health.leader_commit.filter(|_| self.membership.lost_database.is_some());
+        let committed = leader.map_or(self.committed(), |commit| commit.index);
+        retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))
     }
 
     /// Returns the error if the disk is currently full, or this group has used up its share of it.

@@ -7,7 +7,7 @@
 //!    campaign or advance its commit index. If the database returns, a restart resumes from it.
 //! 2. Its heartbeat responses report the index of its checkpoint.
 //! 3. The leader sends a full snapshot that ends after that index, which the node installs like any
-//!    other.
+//!    other. The node receives entries until the download starts.
 //!
 //! Its votes are safe, because they elect only a candidate with all committed entries, and every
 //! candidate has its database.
@@ -39,26 +39,26 @@ impl NodeState {
         step.record(LogEvent::NoLeader(reason.status(), Cause::Unknown));
     }
 
-    /// Schedules a snapshot for a peer whose heartbeat response reports a lost database. Until the
-    /// leader can save one, the peer keeps receiving entries, because the quorum may need it.
+    /// Schedules a snapshot for a peer whose heartbeat response reports a lost database, and
+    /// cancels it if the database has returned.
     pub(in crate::raft::handler) fn repair_database_of_peer(
         &mut self,
         sent: &SentRequest,
         response: &AppendEntriesResponse,
         step: &mut Step,
     ) {
-        let Some(checkpoint) = response.report.lost_checkpoint else { return };
-        if self.role == Role::Leader && self.log.last().index == checkpoint {
+        let checkpoint = response.report.lost_checkpoint;
+        if self.role == Role::Leader && checkpoint == Some(self.log.last().index) {
             // A snapshot must be newer than the checkpoint that it replaces.
             self.append_no_op(step);
         }
         let Some(leadership) = &mut self.leadership else { return };
         let Some(replicator) = leadership.replicators.get_mut(&sent.peer) else { return };
         // A heartbeat with an older version may precede the end of the install.
-        let is_current = sent.kind == RequestKind::Heartbeat { version: replicator.version() };
-        let can_send = leadership.outbound.can_save_snapshot && self.log.committed() > checkpoint;
-        if is_current && can_send && !replicator.needs_snapshot() {
-            replicator.require_snapshot(checkpoint.next());
+        if sent.kind == (RequestKind::Heartbeat { version: replicator.version() }) {
+            let can_save = leadership.outbound.can_save_snapshot;
+            let committed = self.log.committed();
+            replicator.set_lost_checkpoint(checkpoint.filter(|&last| can_save && last < committed));
         }
     }
 }

@@ -36,7 +36,7 @@ impl Leadership {
                 replicator.reset(version);
                 continue;
             }
-            replicator.queue_install(version);
+            replicator.queue_transfer(version);
             let kind = RequestKind::Snapshot { version, last: snapshot_index };
             let sent = SentRequest { peer, term: self.outbound.term, at: step.now, kind };
             // SOFAJRaft does not report the progress of its state machine.
@@ -80,18 +80,16 @@ impl Leadership {
             if replicator.is_installing_snapshot_older_than(compacted_index)
                 && !is_responsive(replicator)
             {
-                // A replicator's version changes on every reset. That invalidates the old
-                // InstallSnapshot request, which would otherwise be retried.
+                // The reset ends the transfer, whose request would otherwise be retried.
                 replicator.reset(new_version);
                 replicator.mark_needs_snapshot();
             }
         }
     }
 
-    /// Handles the response to an InstallSnapshot request. `version` is the version that the peer's
-    /// replicator had when the request was sent; if the replicator has been reset since, the
-    /// response is ignored. `last` is the snapshot's last index. `Err(None)` is a response of the
-    /// wrong type.
+    /// Handles the response to an InstallSnapshot request. `version` identifies the transfer; if
+    /// that has ended, the response is ignored. `last` is the snapshot's last index. `Err(None)` is
+    /// a response of the wrong type.
     fn on_snapshot_response(
         &mut self,
         sent: &SentRequest,
@@ -100,10 +98,11 @@ impl Leadership {
         step: &mut Step,
     ) {
         let new_version = self.next_replicator_version();
-        let is_current = |replicator: &&mut Replicator| replicator.version() == version;
+        let is_current = |replicator: &&mut Replicator| replicator.has_transfer(version);
         let Some(replicator) = self.replicators.get_mut(&sent.peer).filter(is_current) else {
             return;
         };
+        replicator.end_transfer();
         match result {
             Ok(result) if result.success && result.term == self.outbound.term => {
                 replicator.on_response(step);
@@ -140,11 +139,12 @@ impl NodeState {
         let leadership = self.leadership.as_mut().filter(|_| is_in_flight);
         let leadership = leadership.ok_or(Reason::NotLeader)?;
         let is_responsive = leadership.responsive_filter(step.now);
+        let version = leadership.next_replicator_version();
         let replicator = leadership.replicators.get_mut(&sent.peer).ok_or(Reason::NotLeader)?;
         let min_index = leadership.outbound.min_snapshot_index_for(replicator);
         match existing.filter(|last| last.index >= min_index) {
             Some(last) => {
-                replicator.start_install(last.index, self.log.last().index);
+                replicator.start_install(last.index, self.log.last().index, version);
                 self.keep_snapshot_for_peers(step.now);
                 Ok(Some(last))
             }
@@ -197,7 +197,7 @@ impl NodeState {
         let leadership = self.leadership.as_ref().filter(|_| sent.term == self.term);
         let replicator = leadership.and_then(|leadership| leadership.replicators.get(&sent.peer));
         let RequestKind::Snapshot { version, .. } = sent.kind else { return false };
-        replicator.is_some_and(|replicator| replicator.version() == version)
+        replicator.is_some_and(|replicator| replicator.has_transfer(version))
     }
 
     pub(in crate::raft::handler) fn on_snapshot_response(

@@ -28,11 +28,9 @@ pub(crate) enum ReplicatorState {
     /// The logs match, and requests are pipelined.
     Replicate,
     /// The entries that the peer needs are compacted, or replaying them could make its state
-    /// machine halt or diverge (see `Sender::min_snapshot_index_for`).
+    /// machine halt or diverge (see `Sender::last_unreplayable_index`). No entries are retained for
+    /// the peer yet.
     NeedsSnapshot,
-    /// The peer needs a snapshot, and the transfer waits for a slot or for a save.
-    /// No entries are retained for the peer yet.
-    Queued,
     /// The peer is installing a snapshot that ends at this index, and is only sent heartbeats.
     Installing(LogIndex),
 }
@@ -106,9 +104,13 @@ pub(crate) struct Replicator {
     /// If the peer lost its data, the index that a snapshot for it must include; otherwise zero.
     /// The peer then does not replay an entry on which its state machine may have halted.
     min_snapshot_index: LogIndex,
-    /// The peer gets the entries up to this index as a snapshot, because reading them failed, or
-    /// because it has lost its database.
+    /// The peer gets the entries up to this index as a snapshot, because reading them failed.
     snapshot_upto: LogIndex,
+    /// The checkpoint of the peer's lost database. The peer needs a later snapshot, but receives
+    /// entries until it installs one, because the quorum may need it.
+    lost_checkpoint: Option<LogIndex>,
+    /// Identifies the snapshot transfer that is queued or running.
+    transfer: Option<Version>,
     /// The leader's last index when the latest snapshot transfer started, or zero.
     last_log_at_transfer: LogIndex,
 }
@@ -143,6 +145,8 @@ impl Replicator {
             incarnation_first_version: version,
             min_snapshot_index: LogIndex::ZERO,
             snapshot_upto: LogIndex::ZERO,
+            lost_checkpoint: None,
+            transfer: None,
             last_log_at_transfer: LogIndex::ZERO,
         }
     }
@@ -190,6 +194,19 @@ impl Replicator {
     pub(crate) fn required_snapshot_index(&self) -> LogIndex {
         let is_empty = self.next_index == LogIndex(1);
         self.snapshot_upto.max(if is_empty { self.min_snapshot_index } else { LogIndex::ZERO })
+    }
+
+    /// Records whether the peer needs a snapshot that ends after `checkpoint` to repair its
+    /// database. If it no longer needs any, cancels the queued transfer.
+    pub(crate) const fn set_lost_checkpoint(&mut self, checkpoint: Option<LogIndex>) {
+        self.lost_checkpoint = checkpoint;
+        if checkpoint.is_none() && !self.needs_snapshot() {
+            self.transfer = None;
+        }
+    }
+
+    pub(crate) const fn lost_checkpoint(&self) -> Option<LogIndex> {
+        self.lost_checkpoint
     }
 
     /// Returns the new incarnation of a voter that is not readmitted yet, or 0.
@@ -243,9 +260,7 @@ impl Replicator {
         match self.state {
             ReplicatorState::Probe => ReplicationState::Probe,
             ReplicatorState::Replicate => ReplicationState::Replicate,
-            ReplicatorState::NeedsSnapshot | ReplicatorState::Queued => {
-                ReplicationState::NeedsSnapshot
-            }
+            ReplicatorState::NeedsSnapshot => ReplicationState::NeedsSnapshot,
             ReplicatorState::Installing(_) => ReplicationState::InstallingSnapshot,
         }
     }
@@ -294,7 +309,8 @@ impl Replicator {
 
     /// Returns whether to queue a snapshot transfer now.
     pub(crate) fn wants_snapshot(&self, now: MonoTime) -> bool {
-        self.state == ReplicatorState::NeedsSnapshot && !self.is_paused(now)
+        let is_needed = self.needs_snapshot() || self.lost_checkpoint.is_some();
+        is_needed && self.transfer.is_none() && !self.is_paused(now)
     }
 
     /// Returns whether the peer is installing a snapshot.
@@ -307,15 +323,28 @@ impl Replicator {
         matches!(self.state, ReplicatorState::Installing(last) if last < index)
     }
 
-    /// Records that a snapshot transfer is queued.
-    pub(crate) fn queue_install(&mut self, version: Version) {
-        self.reset(version);
-        self.state = ReplicatorState::Queued;
+    /// Records that the snapshot transfer `id` is queued, where it waits for a slot or for a save.
+    pub(crate) fn queue_transfer(&mut self, id: Version) {
+        if self.needs_snapshot() {
+            self.drop_requests(id);
+        }
+        self.transfer = Some(id);
+    }
+
+    /// Returns whether the snapshot transfer `id` is queued or running.
+    pub(crate) fn has_transfer(&self, id: Version) -> bool {
+        self.transfer == Some(id)
+    }
+
+    /// Records that the transfer has ended. A later heartbeat shows if the database is still lost.
+    pub(crate) const fn end_transfer(&mut self) {
+        (self.transfer, self.lost_checkpoint) = (None, None);
     }
 
     /// Records that a snapshot ending at `last` is sent, and moves the next index past `last`. If
     /// the response is lost, the next probe then shows whether the peer has installed the snapshot.
-    pub(crate) fn start_install(&mut self, last: LogIndex, last_log: LogIndex) {
+    pub(crate) fn start_install(&mut self, last: LogIndex, last_log: LogIndex, version: Version) {
+        self.drop_requests(version);
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
         self.last_log_at_transfer = last_log;
@@ -340,7 +369,7 @@ impl Replicator {
     /// snapshot.
     pub(crate) fn log_needed_after(&self) -> Option<LogIndex> {
         match self.state {
-            ReplicatorState::NeedsSnapshot | ReplicatorState::Queued => None,
+            ReplicatorState::NeedsSnapshot => None,
             ReplicatorState::Installing(last) => Some(last),
             ReplicatorState::Probe | ReplicatorState::Replicate => {
                 let oldest_request = self
@@ -515,13 +544,21 @@ impl Replicator {
         }
     }
 
-    /// Drops the requests in flight, and returns to probing at the first unacknowledged entry.
+    /// Drops the requests in flight, and returns to probing at the first unacknowledged entry. A
+    /// peer that receives entries while it waits for a transfer keeps its place in the queue.
     pub(crate) fn reset(&mut self, version: Version) {
+        if self.needs_snapshot() {
+            self.end_transfer();
+        }
+        self.drop_requests(version);
+        self.state = ReplicatorState::Probe;
+    }
+
+    fn drop_requests(&mut self, version: Version) {
         if let Some(oldest_request) = self.inflights.front() {
             // Responses can be reordered, so the match index may be higher.
             self.next_index = oldest_request.first.max(self.matched.next());
         }
-        self.state = ReplicatorState::Probe;
         self.version = version;
         self.inflights.clear();
         self.inflight_bytes = 0;

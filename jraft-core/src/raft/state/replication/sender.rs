@@ -61,6 +61,12 @@ impl Sender {
         }
     }
 
+    /// Returns the index that a snapshot for the peer must include, or zero if any will do.
+    pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
+        let for_database = replicator.lost_checkpoint().map_or(LogIndex::ZERO, LogIndex::next);
+        self.last_unreplayable_index(replicator).max(for_database)
+    }
+
     /// Returns the last index that must reach the peer in a snapshot rather than as a log entry, or
     /// zero if there is none. This applies in three cases:
     ///
@@ -69,8 +75,8 @@ impl Sender {
     /// - The peer has lost its data. The operator may have wiped it because an entry halted its
     ///   state machine, and replaying that entry would halt it again. Data is usually lost for
     ///   other reasons, however, so a leader that cannot save a snapshot sends the log instead.
-    /// - The leader could not read the entries from its disk, or the peer has lost its database.
-    pub(crate) fn min_snapshot_index_for(&self, replicator: &Replicator) -> LogIndex {
+    /// - The leader could not read the entries from its disk.
+    fn last_unreplayable_index(&self, replicator: &Replicator) -> LogIndex {
         if self.can_save_snapshot {
             self.state_diverged_at.max(replicator.required_snapshot_index())
         } else {
@@ -89,7 +95,7 @@ impl Sender {
         while replicator.next_index() <= log.last().index
             && replicator.wants_entries(step.now, max_requests)
         {
-            if replicator.next_index() <= self.min_snapshot_index_for(replicator) {
+            if replicator.next_index() <= self.last_unreplayable_index(replicator) {
                 return replicator.mark_needs_snapshot();
             }
             let limit = self.batch_limit(replicator.flow_control().request_bytes());
