@@ -37,6 +37,7 @@
 mod backoff;
 mod batch;
 mod clock;
+#[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `serve` encodes results"))]
 mod command_result;
 mod dedup;
 mod envelope;

@@ -71,10 +71,12 @@ impl TableCharges {
             && bytes > share.max(MIN_KEY_BYTES)
         {
             // Shrink in steps, so that a busy group can use what the others do not need.
-            let target = share.max(bytes / 4 * 3) as u64;
-            let scale = |len: usize| (len as u64 * target / bytes as u64) as u32;
-            let sizes = TableSizes { ids: scale(dedup.len()), calls: scale(sessions.len()) };
-            if dedup.can_trim_to(sizes.ids as usize) || sessions.len() > 0 {
+            let target = share.max(bytes / 4 * 3);
+            let sizes = TableSizes {
+                ids: trimmed_len(dedup.len(), dedup.key_bytes(), sessions.key_bytes(), target),
+                calls: trimmed_len(sessions.len(), sessions.key_bytes(), dedup.key_bytes(), target),
+            };
+            if dedup.can_trim_to(sizes.ids as usize) || sessions.len() > sizes.calls as usize {
                 self.spawn_trim(forwarding, sizes);
             }
         }
@@ -113,6 +115,14 @@ impl TableCharges {
             is_in_flight.store(false, Ordering::Release);
         });
     }
+}
+
+/// Returns how many of its `len` keys a table of `bytes` keeps, so that it fits into `target` bytes
+/// with the other table. Each may keep half of that, so a flood of one kind of key spares the other.
+fn trimmed_len(len: usize, bytes: usize, other_bytes: usize, target: usize) -> u32 {
+    let limit = target.saturating_sub(other_bytes).max(target / 2);
+    // A table within its limit also keeps the keys that it gets before the trim is applied.
+    if bytes <= limit { u32::MAX } else { (len as u64 * limit as u64 / bytes as u64) as u32 }
 }
 
 /// Appends a trim entry, and waits for its outcome.

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use jraft_core::Runtime;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
+use jraft_core::memory::Network;
 use jraft_core::rpc::{RaftClientService, UserMessage};
+use jraft_core::{RaftGroupService, Runtime};
 use jraft_storage::sim_disk::SimDisk;
 use tokio::time::Instant;
 
@@ -51,6 +52,34 @@ fn call_without_quorum_names_the_reason() {
         sleep_ms(3000).await;
         let error = add(&client, 1).await.unwrap_err();
         assert!(error.is_rejected() && error.to_string().contains("leader"), "{error}");
+    });
+}
+
+/// The IDs exceed the budget of the process while the client waits for a lost response.
+#[test]
+fn flood_of_request_ids_does_not_evict_session() {
+    in_virtual_time(async {
+        let mut group = Group::start("").await;
+        let host = Runtime::builder().env(runtime().env()).log_memory_bytes(1 << 20);
+        let host = host.build().unwrap();
+        group.start_with("a:1", group.builder("a:1", "a:1").runtime(&host)).await;
+        let idle = RaftGroupService::builder("idle", "a:2").runtime(&host).initial_conf("a:2");
+        let _idle = idle.in_memory(&Network::new()).start_app(Counter::default()).await.unwrap();
+        let client = group.client("a:1");
+        add(&client, 1).await.unwrap();
+        group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
+        let handle = group.members["a:1"].handle();
+        let flood = async {
+            let first = handle.new_request_id();
+            handle.propose_once(first, Command::Add(0)).await.unwrap();
+            for _ in 0..100 {
+                let propose = |_| handle.propose_once(handle.new_request_id(), Command::Add(0));
+                join_all((0..100).map(propose)).await;
+                sleep_ms(2).await;
+            }
+            assert!(handle.propose_once(first, Command::Add(0)).await.is_err());
+        };
+        assert_eq!(tokio::join!(add(&client, 1), flood).0.unwrap(), 2);
     });
 }
 
