@@ -16,8 +16,8 @@ const MAX_TEXT_BYTES: usize = 400;
 /// Returned by [`Node::summary`](crate::Node::summary) and
 /// [`CliService::list_groups`](crate::admin::CliService::list_groups). [`NodeReport`] has the
 /// details.
-// Nodes and tools of different library versions exchange summaries, so give each new field
-// `#[serde(default)]`.
+// Nodes and tools of different releases exchange summaries, so a field that is added after a release
+// needs `#[serde(default)]`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupSummary {
@@ -59,6 +59,8 @@ pub struct GroupSummary {
     pub peer_problems: BTreeMap<PeerId, String>,
     /// See [`NodeReport::lost_data`].
     pub lost_data: bool,
+    /// See [`NodeReport::removed`].
+    pub removed: bool,
     /// The first of the [`NodeReport::warnings`], such as why there is no leader.
     pub warning: Option<String>,
 }
@@ -92,6 +94,7 @@ impl GroupSummary {
                 .filter_map(|peer| Some((peer.peer.parse().ok()?, peer.problem?)))
                 .collect(),
             lost_data: report.lost_data,
+            removed: report.removed,
             warning: report.warnings.into_iter().next().map(truncate),
         }
     }

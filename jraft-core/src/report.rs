@@ -39,8 +39,8 @@ pub(crate) fn is_quorum(
 }
 
 /// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
-// Nodes and tools of different library versions exchange reports, so give each new field
-// `#[serde(default)]`.
+// Nodes and tools of different releases exchange reports, so a field that is added after a release
+// needs `#[serde(default)]`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeReport {

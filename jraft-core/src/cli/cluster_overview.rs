@@ -416,6 +416,9 @@ mod tests {
         (stale.cluster_id, stale.term.0, stale.leader) = (ClusterId::new(2), 9, None);
         assert_eq!(problems(&inventory), ["1 x split brain"]);
         assert_eq!(ClusterOverview::new(&inventory, MonoTime::ZERO, None).processes[2].removed, 0);
+        node(&mut inventory, "g0", "c:1").removed = true;
+        assert_eq!(problems(&inventory), [""; 0]);
+        assert_eq!(ClusterOverview::new(&inventory, MonoTime::ZERO, None).processes[2].removed, 1);
     }
 
     #[test]

@@ -47,12 +47,22 @@ impl Inventory {
     /// Terms are not comparable across cluster IDs, so an ID that has a leader takes precedence.
     /// Call [`check_same_group`](Self::check_same_group) before relying on the result.
     pub fn best_view(&self, group: &GroupId) -> Option<&GroupSummary> {
-        let nodes = self.groups.get(group)?.values();
+        let nodes = self.current_nodes(group);
         nodes.clone().max_by_key(|node| {
             let has_leader = nodes.clone().any(|other| {
                 other.is_leader() && !other.cluster_id.conflicts_with(node.cluster_id)
             });
             (node.last_index.0 > 0, has_leader, node.term, node.is_leader(), node.last_index)
+        })
+    }
+
+    /// Returns the nodes of `group`, except those that were removed before it was recovered. They
+    /// keep the old cluster ID, but can never lead or vote.
+    fn current_nodes(&self, group: &GroupId) -> impl Iterator<Item = &GroupSummary> + Clone {
+        let nodes = self.groups.get(group).map(BTreeMap::values).unwrap_or_default();
+        nodes.clone().filter(move |node| {
+            let mut members = nodes.clone().filter(|other| !other.removed);
+            !node.removed || !members.any(|other| other.cluster_id.conflicts_with(node.cluster_id))
         })
     }
 
@@ -102,12 +112,12 @@ impl Inventory {
         Err(Status::new(first.error(), messages.join("; ")))
     }
 
-    /// Checks that no two nodes of `group` have conflicting cluster IDs.
+    /// Checks that no two nodes of `group` have conflicting cluster IDs. Ignores removed members.
     ///
     /// # Errors
     /// Returns `EINVAL`, and names two members of different groups.
     pub fn check_same_group(&self, group: &GroupId) -> Result<(), Status> {
-        let nodes = || self.groups.get(group).into_iter().flat_map(BTreeMap::values);
+        let nodes = || self.current_nodes(group);
         let mut pairs = nodes().flat_map(|a| nodes().map(move |b| (a, b)));
         let Some((a, b)) = pairs.find(|(a, b)| a.cluster_id.conflicts_with(b.cluster_id)) else {
             return Ok(());
