@@ -7,7 +7,7 @@ x-member: &member
   image: counter-server
   build: {context: ../.., dockerfile: docs/deploy/Dockerfile}
   restart: unless-stopped
-  stop_grace_period: 30s                # time to transfer leadership
+  stop_grace_period: 45s                # longer than a shutdown can take
 
 services:
   a:

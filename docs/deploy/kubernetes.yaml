@@ -20,7 +20,7 @@ spec:
   template:
     metadata: {labels: {app: orders}}
     spec:
-      terminationGracePeriodSeconds: 30 # time to transfer leadership
+      terminationGracePeriodSeconds: 45 # longer than a shutdown can take
       securityContext: {fsGroup: 10001} # makes the volume writable by the image's user
       containers:
       - name: server

@@ -75,7 +75,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $labels.node }} of group {{ $labels.group }} has failed and must be restarted."
-      description: "Read the last ERROR lines of its log before you restart it."
+      description: "Read the last errors in its log before you restart it."
 
   - alert: JraftDiskStalled
     expr: jraft_disk_stall_seconds > 1  # timeout
