@@ -16,8 +16,8 @@ const MAX_TEXT_BYTES: usize = 400;
 /// Returned by [`Node::summary`](crate::Node::summary) and
 /// [`CliService::list_groups`](crate::admin::CliService::list_groups). [`NodeReport`] has the
 /// details.
-// Nodes and tools of different releases exchange summaries, so a field that is added after a release
-// needs `#[serde(default)]`.
+// Nodes and tools of different releases exchange summaries, so a field that is added after a
+// release needs `#[serde(default)]`.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupSummary {

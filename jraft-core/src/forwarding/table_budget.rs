@@ -118,7 +118,7 @@ impl TableCharges {
 }
 
 /// Returns how many of its `len` keys a table of `bytes` keeps, so that it fits into `target` bytes
-/// with the other table. Each may keep half of that, so a flood of one kind of key spares the other.
+/// with the other table. Each may keep half of that, so a flood in one table spares the other.
 fn trimmed_len(len: usize, bytes: usize, other_bytes: usize, target: usize) -> u32 {
     let limit = target.saturating_sub(other_bytes).max(target / 2);
     // A table within its limit also keeps the keys that it gets before the trim is applied.
