@@ -287,5 +287,12 @@ fn summarize_pauses(pauses: &[[Duration; 2]]) -> Value {
         let millis = |pause: &Duration| pause.as_micros() as f64 / 1000.0;
         json!({ "p50": sorted.get(sorted.len() / 2).map(millis), "max": sorted.last().map(millis) })
     };
-    json!({ "count": pauses.len(), "member_pause_ms": quantiles(0), "client_pause_ms": quantiles(1) })
+    let longest = pauses.iter().map(|[members, client]| members.max(client).as_millis());
+    let slow: Vec<_> = longest.enumerate().filter(|(_, millis)| *millis > 300).collect();
+    json!({
+        "count": pauses.len(),
+        "member_pause_ms": quantiles(0),
+        "client_pause_ms": quantiles(1),
+        "number_and_ms_above_300_ms": slow,
+    })
 }
