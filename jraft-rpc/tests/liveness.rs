@@ -208,3 +208,19 @@ fn port_probe_retries_until_connection_is_refused() {
         assert_eq!(probe().await, None, "only a refusal shows that the process has exited");
     });
 }
+
+/// If the listening socket closes during the handshake, the kernel may drop the connection without
+/// resetting it.
+#[test]
+fn port_probe_retries_if_connection_stays_silent() {
+    run_paused(async {
+        let fixture = ClientFixture::new();
+        let mut listener = fixture.listen().await;
+        let started = Instant::test_now();
+        let probe = fixture.client.probe_port_closed(&fixture.endpoint);
+        let accept_and_exit = async move { MockServer::accept(&mut *listener).await };
+        let (refused_at, _silent) = tokio::join!(probe, accept_and_exit);
+        assert!(refused_at.is_some());
+        assert!(started.elapsed() < Duration::from_millis(100), "{:?}", started.elapsed());
+    });
+}

@@ -17,9 +17,8 @@ use super::connection::Shared;
 /// reconnect.
 ///
 /// An exiting process closes its connections before its listening socket. In between, the kernel
-/// still accepts new connections and then resets them. Any result other than a refusal is therefore
-/// inconclusive, and the probe retries. If a connection stays open, the process is alive, and the
-/// probe times out.
+/// still accepts new connections. It then resets them, or occasionally drops them without a reset.
+/// Any result other than a refusal is therefore inconclusive, and the probe retries.
 pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Option<MonoTime> {
     let timeout = shared.env.sleep(PROBE_TIMEOUT);
     let probe = async {
@@ -27,8 +26,11 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
         loop {
             let attempted_at = shared.env.clock.now();
             match shared.net.connect(&to).await {
-                // If the connection is accepted, the read waits until the peer closes it.
-                Ok(mut stream) => drop(stream.read(&mut [0]).await),
+                Ok(mut stream) => tokio::select! {
+                    biased;
+                    _ = stream.read_u8() => {}
+                    () = shared.env.sleep(RESET_TIMEOUT) => {}
+                },
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => return attempted_at,
                 Err(_) => {}
             }
@@ -45,6 +47,8 @@ pub(super) async fn detect_closed_port(shared: Arc<Shared>, to: Endpoint) -> Opt
 
 /// Timeout for the entire probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long an attempt waits for the reset of a connection that was accepted.
+const RESET_TIMEOUT: Duration = Duration::from_millis(50);
 /// Initial delay between attempts. It doubles after each one.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(16);
