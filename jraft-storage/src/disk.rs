@@ -432,6 +432,15 @@ pub(crate) fn read_or_fill(
             result => return result.map(|len| Filled { len, unreadable_end: 0 }),
         }
     }
+    read_or_fill_pages(file, offset, buffer)
+}
+
+/// Like [`read_or_fill`], but reads page by page, and does not retry.
+pub(crate) fn read_or_fill_pages(
+    file: &dyn DiskFile,
+    offset: u64,
+    buffer: &mut [u8],
+) -> io::Result<Filled> {
     let mut filled = Filled { len: 0, unreadable_end: 0 };
     while filled.len < buffer.len() {
         let position = offset + filled.len as u64;

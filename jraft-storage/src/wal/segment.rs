@@ -12,7 +12,7 @@ use super::format::{
     BATCH_HEADER_BYTES, DATA_START, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, VERSION,
 };
 use super::record::RecordError;
-use crate::disk::{Context, DiskFile, check_exists, read_or_fill};
+use crate::disk::{Context, DiskFile, check_exists, read_or_fill, read_or_fill_pages};
 
 /// An open segment file.
 pub(super) struct Segment {
@@ -130,7 +130,9 @@ impl Segment {
 
     /// Reads like [`read_or_fill`].
     pub(super) fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, StorageError> {
-        let filled = read_or_fill(&*self.file()?, offset, buffer).context("read", &self.path)?;
+        // Retries can delay the writes of all groups, so a segment gets them only until they fail.
+        let read = if self.unreadable_end() == 0 { read_or_fill } else { read_or_fill_pages };
+        let filled = read(&*self.file()?, offset, buffer).context("read", &self.path)?;
         self.unreadable_end.fetch_max(filled.unreadable_end, Ordering::Relaxed);
         Ok(filled.len)
     }

@@ -419,6 +419,18 @@ fn unreadable_page_is_never_a_torn_tail() {
     }
 }
 
+/// Retries take seconds, in which maintenance holds the writer's lock.
+#[test]
+fn reads_of_segment_with_unreadable_page_are_not_retried() {
+    let disk = closed_log();
+    let log = Log::open(engine(&disk)).unwrap();
+    let limit = jraft_spi::storage::ReadLimit { entries: 1, bytes: usize::MAX };
+    for failures in [usize::MAX, 2] {
+        fail_reads(&disk, segment(2), /* page */ 8192, failures);
+        log.reader.read(15.into(), limit, &mut Vec::new()).unwrap_err();
+    }
+}
+
 #[test]
 fn transient_read_error_is_not_corruption() {
     for file in [2, 3] {
