@@ -1,5 +1,6 @@
 //! Lost and swapped databases, combined with a recovery of the group or a halt.
 
+use jraft_core::members::ConfigurationChange;
 use tokio::sync::oneshot;
 
 use super::startup::corrupt_checkpoint;
@@ -148,5 +149,29 @@ fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
         drop(stall);
         sleep_ms(5000).await;
         assert_eq!(cluster.databases[B].lock().loads, 0);
+    });
+}
+
+/// B and C could commit the change, but neither could then become leader.
+#[test]
+fn only_voter_with_database_is_not_removed() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::with_count(2).await;
+        cluster.checkpoint().await;
+        cluster.stop(&[A]).await;
+        cluster.try_start(A, cluster.builder(A).runtime(&blocking_runtime())).await.unwrap();
+        cluster.make_leader(A).await;
+        let (_stall, end) = oneshot::channel();
+        cluster.databases[A].lock().stall = Some(("save", end));
+        for i in [B, C] {
+            cluster.stop(&[i]).await;
+            cluster.databases[i].set_rows(Rows::default());
+            cluster.start(&[i]).await;
+            cluster.add(A, 1).await;
+        }
+        sleep_ms(1000).await;
+        let change = ConfigurationChange::remove_peers([cluster.node(A).id().clone()]);
+        let error = cluster.node(A).change_members(change).await.unwrap_err().to_string();
+        assert!(error.contains("its database is lost"), "{error}");
     });
 }

@@ -110,6 +110,8 @@ pub(crate) enum Reason {
     /// Holds a voter whose state machine has halted, and the reason that the voter reported.
     #[error("the new configuration depends on {0}, where {1}")]
     VoterHalted(PeerId, String),
+    #[error("the new configuration depends on {0}, but its database is lost: wait for its repair")]
+    VoterLostDatabase(PeerId),
     #[error(
         "{peer} runs application version {} and protocol version {}, but the group runs {} and \
          {}: upgrade {peer} first",
@@ -267,6 +269,7 @@ impl Reason {
             Self::TransferTimedOut { timeout_now_sent: false, .. }
             | Self::NotCaughtUp(..)
             | Self::VoterHalted(..)
+            | Self::VoterLostDatabase(_)
             | Self::VoterOutdated { .. }
             | Self::NewVotersLackQuorum { .. } => RaftError::ECATCHUP,
             Self::Cancelled => RaftError::ECANCELED,

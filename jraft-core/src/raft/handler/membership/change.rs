@@ -202,8 +202,8 @@ impl NodeState {
     }
 
     /// Returns whether the `added` voters have applied what was committed when the change began.
-    /// Fails if one of them has halted or runs too old a version, or if all voters of the new
-    /// configuration have halted.
+    /// Fails if one of them has halted or runs too old a version, or if no voter of the new
+    /// configuration can apply entries.
     ///
     /// A halted leader skips this check. Its group already rejects commands, and must remain able
     /// to replace a lost member.
@@ -217,6 +217,7 @@ impl NodeState {
             return Ok(true);
         }
         let progress = |peer: &PeerId| Some(&leadership.replicators.get(peer)?.state_machine);
+        let reports = &leadership.reports;
         let halt = |peer: &PeerId| match progress(peer)? {
             ApplyProgress::Halted(reason) => {
                 Some(Reason::VoterHalted(peer.clone(), reason.clone()))
@@ -224,12 +225,15 @@ impl NodeState {
             _ => None,
         };
         let voters = change.new_conf.peers();
-        let are_all_halted = voters.iter().all(|peer| halt(peer).is_some());
-        if let Some(reason) = if are_all_halted { voters } else { added }.iter().find_map(halt) {
+        if let Some(reason) = added.iter().find_map(halt) {
             return Err(reason);
         }
+        if voters.iter().all(|peer| halt(peer).is_some() || reports.has_lost_database(peer)) {
+            let lost_database = || Reason::VoterLostDatabase(voters[0].clone());
+            return Err(voters.iter().find_map(halt).unwrap_or_else(lost_database));
+        }
         // Only forwarding groups, which are the ones with a group time, record versions in the log.
-        let (reports, has_versions) = (&leadership.reports, self.setup.has_group_time());
+        let has_versions = self.setup.has_group_time();
         if has_versions {
             added.iter().try_for_each(|peer| self.check_new_voter_version(reports, peer))?;
         }

@@ -72,8 +72,11 @@ impl PeerReports {
 
     /// Returns whether the member reported a halt or a lost database.
     pub(crate) fn cannot_apply(&self, peer: &PeerId) -> bool {
-        let report = self.0.get(peer).map(|entry| entry.report).unwrap_or_default();
-        report.halted_at.is_some() || report.lost_checkpoint.is_some()
+        self.halted_at(peer).is_some() || self.has_lost_database(peer)
+    }
+
+    pub(crate) fn has_lost_database(&self, peer: &PeerId) -> bool {
+        self.0.get(peer).is_some_and(|entry| entry.report.lost_checkpoint.is_some())
     }
 
     /// Returns the member's versions, if it has reported them to this leader.
