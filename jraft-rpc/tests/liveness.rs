@@ -224,3 +224,17 @@ fn port_probe_retries_if_connection_stays_silent() {
         assert!(started.elapsed() < Duration::from_millis(100), "{:?}", started.elapsed());
     });
 }
+
+#[test]
+fn port_probe_retries_if_connection_attempt_hangs() {
+    run_paused(async {
+        let fixture = ClientFixture::new();
+        fixture.net.state.lock().should_connect_hang = true;
+        let recover = async {
+            wait_ms(1).await;
+            fixture.net.state.lock().should_connect_hang = false;
+        };
+        let probe = fixture.client.probe_port_closed(&fixture.endpoint);
+        assert!(tokio::join!(probe, recover).0.is_some());
+    });
+}
