@@ -222,7 +222,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "A snapshot install on {{ $labels.node }} took {{ $value | humanizeDuration }}, more than half of the time that the leader's log covers."
-      description: "A new member of group {{ $labels.group }} may never catch up if the entries after the snapshot are compacted during the install. Raise log_retention_bytes, log_retention_secs and log_retention_for_peer_bytes, or check its network and disk."
+      description: "A new member of group {{ $labels.group }} may never catch up if the entries after the snapshot are compacted during the install. Raise log_retention_bytes and log_retention_for_peer_bytes, or check its network and disk."
 
   - alert: JraftSnapshotStalled
     expr: jraft_peer_needs_snapshot == 1

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use jraft_core::members::{Configuration, GroupId, ParseError};
-use jraft_core::{PeerId, Runtime, StartError, TlsFiles};
+use jraft_core::members::ParseError;
+use jraft_core::{Configuration, GroupId, PeerId, Runtime, StartError, TlsFiles};
 
 /// How long a query waits for a leader.
 pub(crate) const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);

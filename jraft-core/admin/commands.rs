@@ -5,8 +5,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use jraft_core::admin::{CliService, check_same_group};
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::{PeerId, RaftError, Runtime, Status};
+use jraft_core::{Configuration, GroupId, PeerId, RaftError, Runtime, Status};
 use serde_json::json;
 
 use super::args::{Command, QUERY_LEADER_TIMEOUT, TransferTarget};
@@ -132,7 +131,7 @@ impl Admin {
     }
 
     async fn members(&self) -> Result<Configuration, Failure> {
-        self.cli.get_members(&self.group, &self.peers).await.map_err(Failure::rejected)
+        self.cli.members(&self.group, &self.peers).await.map_err(Failure::rejected)
     }
 
     /// Replaces the voters with those of `new`. Asks for confirmation if the group would then

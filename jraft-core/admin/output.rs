@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use jraft_core::{AdminError, PeerId, RaftError, Status};
+use jraft_core::{Error, PeerId, RaftError, Status};
 use serde_json::{Value, json};
 
 /// The exit status if the command was rejected or found a problem.
@@ -88,7 +88,7 @@ impl Failure {
 
     /// Creates the failure of a command that changes the group. Unless `error` is a definite
     /// rejection, the outcome is unknown: the change may still have taken effect.
-    pub(crate) fn from_admin_error(error: AdminError) -> Self {
+    pub(crate) fn from_admin_error(error: Error) -> Self {
         Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
     }
 

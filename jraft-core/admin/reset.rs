@@ -1,9 +1,7 @@
 //! The `reset-peers` command, which forces a configuration after permanent quorum loss.
 
 use jraft_core::admin::{MemberState, MemberStatus, check_same_group, leader_with_quorum};
-use jraft_core::members::Configuration;
-use jraft_core::storage::LogIndex;
-use jraft_core::{RaftError, Status};
+use jraft_core::{Configuration, LogIndex, RaftError, Status};
 
 use super::commands::{Admin, confirm, reject_learners};
 use super::output::{Failure, Output};

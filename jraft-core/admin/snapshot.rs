@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use jraft_core::admin::{CliService, MemberStatus, leader_with_quorum};
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::{PeerId, Runtime, Status};
+use jraft_core::{Configuration, GroupId, PeerId, Runtime, Status};
 use serde_json::json;
 
 use super::commands::Admin;

@@ -15,11 +15,14 @@
 //! 13. [`operating`]: metrics, health checks, TLS and logging
 //! 14. [`options`]: setting options
 //! 15. [`threads`]: the threading model, blocking and cancellation
-//! 16. [`groups`]: many groups in one process
-//! 17. [`resources`]: the limits on disk, memory, transfers, threads and file descriptors
-//! 18. [`extending`]: custom requests, storage and transports
-//! 19. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
-//! 20. [`guarantees`]: each guarantee and its assumptions
+//! 16. [`async_code`]: async databases, spawned tasks and `anyhow`
+//! 17. [`groups`]: many groups in one process
+//! 18. [`resources`]: the limits on disk, memory, transfers, threads and file descriptors
+//! 19. [`recovery`]: what a member does when it has lost data
+//! 20. [`extending`]: custom requests, storage and transports
+//! 21. [`from_sofajraft`]: the Rust equivalents of SOFAJRaft's API
+//! 22. [`guarantees`]: each guarantee and its assumptions
+//! 23. [`glossary`]: the terms beyond those of the Raft paper
 
 macro_rules! pages {
     ($($name:ident)*) => {
@@ -30,5 +33,6 @@ macro_rules! pages {
 
 pages! {
     first_node commands state time reading clients effects snapshots on_disk members
-    upgrades testing operating options threads groups resources extending from_sofajraft guarantees
+    upgrades testing operating options threads async_code groups resources recovery extending
+    from_sofajraft guarantees glossary
 }

@@ -10,7 +10,6 @@
 //! `in_memory`, the nodes persist their logs and communicate over TCP.
 //!
 //! ```
-//! # #[cfg(feature = "app")]
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! use jraft_core::{App, RaftGroupService, Runtime, block_on, memory::Network};
 //!
@@ -18,8 +17,8 @@
 //! struct Counter(i64);
 //!
 //! impl App for Counter {
-//!     type Cmd = i64;
-//!     type Out = i64;
+//!     type Command = i64;
+//!     type Reply = i64;
 //!
 //!     fn apply(&mut self, add: i64) -> i64 {
 //!         self.0 += add;
@@ -42,8 +41,6 @@
 //!     Ok(())
 //! })
 //! # }
-//! # #[cfg(not(feature = "app"))]
-//! # fn main() {}
 //! ```
 //!
 //! # Where to start
@@ -52,6 +49,9 @@
 //! - A program that is not a member calls the group through a [`client`].
 //! - To work with raw bytes, or to share a group with SOFAJRaft nodes, implement [`StateMachine`].
 //!   [`RaftGroupBuilder`] compares the three ways to start a group.
+//! - If the state does not fit in memory, keep it [in a database](guide::on_disk). One process can
+//!   run [many groups](guide::groups).
+//! - The crate `jraft-sim` [tests your state machine](guide::testing) under simulated faults.
 //! - [`Node`] provides the status and the administrative operations of a node. [`NodeOptions`] and
 //!   [`RaftOptions`] configure the node.
 //! - The [guide] covers retries, time, reads, upgrades, membership changes, operations, and
@@ -78,7 +78,6 @@
 //!
 //! | feature | default | enables |
 //! | ------- | ------- | ------- |
-//! | `app` | yes | the typed [`App`] interface |
 //! | `bolt` | yes | the TCP transport |
 //! | `wal` | yes | the write-ahead log and snapshots on disk |
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
@@ -86,20 +85,20 @@
 //! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
 //! | `tracing` | no | logging through the `tracing` crate |
 
+#![warn(missing_debug_implementations)]
 // Labels each item on docs.rs with the feature flag that it needs. Requires a nightly compiler.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-#[cfg(feature = "app")]
 mod app;
 mod cli;
-#[cfg(feature = "app")]
 pub mod client;
 mod closure;
+mod error;
 mod explain;
 mod forwarding;
 mod fsm;
 mod group_summary;
-#[cfg(all(any(doc, doctest), feature = "app"))]
+#[cfg(any(doc, doctest))]
 pub mod guide;
 #[cfg(test)]
 #[path = "../tests/support/harness.rs"]
@@ -117,12 +116,11 @@ mod sync;
 pub mod timer;
 mod worker;
 
-#[cfg(feature = "app")]
 pub use app::{App, AppHandle};
-#[cfg(all(fuzzing, feature = "app"))]
+#[cfg(fuzzing)]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
-pub use closure::{Outcome, Rejection, Task};
+pub use error::{Error, Rejection};
 pub use forwarding::RequestId;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -132,8 +130,11 @@ pub use fsm::{
     StateMachine, SyncState,
 };
 #[doc(inline)]
-pub use jraft_spi::{NodeOptions, PeerId, RaftError, RaftOptions, Status};
-pub use node::{AdminError, Node, ProposeError};
+pub use jraft_spi::{
+    Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, RaftOptions, Status,
+    Term,
+};
+pub use node::Node;
 #[cfg(feature = "tls")]
 pub use service::TlsFiles;
 #[cfg(feature = "tracing")]
@@ -159,17 +160,18 @@ pub mod admin {
     };
     pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
     pub use crate::group_summary::GroupSummary;
+    #[doc(hidden)]
     pub use crate::node::NodeManager;
     #[doc(inline)]
     pub use jraft_spi::Cause;
 }
 
-/// Group and node identifiers, addresses and configurations.
+/// Addresses, node identifiers and membership changes.
 pub mod members {
     #[doc(inline)]
     pub use jraft_spi::{
-        Ballot, ClusterId, Configuration, ConfigurationChange, ConfigurationEntry, Endpoint,
-        GroupId, NodeId, ParseError,
+        Ballot, ClusterId, ConfigurationChange, ConfigurationEntry, ConfigurationError, Endpoint,
+        NodeId, ParseError,
     };
 }
 
@@ -180,7 +182,7 @@ pub mod option {
     pub use crate::service::PlaintextPolicy;
     #[doc(inline)]
     pub use jraft_spi::{
-        ApplyMode, ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcOptions,
+        ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcOptions,
     };
 }
 
@@ -190,9 +192,11 @@ pub mod rpc {
     #[doc(inline)]
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]
-    pub use jraft_spi::rpc::*;
+    pub use jraft_spi::message;
     #[doc(inline)]
-    pub use jraft_spi::{message, stats};
+    pub use jraft_spi::rpc::*;
+    #[doc(hidden)]
+    pub use jraft_spi::stats;
 }
 
 /// Saving and loading snapshots, and the traits for a custom snapshot storage.
@@ -213,21 +217,20 @@ pub mod status {
 
 /// Log entries, and the traits for a custom log or metadata storage.
 pub mod storage {
-    pub use crate::node::{UserLog, UserLogError};
+    pub use crate::node::UserLog;
     pub use crate::service::SharedLogEngine;
     #[doc(inline)]
     pub use jraft_spi::storage::*;
     #[doc(inline)]
-    pub use jraft_spi::{LogEntry, LogId, LogIndex, Term};
+    pub use jraft_spi::{EntryType, LogEntry};
 }
 
-/// The futures and results of proposals and reads, and the handle for a group that runs a
-/// [`ForwardingStateMachine`].
+/// Tasks with callbacks, as in SOFAJRaft; the futures and results of proposals and reads; and the
+/// handle for a group that runs a [`ForwardingStateMachine`].
 pub mod task {
-    #[cfg(feature = "app")]
     pub use crate::app::AppProposal;
-    pub use crate::closure::{Committed, RejectedTask, Reply};
-    pub use crate::forwarding::{ParseRequestIdError, RawHandle, RawProposal};
+    pub use crate::closure::{Committed, Outcome, RejectedTask, Reply, Task};
+    pub use crate::forwarding::{RawHandle, RawProposal};
     pub use crate::node::{Proposal, ReadIndex};
 }
 
@@ -235,7 +238,6 @@ pub mod task {
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim {
-    #[cfg(feature = "app")]
     pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
     pub use crate::forwarding::{
         ClientInterceptor, ProposalCallback, apply_standalone, state_hash,

@@ -25,7 +25,7 @@ pub enum Role {
     /// Not started yet.
     Uninitialized,
     /// Shutting down.
-    Shutting,
+    ShuttingDown,
     /// Shut down.
     Shutdown,
 }
@@ -51,7 +51,7 @@ impl fmt::Display for Role {
             Self::Follower => "follower",
             Self::Error => "failed",
             Self::Uninitialized => "not started",
-            Self::Shutting => "shutting down",
+            Self::ShuttingDown => "shutting down",
             Self::Shutdown => "shut down",
         };
         f.write_str(text)

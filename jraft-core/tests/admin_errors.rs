@@ -1,7 +1,7 @@
 //! Tests that the error of an administrative operation shows whether the operation may have taken
 //! effect.
 
-use jraft_core::{AdminError, PeerId, Rejection};
+use jraft_core::{Error, PeerId, Rejection};
 
 use crate::support::cluster::Cluster;
 use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, wait_until};
@@ -29,8 +29,7 @@ fn transfer_reports_unexpected_new_leader() {
                 cluster.start_node(2).await;
             }
         );
-        let Err(AdminError::OtherLeader { leader, .. }) = result else { panic!("{result:?}") };
-        assert_ne!(leader, target);
+        assert_ne!(result.unwrap(), target);
     });
 }
 
@@ -46,7 +45,7 @@ fn shutdown_after_step_down_makes_transfer_outcome_unknown() {
                 wait_until(|| !old_leader.is_leader()).await;
                 cluster.stop(0).await;
             });
-        assert!(matches!(result, Err(AdminError::Unknown { .. })), "{result:?}");
+        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
     });
 }
 
@@ -63,8 +62,7 @@ fn operations_after_shutdown_are_rejected() {
             node.reset_peers(PEERS[0].parse().unwrap()).await,
             node.cancel_change().await,
         ] {
-            let is_rejected =
-                matches!(result, Err(AdminError::Rejected(Rejection::ShuttingDown(_))));
+            let is_rejected = matches!(result, Err(Error::Rejected(Rejection::ShuttingDown(_))));
             assert!(is_rejected, "{result:?}");
         }
     });

@@ -7,6 +7,7 @@ mod cli_service;
 mod client;
 mod conformance;
 mod corruption;
+mod errors;
 mod flight_recorder;
 mod fsm_stall;
 mod group_time;

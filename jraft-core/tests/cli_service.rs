@@ -1,16 +1,17 @@
 //! Remote administration with `CliService` and `RouteTable` over an in-memory network.
-#![cfg(feature = "app")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::support::{counter::Counter, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::{CliService, RouteTable};
-use jraft_core::members::{Configuration, GroupId};
 use jraft_core::memory::Network;
 use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
-use jraft_core::{AppHandle, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime, Status};
+use jraft_core::{
+    AppHandle, Configuration, GroupId, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime,
+    Status,
+};
 
 /// Nodes of any number of groups, and a `CliService` connected to them.
 struct Fixture {
@@ -270,7 +271,7 @@ fn adds_removes_and_promotes_learners() {
         }
         assert_eq!(cli.get_learners(&group, &all_peers).await.unwrap(), learner_l);
         assert_eq!(cli.remove_learners(&group, &all_peers, &learner_l).await.unwrap(), []);
-        assert_eq!(cli.get_members(&group, &all_peers).await.unwrap(), conf("a:1,b:1,c:1,m:1"));
+        assert_eq!(cli.members(&group, &all_peers).await.unwrap(), conf("a:1,b:1,c:1,m:1"));
     });
 }
 
@@ -297,7 +298,7 @@ fn adds_removes_and_replaces_voters() {
         }
         let last_index = fixture.propose_entries("d:1,e:1,f:1", 10).await;
         fixture.wait_until_applied("d:1,e:1,f:1", last_index).await;
-        assert_eq!(cli.get_members(&group, &new_conf).await.unwrap(), new_conf);
+        assert_eq!(cli.members(&group, &new_conf).await.unwrap(), new_conf);
     });
 }
 

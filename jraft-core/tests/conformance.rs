@@ -6,17 +6,15 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::env::ready;
-use jraft_core::members::GroupId;
 use jraft_core::memory::Network;
 use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::PeerListChange;
 use jraft_core::rpc::message::{
-    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse,
-    RequestVoteRequest, RequestVoteResponse,
+    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, PeerListChange, RaftRequest,
+    RaftResponse, RequestVoteRequest, RequestVoteResponse,
 };
 use jraft_core::status::Role;
-use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{Node, PeerId, RaftError, RaftGroupService, Task};
+use jraft_core::task::Task;
+use jraft_core::{GroupId, LogId, LogIndex, Node, PeerId, RaftError, RaftGroupService, Term};
 
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
@@ -179,6 +177,23 @@ fn failed_meta_write_denies_vote_and_calls_on_error_once() {
         sleep_ms(10_000).await;
         assert_eq!(cluster.node(2).status().role, Role::Error);
         assert_eq!(cluster.machines[2].calls(), ["configuration 1", "error EIO"]);
+    });
+}
+
+#[test]
+fn runtime_reports_failed_node_but_not_stopped_one() {
+    in_virtual_time(async {
+        let mut cluster = Cluster::start(|_| {}).await;
+        cluster.stop(2).await;
+        let runtime = cluster.runtime.clone();
+        let fail_restarted_node = async {
+            cluster.stop(1).await;
+            cluster.start_node(2).await;
+            cluster.disks[2].faults.fail_meta_writes.store(true, Ordering::SeqCst);
+            drop(runtime.node_manager().handle_async(vote_request("c:1", 5)).await);
+        };
+        let ((node, error), ()) = tokio::join!(runtime.stopped(), fail_restarted_node);
+        assert_eq!((node.peer, error.error()), (peer("c:1"), RaftError::EIO));
     });
 }
 

@@ -4,13 +4,11 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::status::Role;
 use jraft_core::{AppHandle, Node, RaftGroupService};
 use jraft_rpc::io::PipeNet;
-use jraft_storage::{FileMetaStorage, RealDisk};
 
 use crate::recovery::builder;
 use crate::support::counter::Counter;
@@ -27,20 +25,14 @@ const BLOCK_BYTES: usize = 4096;
 struct Cluster {
     dirs: tempfile::TempDir,
     net: PipeNet,
-    /// Whether the metadata is stored in `raft_meta/` instead of the log.
-    has_separate_meta: bool,
     services: [Option<RaftGroupService<AppHandle<Counter>>>; 3],
 }
 
 impl Cluster {
     /// Starts all members, makes A the leader, and counts to 10.
     async fn start_and_add_10() -> Self {
-        Self::start_with(/* has_separate_meta */ false).await
-    }
-
-    async fn start_with(has_separate_meta: bool) -> Self {
         let (dirs, net) = (tempfile::tempdir().unwrap(), PipeNet::new());
-        let mut cluster = Self { dirs, net, has_separate_meta, services: Default::default() };
+        let mut cluster = Self { dirs, net, services: Default::default() };
         cluster.start(&[A, B, C]).await;
         cluster.make_leader(A).await;
         cluster.add(A, 10).await;
@@ -51,12 +43,7 @@ impl Cluster {
     async fn start(&mut self, members: &[usize]) {
         for &i in members {
             let builder = builder(&self.net, PEERS[i], &PEERS.join(","), &self.path(i, ""));
-            let mut builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
-            if self.has_separate_meta {
-                let dir = self.path(i, "raft_meta");
-                builder =
-                    builder.meta_storage(FileMetaStorage::new(Arc::new(RealDisk::new()), dir));
-            }
+            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
             self.services[i] = Some(builder.start_app(Counter::default()).await.unwrap());
         }
     }
@@ -231,19 +218,6 @@ fn flipped_bit_in_last_entry_after_kill_loses_no_write() {
             flip_bit_near_end(cluster.newest_segment(B));
         };
         assert_b_and_c_wait_for_a(cluster, kill_and_flip).await;
-    });
-}
-
-#[test]
-fn missing_or_corrupt_metadata_is_repaired() {
-    in_virtual_time(async {
-        let meta = |cluster: &Cluster| cluster.path(B, "raft_meta/raft_meta");
-        let delete = |cluster: &Cluster| fs::remove_file(meta(cluster)).unwrap();
-        let start =
-            async || with_lagging_c(Cluster::start_with(/* has_separate_meta */ true).await).await;
-        assert_b_and_c_wait_for_a(start().await, delete).await;
-        let flip_bit = |cluster: &Cluster| flip_bit_near_end(meta(cluster));
-        assert_b_and_c_wait_for_a(start().await, flip_bit).await;
     });
 }
 

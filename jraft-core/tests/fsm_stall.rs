@@ -8,8 +8,7 @@ use crate::support::{
 };
 use jraft_core::memory::Network;
 use jraft_core::status::Role;
-use jraft_core::storage::Term;
-use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
+use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, Term};
 use tokio::sync::oneshot;
 
 /// Blocks in `on_leader_start` until the test ends. The members share one receiver, and only the

@@ -1,12 +1,11 @@
 //! The group time with wrong wall clocks, stopped members and restarts, as a lock service sees it.
-#![cfg(feature = "app")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};
@@ -32,11 +31,11 @@ enum Command {
 }
 
 impl App for Lock {
-    type Cmd = Command;
+    type Command = Command;
     /// Whether the lock was free, and the time of the command.
-    type Out = (bool, GroupTime);
+    type Reply = (bool, GroupTime);
 
-    fn apply(&mut self, command: Command) -> Self::Out {
+    fn apply(&mut self, command: Command) -> Self::Reply {
         let is_free = self.expires_at.is_none();
         if let Command::Acquire { ttl_ms } = command {
             self.expires_at.get_or_insert_with(|| self.now + Duration::from_millis(ttl_ms));
@@ -79,7 +78,6 @@ struct Host {
     clock: Arc<SkewedClock>,
     runtime: Runtime,
     log: SharedLogEngine,
-    meta: MemoryMetaStorage,
     snapshots: MemorySnapshotStorage,
     service: Option<RaftGroupService<AppHandle<Lock>>>,
 }
@@ -102,7 +100,6 @@ impl Group {
                 clock,
                 runtime: Runtime::builder().env(env).build().unwrap(),
                 log: SharedLogEngine::new(MemoryLogEngine::default()),
-                meta: MemoryMetaStorage::new(),
                 snapshots: MemorySnapshotStorage::default(),
                 service: None,
             }
@@ -124,7 +121,6 @@ impl Group {
             .runtime(&host.runtime)
             .in_memory(&self.network)
             .log_engine(&host.log)
-            .meta_storage(host.meta.clone())
             .snapshot_storage(host.snapshots.clone())
             .configure(|options| options.rpc.max_frame_bytes = MAX_FRAME_BYTES);
         host.service = Some(builder.start_app(Lock::default()).await.unwrap());

@@ -1,6 +1,5 @@
 //! A member halts its state machine if it cannot apply a committed command. It keeps storing
 //! entries and voting.
-#![cfg(feature = "app")]
 
 use std::io;
 use std::sync::Arc;
@@ -12,13 +11,13 @@ use crate::support::{
     FAIL, PEERS, Sum, TEST_TIMEOUT, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms,
     test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::storage::{LogIndex, SharedLogEngine, StorageError};
+use jraft_core::storage::{SharedLogEngine, StorageError};
 use jraft_core::{
-    AdminError, App, AppHandle, ApplyContext, ApplyError, Entries, GroupTime, Node, NodeOptions,
-    PeerId, ProposeError, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
+    App, AppHandle, ApplyContext, ApplyError, Entries, Error, GroupTime, LogIndex, Node,
+    NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Rejection, Runtime, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +31,8 @@ enum OldCommand {
 }
 
 impl App for OldApp {
-    type Cmd = OldCommand;
-    type Out = i64;
+    type Command = OldCommand;
+    type Reply = i64;
 
     fn apply(&mut self, OldCommand::Add(amount): OldCommand) -> i64 {
         self.0 += amount;
@@ -52,8 +51,8 @@ enum NewCommand {
 }
 
 impl App for NewApp {
-    type Cmd = NewCommand;
-    type Out = i64;
+    type Command = NewCommand;
+    type Reply = i64;
 
     fn apply(&mut self, command: NewCommand) -> i64 {
         match command {
@@ -69,20 +68,17 @@ impl App for NewApp {
 pub(crate) struct TestHost {
     runtime: Runtime,
     network: Network,
-    disks: [(SharedLogEngine, MemoryMetaStorage); 3],
+    disks: [SharedLogEngine; 3],
 }
 
 impl TestHost {
     pub(crate) fn new() -> Self {
-        let disk = |_| (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
+        let disk = |_| SharedLogEngine::new(MemoryLogEngine::new());
         Self { runtime: runtime(), network: Network::new(), disks: [0, 1, 2].map(disk) }
     }
 
     pub(crate) fn builder(&self, i: usize) -> RaftGroupBuilder {
-        let (log, meta) = &self.disks[i];
-        self.builder_with_empty_storage(PEERS[i], &PEERS.join(","))
-            .log_engine(log)
-            .meta_storage(meta.clone())
+        self.builder_with_empty_storage(PEERS[i], &PEERS.join(",")).log_engine(&self.disks[i])
     }
 
     /// Returns a builder for a node with new, empty storage.
@@ -153,7 +149,7 @@ async fn wait_for_status(node: &Node, predicate: impl FnMut(&NodeStatus) -> bool
 /// Asserts that `call` is rejected immediately, with an error which reports that the member halted
 /// at `halt_index` because it cannot decode `NewCommand::Double`.
 async fn assert_rejected_as_halted<T>(
-    call: impl Future<Output = Result<T, impl Into<AdminError>>>,
+    call: impl Future<Output = Result<T, impl Into<Error>>>,
     halt_index: LogIndex,
 ) {
     let reason = tokio::select! {
@@ -161,11 +157,11 @@ async fn assert_rejected_as_halted<T>(
         response = call => response.err().expect("the call must be rejected"),
         () = sleep_ms(2000) => panic!("the call must be rejected immediately"),
     };
-    let reason: AdminError = reason.into();
+    let reason: Error = reason.into();
     let message = reason.to_string();
     assert!(message.contains(&format!("halted at entry {halt_index}: ")), "{message}");
     assert!(message.contains("unknown variant `Double`"), "{message}");
-    assert!(matches!(reason, AdminError::Rejected(Rejection::Failed(_))), "{message}");
+    assert!(matches!(reason, Error::Rejected(Rejection::Failed(_))), "{message}");
 }
 
 #[test]
@@ -215,8 +211,8 @@ struct BuggyCounter {
 const POISON: i64 = 13;
 
 impl App for BuggyCounter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         assert!(amount != POISON || self.is_fixed, "injected panic");
@@ -305,8 +301,7 @@ fn wiped_member_skips_entry_that_halted_it() {
 }
 
 /// The new leader has never replicated to the member, so it cannot notice that the member's log
-/// became shorter. It detects the wipe from the changed incarnation (the random ID) of the member's
-/// data directory.
+/// became shorter. It detects the wipe from the changed incarnation of the member's data directory.
 #[cfg(all(feature = "wal", feature = "bolt"))]
 #[test]
 fn wiped_member_skips_halting_entry_after_leader_change() {
@@ -387,7 +382,7 @@ fn halted_leader_transfers_leadership() {
         should_panic[(leader_position + 1) % 3].store(true, Ordering::SeqCst);
         let error =
             nodes[leader_position].node().propose::<i64>(encode_number(5)).await.unwrap_err();
-        let ProposeError::Unknown { status } = error else { panic!("{error}") };
+        let Error::Unknown(status) = error else { panic!("{error}") };
         assert!(status.message().contains("injected panic"), "{status}");
         let successor = nodes[(leader_position + 2) % 3].node();
         wait_for_status(successor, |status| status.role == Role::Leader).await;
@@ -407,8 +402,8 @@ fn halted_leader_transfers_leadership() {
 struct AlwaysPanics;
 
 impl App for AlwaysPanics {
-    type Cmd = ();
-    type Out = ();
+    type Command = ();
+    type Reply = ();
 
     fn apply(&mut self, (): ()) {
         panic!("injected panic");
@@ -513,8 +508,8 @@ struct Timer {
 }
 
 impl App for Timer {
-    type Cmd = ();
-    type Out = ();
+    type Command = ();
+    type Reply = ();
 
     fn apply(&mut self, (): ()) {
         self.deadline = Some(self.now + Duration::from_secs(1));

@@ -7,8 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use jraft_core::storage::LogId;
-use jraft_core::{App, AppHandle, ApplyContext, RaftGroupService};
+use jraft_core::{App, AppHandle, ApplyContext, LogId, RaftGroupService};
 use jraft_rpc::io::PipeNet;
 use jraft_spi::snapshot::{SnapshotTable, TABLE_NAME};
 
@@ -28,9 +27,9 @@ struct Sum {
 }
 
 impl App for Sum {
-    type Cmd = i64;
+    type Command = i64;
     /// The fencing token of the command.
-    type Out = u64;
+    type Reply = u64;
 
     fn apply(&mut self, amount: i64) -> u64 {
         self.total += amount;
@@ -68,7 +67,7 @@ impl Site {
                 options.raft.log_retention_bytes = 0;
                 options.raft.wal_segment_bytes = 1 << 14;
                 options.raft.max_election_delay_ms = 150;
-                options.rpc.rpc_default_timeout = 1500;
+                options.request_timeout_ms = 1500;
             });
         if let Some(backup) = backup {
             builder = builder.recover_from(backup);

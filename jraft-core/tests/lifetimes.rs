@@ -10,15 +10,14 @@ use crate::support::{
     Sum, UnusedProcessor, block, blocking_runtime, encode_number, in_virtual_time, poll_once,
     runtime, sleep_ms, test_options,
 };
-use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::snapshot::SaveSnapshot;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{
-    ApplyError, Entries, Node, Position, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime,
-    StartError, StateMachine,
+    ApplyError, Entries, Error, GroupId, Node, Position, RaftGroupBuilder, RaftGroupService,
+    Runtime, StartError, StateMachine,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -107,12 +106,13 @@ fn cancelled_start_excludes_second_instance_while_it_runs() {
 }
 
 #[test]
-fn stalled_final_snapshot_does_not_block_shutdown() {
+fn stalled_snapshot_does_not_block_shutdown() {
     in_virtual_time(async {
         let builder = builder(&blocking_runtime(), &Network::new());
-        let builder = builder.configure(|options| options.raft.snapshot_at_shutdown = true);
         let service = builder.start(Stalled("save")).await.unwrap();
         service.node().watch().until(|status| status.applied.0 > 0).await.unwrap();
+        assert!(poll_once(Box::pin(service.node().snapshot()).as_mut()).is_pending());
+        sleep_ms(100).await;
         let error = service.destroy().await.unwrap_err();
         assert!(error.to_string().contains("blocked in a snapshot"), "{error}");
     });
@@ -233,7 +233,7 @@ fn shutdown_skips_backlog_and_completes_every_proposal() {
         for proposal in proposals {
             match proposal.await {
                 Ok(_) => applied += 1,
-                Err(ProposeError::Unknown { .. }) => unknown += 1,
+                Err(Error::Unknown(_)) => unknown += 1,
                 Err(other) => panic!("{other}"),
             }
         }

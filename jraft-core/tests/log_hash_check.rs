@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options};
-use jraft_core::members::GroupId;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogIndex, LogReader, OpenedLog, ReadLimit, SharedLogEngine, StorageError,
+    LogEngine, LogEntry, LogReader, OpenedLog, ReadLimit, SharedLogEngine, StorageError,
     SyncCallback,
 };
-use jraft_core::{RaftGroupBuilder, RaftGroupService};
+use jraft_core::{GroupId, LogIndex, RaftGroupBuilder, RaftGroupService};
 
 /// The number of entries to propose. The check hashes ranges of 4,096 entries, and this number is
 /// enough to complete the first range.
@@ -59,8 +58,7 @@ fn log_hash_check_identifies_divergent_member() {
             builder.runtime(&runtime).in_memory(&network).options(test_options())
         };
         let disk = SharedLogEngine::new(AlteringEngine(MemoryLogEngine::new()));
-        let meta = MemoryMetaStorage::new();
-        let faulty_builder = || builder("c:1").log_engine(&disk).meta_storage(meta.clone());
+        let faulty_builder = || builder("c:1").log_engine(&disk);
         let a = builder("a:1").start(Sum::default()).await.unwrap();
         let b = builder("b:1").start(Sum::default()).await.unwrap();
         let c = faulty_builder().start(Sum::default()).await.unwrap();

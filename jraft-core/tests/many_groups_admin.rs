@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     fn summaries(&self) -> Vec<GroupSummary> {
-        let nodes = self.runtimes.values().flat_map(|runtime| runtime.node_manager().all());
+        let nodes = self.runtimes.values().flat_map(|runtime| runtime.nodes());
         nodes.map(|node| node.summary()).collect()
     }
 
@@ -71,9 +71,8 @@ impl Cluster {
 
     /// Returns the number of leaders in each process, in the order of their addresses.
     fn leader_counts(&self) -> Vec<usize> {
-        let count = |runtime: &Runtime| {
-            runtime.node_manager().all().iter().filter(|node| node.is_leader()).count()
-        };
+        let count =
+            |runtime: &Runtime| runtime.nodes().iter().filter(|node| node.is_leader()).count();
         self.runtimes.values().map(count).collect()
     }
 
@@ -120,7 +119,7 @@ fn port_and_handler_outlive_groups() {
         let endpoint = endpoint(&address);
         server.listen(&*format!("0.0.0.0:{}", endpoint.port())).await.unwrap();
         let count = |runtime: Runtime, _| async move {
-            Ok(UserMessage::new("count", runtime.node_manager().all().len().to_string()))
+            Ok(UserMessage::new("count", runtime.nodes().len().to_string()))
         };
         server.on_request("count", Access::Anyone, count).unwrap();
         let (cli, client) = (CliService::new(&client), client.user_client());
@@ -131,7 +130,6 @@ fn port_and_handler_outlive_groups() {
         let builder = RaftGroupService::builder("g", &*address).runtime(&server);
         let engine = jraft_core::memory::MemoryLogEngine::new();
         let builder = builder.log_engine(&jraft_core::storage::SharedLogEngine::new(engine));
-        let builder = builder.meta_storage(jraft_core::memory::MemoryMetaStorage::new());
         let service = builder.start(Sum::default()).await.unwrap();
         assert_eq!(request_count().await.unwrap().body, "1");
         assert_eq!(cli.list_groups(&endpoint).await.unwrap()[0].group.as_str(), "g");
@@ -147,18 +145,17 @@ fn port_and_handler_outlive_groups() {
 fn runtime_and_groups_cannot_handle_same_request() {
     in_virtual_time(async {
         let mut cluster = Cluster::new();
-        let with_handler = |builder: RaftGroupBuilder, name: &str| {
-            let respond = |_, _| async { Ok(UserMessage::new("", "")) };
-            builder.on_request(name, Access::Anyone, respond).start(Sum::default())
+        let service = cluster.builder("g", "a:1").start(Sum::default()).await.unwrap();
+        let add_to_group = |name| {
+            service.on_request(name, Access::Anyone, |_, _| async { Ok(UserMessage::new("", "")) })
         };
-        let _service = with_handler(cluster.builder("g", "a:1"), "first").await.unwrap();
+        add_to_group("first").unwrap();
         let respond = |_, _| async { Ok(UserMessage::new("", "")) };
         let register = |name| cluster.runtimes["a:1"].on_request(name, Access::Anyone, respond);
         assert!(matches!(register("first"), Err(StartError::Duplicate(_))));
         register("second").unwrap();
         assert!(matches!(register("second"), Err(StartError::Duplicate(_))));
-        let started = with_handler(cluster.builder("h", "a:1"), "second").await;
-        assert!(matches!(started, Err(StartError::Duplicate(_))));
+        assert!(matches!(add_to_group("second"), Err(StartError::Duplicate(_))));
     });
 }
 

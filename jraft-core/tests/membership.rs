@@ -4,11 +4,11 @@
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
-use jraft_core::members::{Configuration, ConfigurationChange};
+use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::{
-    AdminError, App, AppHandle, Node, NodeOptions, PeerId, ProposeError, RaftError,
-    RaftGroupService, Rejection, Runtime,
+    App, AppHandle, Configuration, Error, Node, NodeOptions, PeerId, RaftError, RaftGroupService,
+    Rejection, Runtime,
 };
 
 /// The numbers applied so far, in order. Each command returns the new length of the list.
@@ -16,8 +16,8 @@ use jraft_core::{
 struct History(Vec<i64>);
 
 impl App for History {
-    type Cmd = i64;
-    type Out = usize;
+    type Command = i64;
+    type Reply = usize;
 
     fn apply(&mut self, number: i64) -> usize {
         self.0.push(number);
@@ -68,7 +68,7 @@ impl Group {
         loop {
             match self.leader().await.node().change_members(change.clone()).await {
                 Ok(_) => return,
-                Err(AdminError::Rejected(_) | AdminError::Unknown { .. }) => sleep_ms(10).await,
+                Err(Error::Rejected(_) | Error::Unknown(_)) => sleep_ms(10).await,
                 Err(error) => panic!("{error}"),
             }
         }
@@ -165,7 +165,7 @@ fn change_peers_at_random_with_snapshots() {
 fn non_member_rejects_immediately_and_lists_members() {
     in_virtual_time(async {
         // With this long timeout, a request that waited for a leader would take ten minutes.
-        let group = Group::start(|options| options.rpc.rpc_default_timeout = 600_000).await;
+        let group = Group::start(|options| options.request_timeout_ms = 600_000).await;
         group.nodes[0].handle().propose(1).await.unwrap();
         group.change_members_with_retries(ConfigurationChange::remove_peers([peer(2)])).await;
         while group.node(2).leader().is_some() {
@@ -177,7 +177,7 @@ fn non_member_rejects_immediately_and_lists_members() {
             other => panic!("{other}"),
         };
         let removed = group.nodes[2].handle();
-        let Err(ProposeError::Rejected(reason)) = removed.propose(2).await else { panic!() };
+        let Err(Error::Rejected(reason)) = removed.propose(2).await else { panic!() };
         assert_eq!(listed_members(&reason), remaining_members);
         assert_eq!(
             listed_members(&removed.read(|history| history.0.len()).await.unwrap_err()),
@@ -192,7 +192,7 @@ fn non_member_rejects_immediately_and_lists_members() {
         let reason = cli.get_leader(removed.node().group(), &non_members).await.unwrap_err();
         assert!(reason.is(RaftError::EPERM) && reason.message().contains("a:1,b:1"), "{reason}");
         // Node 5 was never added to the group, so it knows no members.
-        let Err(ProposeError::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
+        let Err(Error::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
             panic!()
         };
         assert!(listed_members(&reason).is_empty());

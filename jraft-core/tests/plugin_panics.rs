@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{Sum, UnusedProcessor, encode_number, in_virtual_time, runtime, test_options};
-use jraft_core::members::GroupId;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use bytes::Bytes;
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit, SharedLogEngine,
-    StorageError, SyncCallback,
+    LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit,
+    SharedLogEngine, StorageError, SyncCallback,
 };
-use jraft_core::{Node, RaftError, RaftGroupService};
+use jraft_core::{GroupId, LogIndex, Node, RaftError, RaftGroupService};
 
 #[test]
 fn transport_panic_stops_node() {
@@ -52,6 +52,16 @@ impl LogEngine for PanickingEngine {
 
     fn sync(&mut self, done: SyncCallback) {
         self.inner.sync(done);
+    }
+}
+
+impl RaftMetaStorage for PanickingLog {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        self.inner.load_meta()
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        self.inner.save_meta(meta)
     }
 }
 
@@ -117,11 +127,10 @@ fn log_read_panic_stops_node() {
             inner: MemoryLogEngine::new(),
             can_write: true,
         });
-        let meta = MemoryMetaStorage::new();
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
-            builder.log_engine(&engine).meta_storage(meta.clone()).start(Sum::default())
+            builder.log_engine(&engine).start(Sum::default())
         };
         let service = start().await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
@@ -147,7 +156,7 @@ fn panic_during_start_releases_resources() {
         let panicking_factory =
             |_: &Node| -> UnusedProcessor { panic!("injected processor panic") };
         builder().user_processor(panicking_factory).start(Sum::default()).await.unwrap_err();
-        assert!(runtime.node_manager().all().is_empty());
+        assert!(runtime.nodes().is_empty());
         let service = builder()
             .start(Sum::default())
             .await

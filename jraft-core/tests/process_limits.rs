@@ -1,5 +1,4 @@
 //! What the groups of one runtime share: connections, leaderships, memory and snapshot slots.
-#![cfg(feature = "app")]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -397,7 +396,7 @@ fn queued_tasks_of_stuck_group_share_memory_limit() {
         drop(stuck.propose::<()>(STUCK));
         let command = Bytes::from(vec![0; 1 << 20]);
         for _ in 0..200 {
-            drop(stuck.apply(jraft_core::Task::new(command.clone()).done(drop)));
+            drop(stuck.apply(jraft_core::task::Task::new(command.clone()).done(drop)));
             sleep_ms(10).await;
         }
         let queued = stuck.report().proposals.queued;
@@ -586,8 +585,7 @@ fn groups_share_connections() {
             let log = jraft_core::storage::SharedLogEngine::new(
                 jraft_core::memory::MemoryLogEngine::new(),
             );
-            let builder =
-                builder.log_engine(&log).meta_storage(jraft_core::memory::MemoryMetaStorage::new());
+            let builder = builder.log_engine(&log);
             builder.initial_conf(&conf).start(Machine::default())
         };
         let starts = (0..20).flat_map(|group| {

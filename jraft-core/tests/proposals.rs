@@ -11,14 +11,14 @@ use crate::support::{
     FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, encode_number,
     in_real_time, in_virtual_time, runtime, sleep_ms, start_single_voter, test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::status::{Halted, Role};
-use jraft_core::storage::{LogIndex, SharedLogEngine, Term};
-use jraft_core::task::RejectedTask;
+use jraft_core::storage::SharedLogEngine;
+use jraft_core::task::{Outcome, RejectedTask, Task};
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, Outcome, ProposeError, RaftError, RaftGroupService,
-    Rejection, Runtime, StartError, StateMachine, Task,
+    ApplyError, Entries, Error, LogIndex, Node, NodeOptions, RaftError, RaftGroupService,
+    Rejection, Runtime, StartError, StateMachine, Term,
 };
 use tokio::sync::mpsc;
 
@@ -78,7 +78,7 @@ fn quorum_loss_leaves_outcome_unknown() {
     in_virtual_time(async {
         let mut options = test_options();
         // Bounds how long the node waits for a task's outcome after losing leadership.
-        options.rpc.rpc_default_timeout = 500;
+        options.request_timeout_ms = 500;
         let mut cluster = TestCluster::start(options).await;
         let leader = cluster.leader().await;
         let service = cluster.services.swap_remove(leader);
@@ -91,7 +91,7 @@ fn quorum_loss_leaves_outcome_unknown() {
             !error.is_rejected(),
             "the outcome must be unknown, because the entry may still commit"
         );
-        let ProposeError::Unknown { status } = error else { panic!("{error}") };
+        let Error::Unknown(status) = error else { panic!("{error}") };
         assert!(status.is(RaftError::EPERM), "{status}");
         assert_eq!(service.node().status().role, Role::Follower);
         let error = service.node().propose::<i64>(encode_number(1)).await.unwrap_err();
@@ -112,7 +112,7 @@ fn rejections_have_reason_and_no_effect() {
         let follower = cluster.services[(leader + 1) % 3].node().clone();
 
         let error = follower.propose::<i64>(encode_number(1)).await.unwrap_err();
-        let ProposeError::Rejected(reason) = error else { panic!() };
+        let Error::Rejected(reason) = error else { panic!() };
         let expected =
             format!("{} is not the leader; the leader is {} (EPERM)", follower.id(), node.id());
         assert_eq!(reason.to_string(), expected);
@@ -146,8 +146,8 @@ fn reply_type_mismatch_reports_log_id() {
         let node = cluster.leader_node().await;
         let error = node.propose::<i64>(encode_number(TEXT)).await.unwrap_err();
         // The state machine replies to the command `TEXT` with a string, not the requested `i64`.
-        let ProposeError::NoReply { at, .. } = error else { panic!("{error}") };
-        assert_eq!(at.index, node.status().committed);
+        let Error::ReplyUnavailable { index, .. } = error else { panic!("{error}") };
+        assert_eq!(index, node.status().committed);
         node.propose::<()>(encode_number(TEXT)).await.unwrap();
         assert_eq!(node.propose::<&str>(encode_number(TEXT)).await.unwrap(), "a text");
     });
@@ -163,7 +163,7 @@ fn state_machine_failure_halts_applying_but_node_stays_active() {
             let node = cluster.services[leader].node().clone();
             assert_eq!(node.propose::<i64>(encode_number(5)).await.unwrap(), 5);
             let error = node.propose::<i64>(encode_number(command)).await.unwrap_err();
-            let ProposeError::Unknown { status } = error else { panic!("{error}") };
+            let Error::Unknown(status) = error else { panic!("{error}") };
             assert!(status.is(RaftError::ESTATEMACHINE), "{status}");
             let node_status = node.watch().until(|status| status.halted.is_some()).await.unwrap();
             assert!(node_status.role.is_active() && node_status.error.is_none(), "{node_status:?}");
@@ -363,12 +363,11 @@ fn busy_state_machine_does_not_accumulate_rejections() {
 fn failed_replay_suppresses_on_leader_start() {
     in_virtual_time(async {
         let (runtime, network) = (runtime(), Network::new());
-        let (engine, meta) =
-            (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
+        let engine = SharedLogEngine::new(MemoryLogEngine::new());
         let start = |machine: Sum| {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
-            builder.log_engine(&engine).meta_storage(meta.clone()).start(machine)
+            builder.log_engine(&engine).start(machine)
         };
         for term in 1..3 {
             let machine = Sum::default();
@@ -471,7 +470,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
         }
     }
     for (group, amount) in [("left", 3), ("right", 4)] {
-        let nodes = runtime.node_manager().nodes_of(&group.try_into().unwrap());
+        let nodes = runtime.nodes_of(&group.try_into().unwrap());
         assert_eq!(nodes.len(), peers.len());
         let status = nodes[0].watch().until(|status| status.leader.is_some()).await.unwrap();
         let leader = nodes.iter().find(|node| Some(node.id()) == status.leader.as_ref());
@@ -483,7 +482,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
     for service in services.drain(..peers.len()) {
         service.shutdown().await.unwrap();
     }
-    let remaining_nodes = runtime.node_manager().all();
+    let remaining_nodes = runtime.nodes();
     assert_eq!(remaining_nodes.len(), peers.len());
     let leader = remaining_nodes
         .iter()
@@ -491,7 +490,7 @@ async fn share_addresses(runtime: Runtime, peers: &[&str]) {
         .expect("the remaining group must keep its leader");
     assert_eq!(leader.propose::<i64>(encode_number(1)).await.unwrap(), 5);
     runtime.shutdown().await.unwrap();
-    assert!(runtime.node_manager().all().is_empty());
+    assert!(runtime.nodes().is_empty());
 }
 
 #[test]
@@ -538,12 +537,11 @@ fn shutdown_does_not_wait_for_log_replay() {
     const TASKS: u64 = 5000;
     in_virtual_time(async {
         let (runtime, network) = (blocking_runtime(), Network::new());
-        let (engine, meta) =
-            (SharedLogEngine::new(MemoryLogEngine::new()), MemoryMetaStorage::new());
+        let engine = SharedLogEngine::new(MemoryLogEngine::new());
         let builder = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
-            builder.log_engine(&engine).meta_storage(meta.clone())
+            builder.log_engine(&engine)
         };
         let service = builder().start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
@@ -563,7 +561,7 @@ fn shutdown_does_not_wait_for_log_replay() {
         drop(paused_rx);
         let node = service.node().clone();
         let release = async {
-            node.watch().until(|status| status.role == Role::Shutting).await.unwrap();
+            node.watch().until(|status| status.role == Role::ShuttingDown).await.unwrap();
             resume_tx.send(()).unwrap();
         };
         tokio::join!(service.shutdown(), release).0.unwrap();

@@ -1,5 +1,4 @@
 //! Every public future is `Send` and works on any executor, also when it has to wait for a timer.
-#![cfg(feature = "app")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,12 +9,14 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::client::{Api, Client, GroupClient};
-use jraft_core::members::{Configuration, ConfigurationChange, GroupId};
+use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::Network;
 use jraft_core::status::StatusWatch;
-use jraft_core::storage::LogIndex;
 use jraft_core::task::{AppProposal, RawHandle, RawProposal};
-use jraft_core::{AppHandle, Node, PeerId, RaftGroupBuilder, RaftGroupService, Runtime, block_on};
+use jraft_core::{
+    AppHandle, Configuration, GroupId, LogIndex, Node, PeerId, RaftGroupBuilder, RaftGroupService,
+    Runtime, block_on,
+};
 
 use crate::support::cluster::Recorder;
 use crate::support::counter::Counter;
@@ -54,6 +55,7 @@ fn every_public_future_runs_without_tokio() {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf);
         builder.runtime(&runtime).in_memory(&network).configure(|options| {
             options.rpc.rpc_default_timeout = SHORT_TIMEOUT.as_millis() as u64;
+            options.request_timeout_ms = SHORT_TIMEOUT.as_millis() as u64;
         })
     };
     let mut driver = Driver::default();
@@ -77,7 +79,7 @@ fn every_public_future_runs_without_tokio() {
     driver.run("RawProposal", raw.handle().propose("")).unwrap_err();
     drive! { driver,
         RawProposal::with_index(raw.handle().propose(""));
-        RawHandle::read_barrier(raw.handle());
+        RawHandle::read_index(raw.handle());
         RawHandle::read_local(raw.handle(), || ());
         RawHandle::read(raw.handle(), || ());
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
@@ -124,8 +126,8 @@ fn drive_app(driver: &mut Driver, counter: &AppHandle<Counter>) {
 struct CounterApi;
 
 impl Api for CounterApi {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
     type Query = ();
     type Answer = i64;
 }
@@ -173,10 +175,10 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::leader_known_to(cli, group, peer);
         CliService::node_status(cli, group, peer);
         CliService::node_report(cli, group, peer);
-        CliService::get_members(cli, group, conf);
+        CliService::members(cli, group, conf);
         CliService::get_peers(cli, group, conf);
         CliService::get_learners(cli, group, conf);
-        CliService::get_alive_members(cli, group, conf);
+        CliService::alive_members(cli, group, conf);
         CliService::get_alive_peers(cli, group, conf);
         CliService::get_alive_learners(cli, group, conf);
         CliService::get_member_statuses(cli, group, conf);

@@ -6,8 +6,9 @@ use crate::support::{
 };
 use jraft_core::memory::Network;
 use jraft_core::option::ReadOnlyOption;
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Rejection, Runtime, StateMachine};
+use jraft_core::{
+    ApplyError, Entries, LogIndex, Node, RaftGroupService, Rejection, Runtime, StateMachine,
+};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 /// A state machine that waits for a signal before each entry. On `true` it applies the entry, and

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, test_options};
-use jraft_core::members::GroupId;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
-use jraft_core::{PeerId, RaftError, RaftGroupService};
+use jraft_core::{GroupId, PeerId, RaftError, RaftGroupService};
 
 /// A log that can simulate the removal of its files.
 #[derive(Default)]

@@ -1,18 +1,16 @@
 //! Restarts of nodes on a log engine that the caller owns.
 #![cfg(feature = "wal")]
 
-use std::path::Path;
 use std::sync::{Arc, mpsc};
 
 use crate::support::{
     Sum, TEST_TIMEOUT, encode_number, in_real_time, in_virtual_time, runtime, test_options,
 };
-use jraft_core::members::GroupId;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
-use jraft_core::{RaftGroupBuilder, RaftGroupService, Runtime, StartError};
-use jraft_storage::{DataDirEngine, FileMetaStorage, RealDisk, WalOptions};
+use jraft_core::{GroupId, RaftGroupBuilder, RaftGroupService, Runtime, StartError};
+use jraft_storage::{DataDirEngine, FileSnapshotStorage, RealDisk, WalOptions};
 
 /// The resources that outlive a node's restarts.
 struct Host {
@@ -36,12 +34,8 @@ impl Host {
         let builder = RaftGroupService::builder(group, "a:1").initial_conf("a:1");
         let builder =
             builder.runtime(&self.runtime).in_memory(&self.network).options(test_options());
-        builder.log_engine(&self.engine).meta_storage(meta_storage(self.dir.path()))
+        builder.log_engine(&self.engine)
     }
-}
-
-fn meta_storage(dir: &Path) -> FileMetaStorage {
-    FileMetaStorage::new(Arc::new(RealDisk::new()), dir.join("meta"))
 }
 
 async fn add(service: &RaftGroupService, amount: i64) -> i64 {
@@ -70,12 +64,13 @@ fn failed_start_releases_log() {
         let service = host.builder("g").start(Sum::default()).await.unwrap();
         assert_eq!(add(&service, 7).await, 7);
         service.shutdown().await.unwrap();
-        // Fail to start twice: first because the metadata cannot be read, then because the port is
-        // in use. Each failure must release the log, or the last start could not open it.
+        // Fail to start twice: first because the snapshots cannot be read, then because the port
+        // is in use. Each failure must release the log, or the last start could not open it.
         // A file cannot contain a directory.
-        let unreadable = meta_storage(&host.dir.path().join("FORMAT"));
-        let without_meta = host.builder("g").meta_storage(unreadable);
-        let error = without_meta.start(Sum::default()).await.unwrap_err();
+        let (path, log) = (host.dir.path().join("FORMAT"), host.runtime.env().log);
+        let unreadable = FileSnapshotStorage::new(Arc::new(RealDisk::new()), path, log);
+        let builder = host.builder("g").snapshot_storage(unreadable);
+        let error = builder.start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Storage(_)), "{error}");
         let other_runtime = runtime();
         let port_owner =
@@ -118,19 +113,19 @@ fn non_blocking_engine_outlives_first_runtime() {
     in_real_time(async {
         let (closed_tx, closed_rx) = mpsc::channel();
         let engine = SharedLogEngine::new(NotifiesOnClose(MemoryLogEngine::new(), closed_tx));
-        let (network, meta) = (Network::new(), MemoryMetaStorage::new());
+        let network = Network::new();
         // The builder is given no runtime, so each service creates its own.
-        let start = |group: &str, address: &str, meta| {
+        let start = |group: &str, address: &str| {
             let builder = RaftGroupService::builder(group, address).initial_conf(address);
             let builder = builder.in_memory(&network).options(test_options());
-            builder.log_engine(&engine).meta_storage(meta).start(Sum::default())
+            builder.log_engine(&engine).start(Sum::default())
         };
-        let first = start("g", "a:1", meta.clone()).await.unwrap();
-        let other_group = start("h", "b:1", MemoryMetaStorage::new()).await.unwrap();
+        let first = start("g", "a:1").await.unwrap();
+        let other_group = start("h", "b:1").await.unwrap();
         assert_eq!((add(&first, 5).await, add(&other_group, 1).await), (5, 1));
         first.shutdown().await.unwrap();
         for round in 2..=4 {
-            let restarted = start("g", "a:1", meta.clone()).await.unwrap();
+            let restarted = start("g", "a:1").await.unwrap();
             assert_eq!(add(&restarted, 5).await, 5 * round, "the log must be replayed");
             restarted.shutdown().await.unwrap();
             assert_eq!(add(&other_group, 1).await, round);

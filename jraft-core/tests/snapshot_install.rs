@@ -22,8 +22,8 @@ use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
 };
 use jraft_core::snapshot::{FileChecksum, TABLE_NAME, sha256};
-use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
-use jraft_core::{RaftError, Status};
+use jraft_core::storage::LogEntry;
+use jraft_core::{LogId, LogIndex, RaftError, Status, Term};
 use tokio::sync::Semaphore;
 
 /// A leader that serves file chunks only when the test permits.

@@ -23,8 +23,7 @@ use jraft_core::rpc::message::{
 };
 use jraft_core::snapshot::{SnapshotTable, TABLE_NAME};
 use jraft_core::status::Role;
-use jraft_core::storage::{LogIndex, Term};
-use jraft_core::{NodeOptions, RaftError, RaftGroupService, Runtime, Status};
+use jraft_core::{LogIndex, NodeOptions, RaftError, RaftGroupService, Runtime, Status, Term};
 use tokio::sync::{mpsc, oneshot};
 
 /// Returns all files under `dir`, except those that a rejected installation may change: the log

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use crate::support::{in_virtual_time, runtime, sleep_ms};
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{
-    AdminError, App, AppHandle, ApplyError, Entries, NodeOptions, RaftGroupService, Rejection,
-    Runtime, StateMachine,
+    App, AppHandle, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, Runtime,
+    StateMachine,
 };
 
 /// The sum of all amounts, and the list of these amounts, which makes the snapshot grow.
@@ -17,8 +17,8 @@ use jraft_core::{
 struct Sum(i64, Vec<i64>);
 
 impl App for Sum {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         self.0 += amount;
@@ -43,14 +43,13 @@ struct Group {
 
 struct Storage {
     log: SharedLogEngine,
-    meta: MemoryMetaStorage,
     snapshots: MemorySnapshotStorage,
 }
 
 impl Default for Storage {
     fn default() -> Self {
         let log = SharedLogEngine::new(MemoryLogEngine::new());
-        Self { log, meta: MemoryMetaStorage::new(), snapshots: MemorySnapshotStorage::new() }
+        Self { log, snapshots: MemorySnapshotStorage::new() }
     }
 }
 
@@ -77,7 +76,6 @@ impl Group {
             .configure(configure)
             .in_memory(&self.network)
             .log_engine(&storage.log)
-            .meta_storage(storage.meta.clone())
             .snapshot_storage(storage.snapshots.clone());
         self.members[i] = Some(builder.start_app(Sum::default()).await.unwrap());
     }
@@ -229,19 +227,6 @@ fn saves_snapshots_while_entries_are_applied() {
     });
 }
 
-#[test]
-fn saves_snapshot_before_shutdown_if_configured() {
-    in_virtual_time(async {
-        let mut group = Group::start(|options| options.raft.snapshot_at_shutdown = true).await;
-        assert_eq!(group.add(0, 7).await, 7);
-        assert_eq!(group.read(1).await, (7, 7));
-        group.stop(1).await;
-        group.start_member(1).await;
-        assert_eq!(group.member(1).handle().read_local(|sum| sum.0).await.unwrap(), 7);
-        group.runtime.shutdown().await.unwrap();
-    });
-}
-
 /// A state machine that never loads a snapshot. Unless `can_save` is set, it also saves none.
 struct UnloadableMachine {
     can_save: bool,
@@ -280,7 +265,7 @@ fn snapshot_fails_if_unsupported() {
         service.node().propose::<()>("x").await.unwrap();
         for _ in 0..2 {
             let error = service.node().snapshot().await.unwrap_err();
-            assert!(matches!(error, AdminError::Rejected(Rejection::Invalid(_))), "{error}");
+            assert!(matches!(error, Error::Rejected(Rejection::Invalid(_))), "{error}");
         }
         service.shutdown().await.unwrap();
     });
@@ -294,7 +279,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
             let builder = builder.runtime(&runtime).in_memory(&Network::new());
-            let builder = builder.log_engine(&storage.log).meta_storage(storage.meta.clone());
+            let builder = builder.log_engine(&storage.log);
             builder
                 .snapshot_storage(storage.snapshots.clone())
                 .start(UnloadableMachine { can_save: true })
@@ -329,7 +314,6 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
                 })
                 .in_memory(&network)
                 .log_engine(&storage.log)
-                .meta_storage(storage.meta.clone())
                 .snapshot_storage(storage.snapshots.clone());
             builder.start_app(Sum::default()).await
         };

@@ -7,13 +7,13 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 
 use jraft_core::admin::CliService;
-use jraft_core::members::{Configuration, Endpoint, GroupId};
+use jraft_core::members::Endpoint;
 use jraft_core::rpc::{Access, Replier, UserMessage, UserProcessor, UserRequest};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::task::RejectedTask;
+use jraft_core::task::{Outcome, RejectedTask, Task};
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, Outcome, PeerId, RaftGroupService, Runtime,
-    StateMachine, Task,
+    ApplyError, Configuration, Entries, GroupId, Node, NodeOptions, PeerId, RaftGroupService,
+    Runtime, StateMachine,
 };
 
 use crate::support::ports::ReservedPort;

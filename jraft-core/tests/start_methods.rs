@@ -1,6 +1,6 @@
 //! The start methods write different log entries and snapshots, so a node accepts only the data and
 //! the leaders of its own.
-#![cfg(all(feature = "wal", feature = "bolt", feature = "app"))]
+#![cfg(all(feature = "wal", feature = "bolt"))]
 
 use std::path::Path;
 

@@ -17,8 +17,7 @@ use jraft_core::rpc::message::{
     RequestVoteRequest,
 };
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{Node, PeerId, RaftGroupService, memory};
+use jraft_core::{LogId, LogIndex, Node, PeerId, RaftGroupService, Term, memory};
 
 /// Sends a request directly to the node, as a peer would.
 async fn send_request(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
@@ -202,7 +201,7 @@ fn leader_watch_is_not_woken_by_appends() {
         assert!(poll_once(leader_change.as_mut()).is_pending());
         service.shutdown().await.unwrap();
         // Roles are ordered, so this means that the node is shutting down or has shut down.
-        assert!(leader_change.await.unwrap().role >= Role::Shutting);
+        assert!(leader_change.await.unwrap().role >= Role::ShuttingDown);
     });
 }
 

@@ -1,15 +1,12 @@
 //! Tests rolling upgrades in which the new application version adds a command.
-#![cfg(feature = "app")]
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use jraft_core::members::Configuration;
-use jraft_core::storage::LogId;
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, ForwardingStateMachine, ProposeError,
-    RaftGroupService, RequestId, StateMachine,
+    App, AppHandle, ApplyContext, ApplyError, Configuration, Entries, Error,
+    ForwardingStateMachine, LogId, RaftGroupService, RequestId, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -30,8 +27,8 @@ enum OldCommand {
 }
 
 impl App for OldApp {
-    type Cmd = OldCommand;
-    type Out = i64;
+    type Command = OldCommand;
+    type Reply = i64;
 
     fn apply(&mut self, OldCommand::Add(amount): OldCommand) -> i64 {
         self.total += amount;
@@ -62,8 +59,8 @@ enum NewCommand {
 }
 
 impl App for NewApp {
-    type Cmd = NewCommand;
-    type Out = i64;
+    type Command = NewCommand;
+    type Reply = i64;
     const VERSION: u32 = 2;
 
     fn apply(&mut self, command: NewCommand) -> i64 {
@@ -97,7 +94,7 @@ enum ClientEndpoint {
 }
 
 impl ClientEndpoint {
-    async fn add(&self, id: RequestId) -> Option<Result<i64, ProposeError>> {
+    async fn add(&self, id: RequestId) -> Option<Result<i64, Error>> {
         match self {
             Self::Old(handle) => Some(handle.propose_once(id, OldCommand::Add(1)).await),
             Self::New(handle) => Some(handle.propose_once(id, NewCommand::Add(1)).await),
@@ -134,9 +131,7 @@ async fn client(
             match endpoint(i).add(id).await {
                 Some(Ok(_)) => break,
                 // The only acceptable rejection is that the member is shutting down.
-                Some(Err(ProposeError::Rejected(reason)))
-                    if !reason.to_string().contains("shut") =>
-                {
+                Some(Err(Error::Rejected(reason))) if !reason.to_string().contains("shut") => {
                     panic!("{reason}")
                 }
                 _ => i += 1,

@@ -7,40 +7,46 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use jraft_core::memory::Network;
-use jraft_core::storage::{LogIndex, UserLogError};
-use jraft_core::{Node, RaftError, RaftGroupService, Runtime};
+use jraft_core::{LogIndex, Node, RaftError, RaftGroupService, Rejection, Runtime};
 
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::{
     PEERS, TEST_TIMEOUT, in_virtual_time, poll_once, runtime, sleep_ms, wait_until,
 };
 
-async fn read(node: &Node, index: u64) -> Result<(u64, Bytes), UserLogError> {
-    node.read_committed_user_log(LogIndex(index)).await.map(|log| (log.index.0, log.data))
+type ReadResult = Result<Option<(u64, Bytes)>, Rejection>;
+
+async fn read(node: &Node, index: u64) -> ReadResult {
+    Ok(node.read_committed_user_log(LogIndex(index)).await?.map(|log| (log.index.0, log.data)))
 }
 
 /// Returns the expected result of reading the command `hello{n}` at `index`.
-fn hello_entry(index: u64, n: u64) -> Result<(u64, Bytes), UserLogError> {
-    Ok((index, format!("hello{n}").into()))
+#[expect(clippy::unnecessary_wraps, reason = "it is compared with a result")]
+fn hello_entry(index: u64, n: u64) -> ReadResult {
+    Ok(Some((index, format!("hello{n}").into())))
 }
 
 /// Returns all commands in the log, with their indexes.
 async fn scan(node: &Node) -> Vec<(u64, Bytes)> {
     let mut commands: Vec<(u64, Bytes)> = Vec::new();
     loop {
-        match read(node, commands.last().map_or(1, |(index, _)| index + 1)).await {
-            Ok(command) => commands.push(command),
-            Err(UserLogError::NotApplied { .. } | UserLogError::NoUserLog { .. }) => {
-                return commands;
-            }
-            Err(error) => panic!("{error}"),
+        let next = LogIndex(commands.last().map_or(1, |(index, _)| index + 1));
+        let range = node.read_committed_user_logs(next, 3).await.unwrap();
+        if range.len() < 3 {
+            let after = range.last().map_or(next, |log| log.index.next());
+            assert_eq!(read(node, after.0).await, Ok(None), "a range must be as long as allowed");
         }
+        if range.is_empty() {
+            return commands;
+        }
+        assert!(range.len() <= 3);
+        commands.extend(range.into_iter().map(|log| (log.index.0, log.data)));
     }
 }
 
 #[track_caller]
-fn assert_failed(result: Result<(u64, Bytes), UserLogError>, code: RaftError, message: &str) {
-    let Err(UserLogError::Failed(status)) = result else { panic!("{result:?}") };
+fn assert_failed(result: ReadResult, code: RaftError, message: &str) {
+    let status = result.unwrap_err().status().clone();
     assert!(status.is(code) && status.message().contains(message), "{status}");
 }
 
@@ -50,7 +56,6 @@ fn reads_committed_user_log() {
     in_virtual_time(async {
         let cluster = Cluster::start(|_| {}).await;
         let leader = cluster.node(0);
-        let message = async |index| read(leader, index).await.unwrap_err().to_string();
         // Commits the commands `hello0` to `hello9`, at indexes 2 to 11.
         cluster.commit(0..10).await;
         assert_eq!(
@@ -60,24 +65,18 @@ fn reads_committed_user_log() {
         );
         assert_eq!(read(leader, 5).await, hello_entry(5, 3));
         assert_eq!(read(leader, 11).await, hello_entry(11, 9));
-        let (index, applied) = (LogIndex(12), LogIndex(11));
-        assert_eq!(read(leader, 12).await, Err(UserLogError::NotApplied { index, applied }));
-        assert_eq!(message(15).await, "Request index 15 is greater than lastAppliedIndex: 11");
-        assert_eq!(read(leader, 0).await, Err(UserLogError::InvalidIndex));
-        assert_eq!(message(0).await, "Request index is invalid: 0");
+        assert_eq!(read(leader, 12).await, Ok(None));
+        assert_failed(read(leader, 0).await, RaftError::EINVAL, "Request index is invalid: 0");
 
         cluster.compact(/* node */ 0).await;
-        assert_eq!(read(leader, 11).await, Err(UserLogError::Compacted { index: LogIndex(11) }));
-        assert_eq!(message(5).await, "User log is deleted at index: 5");
+        assert_failed(read(leader, 11).await, RaftError::ELOGDELETED, "deleted at index: 11");
 
         // Each change of voters writes two configuration entries, so these two changes occupy
         // indexes 12 to 15.
         leader.remove_peer(PEERS[2].parse().unwrap()).await.unwrap();
         leader.add_peer(PEERS[2].parse().unwrap()).await.unwrap();
         wait_until(|| leader.status().applied.0 == 15).await;
-        let applied = LogIndex(15);
-        assert_eq!(read(leader, 12).await, Err(UserLogError::NoUserLog { index, applied }));
-        assert_eq!(message(12).await, "No user log between index:12 and last_applied_index:15");
+        assert_eq!(read(leader, 12).await, Ok(None));
         cluster.commit(10..20).await;
         assert_eq!(read(leader, 12).await, hello_entry(16, 10));
         assert_eq!(read(leader, 17).await, hello_entry(17, 11));
@@ -98,7 +97,7 @@ fn evicted_entries_are_read_from_disk() {
         let cluster = Cluster::start(|options| options.raft.max_logs_in_memory_bytes = 100).await;
         cluster.commit(0..10).await;
         cluster.wait_for_commands(10).await;
-        let expected: Vec<_> = (0..10).map(|n| hello_entry(n + 2, n).unwrap()).collect();
+        let expected: Vec<_> = (0..10).map(|n| hello_entry(n + 2, n).unwrap().unwrap()).collect();
         for (i, disk) in cluster.disks.iter().enumerate() {
             let node = cluster.node(i);
             wait_until(|| node.report().log.memory_bytes == 0).await;
@@ -138,8 +137,8 @@ fn uncommitted_entry_is_not_returned() {
         let leader = cluster.node(0);
         drop(leader.propose::<Bytes>("uncommitted"));
         wait_until(|| leader.status().last_log.index.0 == 2).await;
-        assert!(matches!(read(leader, 1).await, Err(UserLogError::NoUserLog { .. })));
-        assert!(matches!(read(leader, 2).await, Err(UserLogError::NotApplied { .. })));
+        assert_eq!(read(leader, 1).await, Ok(None));
+        assert_eq!(read(leader, 2).await, Ok(None));
     });
 }
 
@@ -178,7 +177,7 @@ fn slow_read_blocks_neither_writes_nor_compaction() {
         cluster.compact(/* node */ 0).await;
         sleep_ms(10).await;
         faults.block_reads.send_replace(false);
-        assert_eq!(slow_read.await, Err(UserLogError::Compacted { index: LogIndex(2) }));
+        assert_failed(slow_read.await, RaftError::ELOGDELETED, "deleted at index: 2");
     });
 }
 
@@ -221,7 +220,7 @@ fn reads_wal_after_restart_without_tokio() {
         let node = service.node();
         block_on(node.wait_for_leader(TEST_TIMEOUT)).unwrap();
         block_on(node.propose::<Bytes>(format!("hello{round}"))).unwrap();
-        let expected = [hello_entry(2, 0).unwrap(), hello_entry(4, 1).unwrap()];
+        let expected = [hello_entry(2, 0).unwrap().unwrap(), hello_entry(4, 1).unwrap().unwrap()];
         assert_eq!(block_on(scan(node)), expected[..=round]);
         block_on(service.shutdown()).unwrap();
     }
@@ -265,7 +264,6 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
 }
 
 #[test]
-#[cfg(feature = "app")]
 fn app_commands_are_returned_as_messagepack() {
     in_virtual_time(async {
         let runtime = runtime();

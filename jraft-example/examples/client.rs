@@ -12,8 +12,8 @@ struct Add {
 struct Counter;
 
 impl Api for Counter {
-    type Cmd = Add;
-    type Out = Option<i64>;
+    type Command = Add;
+    type Reply = Option<i64>;
     type Query = ();
     type Answer = i64;
 }

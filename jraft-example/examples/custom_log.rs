@@ -14,13 +14,12 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use jraft_core::members::GroupId;
-use jraft_core::memory::MemoryMetaStorage;
+use bytes::Bytes;
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered,
+    LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered,
     SharedLogEngine, StorageError, SyncCallback,
 };
-use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
+use jraft_core::{ApplyError, Entries, GroupId, LogIndex, RaftGroupService, StateMachine};
 
 /// Opens the log of each group and makes writes durable.
 struct KvEngine(Arc<Kv>);
@@ -47,6 +46,19 @@ struct KvLog {
     group: GroupId,
 }
 
+/// The key of the term and the vote. The log starts at index 1.
+const META: LogIndex = LogIndex(0);
+
+impl RaftMetaStorage for KvLog {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.kv.entries().get(&(self.group.clone(), META)).cloned().map(Bytes::from))
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        Ok(self.kv.put(&self.group, META, meta)?)
+    }
+}
+
 impl LogStorage for KvLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         for entry in entries {
@@ -56,7 +68,7 @@ impl LogStorage for KvLog {
     }
 
     fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
-        Ok(self.kv.remove(&self.group, ..first_kept)?)
+        Ok(self.kv.remove(&self.group, META.next()..first_kept)?)
     }
 
     fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
@@ -64,7 +76,7 @@ impl LogStorage for KvLog {
     }
 
     fn reset(&mut self, _next: LogIndex) -> Result<(), StorageError> {
-        Ok(self.kv.remove(&self.group, ..)?)
+        Ok(self.kv.remove(&self.group, META.next()..)?)
     }
 }
 
@@ -106,8 +118,8 @@ impl Kv {
     /// Returns the first and last index, or `(1, 0)` if the log is empty.
     fn bounds(&self, group: &GroupId) -> (LogIndex, LogIndex) {
         let entries = self.entries();
-        let mut indices =
-            entries.keys().filter(|(key_group, _)| key_group == group).map(|(_, index)| *index);
+        let keys = entries.keys().filter(|(key_group, index)| key_group == group && *index != META);
+        let mut indices = keys.map(|(_, index)| *index);
         match indices.next() {
             Some(first) => (first, indices.next_back().unwrap_or(first)),
             None => (LogIndex(1), LogIndex(0)),
@@ -144,7 +156,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let service = RaftGroupService::builder("lines", me.as_str())
         .initial_conf(me.as_str())
         .log_engine(&SharedLogEngine::new(KvEngine(Arc::clone(&kv))))
-        .meta_storage(MemoryMetaStorage::new())
         .start(LineCounter::default())
         .await?;
     service.node().watch().until(|status| status.leader.is_some()).await?;

@@ -17,8 +17,9 @@ use std::{env::args, error::Error, io::stdin, time::Duration};
 
 use jraft_core::rpc::{Access, UserClient, UserMessage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::Term;
-use jraft_core::{ApplyError, Entries, Node, RaftGroupService, Runtime, StateMachine, Status};
+use jraft_core::{
+    ApplyError, Entries, Node, RaftGroupService, Runtime, StateMachine, Status, Term,
+};
 
 struct Counter(i64);
 
@@ -74,12 +75,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .initial_conf(peers)
         .data_dir(data)
         .runtime(&runtime)
-        .on_request(ADD, Access::Anyone, |node, request| async move {
-            let total: i64 = node.propose(request.body).await?;
-            Ok(UserMessage::new(ADD, total.to_be_bytes().to_vec()))
-        })
         .start(Counter(0))
         .await?;
+    service.on_request(ADD, Access::Anyone, |node, request| async move {
+        let total: i64 = node.propose(request.body).await?;
+        Ok(UserMessage::new(ADD, total.to_be_bytes().to_vec()))
+    })?;
     for line in stdin().lines() {
         match line?.trim().parse() {
             Ok(number) => match add(service.node(), &runtime.user_client(), number).await {

@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, env::args, error::Error};
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Router, http::StatusCode};
-use jraft_core::{App, AppHandle, ProposeError, RaftGroupService};
+use jraft_core::{App, AppHandle, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -33,10 +33,10 @@ struct Store(BTreeMap<String, String>);
 
 impl App for Store {
     /// A key and its new value. `None` removes the key.
-    type Cmd = (String, Option<String>);
-    type Out = ();
+    type Command = (String, Option<String>);
+    type Reply = ();
 
-    fn apply(&mut self, (key, value): Self::Cmd) {
+    fn apply(&mut self, (key, value): Self::Command) {
         match value {
             Some(value) => self.0.insert(key, value),
             None => self.0.remove(&key),
@@ -47,7 +47,7 @@ impl App for Store {
 type StoreHandle = State<AppHandle<Store>>; // an axum extractor
 type Response = Result<String, (StatusCode, String)>;
 
-fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
+fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
     let error = error.into();
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))

@@ -34,7 +34,7 @@ use std::{collections::BTreeMap, env::args, error::Error, time::Duration};
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::{Router, routing};
-use jraft_core::{App, AppHandle, ApplyContext, GroupTime, ProposeError, RaftGroupService};
+use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::SetOnce;
@@ -73,9 +73,9 @@ enum Command {
 }
 
 impl App for Locks {
-    type Cmd = Command;
+    type Command = Command;
     /// The lock after the command, or `None` if it is free.
-    type Out = Option<Lock>;
+    type Reply = Option<Lock>;
 
     fn apply(&mut self, command: Command) -> Option<Lock> {
         match command {
@@ -109,7 +109,7 @@ impl App for Locks {
 type LocksHandle = State<AppHandle<Locks>>;
 type Response = Result<String, (StatusCode, String)>;
 
-fn http_error(error: impl Into<ProposeError>) -> (StatusCode, String) {
+fn http_error(error: impl Into<jraft_core::Error>) -> (StatusCode, String) {
     let error = error.into();
     let status = StatusCode::from_u16(error.http_status()).expect("valid HTTP status");
     (status, format!("{error}\n"))

@@ -17,9 +17,10 @@
 use std::{collections::BTreeMap, env::args, error::Error, io::stdin, sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
-use jraft_core::members::{Configuration, GroupId};
 use jraft_core::rpc::{Access, UserMessage};
-use jraft_core::{App, AppHandle, RaftError, RaftGroupService, Runtime, Status};
+use jraft_core::{
+    App, AppHandle, Configuration, GroupId, RaftError, RaftGroupService, Runtime, Status,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -34,8 +35,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 struct Accounts(BTreeMap<String, i64>);
 
 impl App for Accounts {
-    type Cmd = (String, i64);
-    type Out = i64;
+    type Command = (String, i64);
+    type Reply = i64;
 
     fn apply(&mut self, (name, delta): (String, i64)) -> i64 {
         let balance = self.0.entry(name).or_default();

@@ -14,8 +14,11 @@ use std::{env::args, error::Error, io::stdin, sync::Arc};
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, Position, StateMachine, SyncState};
-use jraft_core::{ProposeError, RaftGroupService, storage::LogIndex, task::RawHandle};
+use jraft_core::task::RawHandle;
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, RaftGroupService,
+    StateMachine, SyncState,
+};
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
 const COUNTERS: TableDefinition<&str, i64> = TableDefinition::new("counters");
@@ -108,7 +111,7 @@ async fn run(line: &str, group: &RawHandle, db: &Arc<Database>) -> Result<i64, B
     let id = group.new_request_id();
     let reply = match group.propose_once(id, &command).await {
         // A retry with the same ID never adds twice.
-        Err(ProposeError::Unknown { .. }) => group.propose_once(id, &command).await,
+        Err(jraft_core::Error::Unknown(_)) => group.propose_once(id, &command).await,
         result => result,
     };
     Ok(serde_json::from_slice(&reply?)?)

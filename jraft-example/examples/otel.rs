@@ -23,8 +23,8 @@ use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 struct Counter(i64);
 
 impl App for Counter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, delta: i64) -> i64 {
         self.0 += delta;

@@ -34,8 +34,8 @@ enum Command {
 }
 
 impl App for Shop {
-    type Cmd = Command;
-    type Out = ();
+    type Command = Command;
+    type Reply = ();
 
     // `apply` runs on every member, and again after a restart, so it must not send the email.
     fn apply(&mut self, command: Command) {

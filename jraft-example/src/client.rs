@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use futures_util::future::join_all;
 use jraft_core::client::{Client, GroupClient};
-use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::RpcError;
-use jraft_core::{PeerId, ProposeError, Runtime};
+use jraft_core::{Configuration, Error, GroupId, PeerId, Runtime};
 use serde::Serialize;
 
 use crate::certificates::Certificates;
@@ -217,12 +217,12 @@ impl Failure {
     }
 }
 
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Self {
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
         let reason = match error {
-            ProposeError::Rejected(reason) => return Self::rejected(reason),
-            ProposeError::Unknown { status } => status.to_string(),
-            other => other.to_string(),
+            Error::Rejected(reason) => return Self::rejected(reason),
+            Error::Unknown(status) => status.to_string(),
+            other @ Error::ReplyUnavailable { .. } => other.to_string(),
         };
         Self(UNKNOWN, format!("outcome unknown, may have been applied: {reason}"))
     }
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn unknown_outcome_is_not_reported_as_rejected() {
         let status = Status::new(RaftError::ETIMEDOUT, "no response");
-        let Failure(exit_status, message) = ProposeError::Unknown { status }.into();
+        let Failure(exit_status, message) = Error::Unknown(status).into();
         assert_eq!(exit_status, UNKNOWN);
         assert!(message.starts_with("outcome unknown, may have been applied: no response"));
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use jraft_core::client::Api;
-use jraft_core::members::{Endpoint, GroupId, ParseError};
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::{RpcError, UserClient, UserMessage};
-use jraft_core::{App, Node, Status};
+use jraft_core::{App, GroupId, Node, Status};
 use serde::{Deserialize, Serialize};
 
 /// The replicated state.
@@ -27,9 +27,9 @@ pub struct Add {
 }
 
 impl App for Counter {
-    type Cmd = Add;
+    type Command = Add;
     /// The new value, or `None` on overflow, which leaves the counter unchanged.
-    type Out = Option<i64>;
+    type Reply = Option<i64>;
 
     fn apply(&mut self, add: Add) -> Option<i64> {
         self.value = self.value.checked_add(add.delta)?;
@@ -39,8 +39,8 @@ impl App for Counter {
 
 /// The API for remote clients. Its only query returns the value.
 impl Api for Counter {
-    type Cmd = Add;
-    type Out = Option<i64>;
+    type Command = Add;
+    type Reply = Option<i64>;
     type Query = ();
     type Answer = i64;
 }

@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use clap::Args;
-use jraft_core::members::GroupId;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, Position, StateMachine, SyncState};
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, GroupId, LogIndex, Position, StateMachine,
+    SyncState,
+};
 use redb::{
     Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction,
 };

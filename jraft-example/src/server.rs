@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::future::{join_all, select_all, try_join_all};
-use jraft_core::members::{Configuration, Endpoint, GroupId, ParseError};
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::rpc::Access;
 use jraft_core::status::MetricsLevel;
 use jraft_core::task::RawHandle;
 use jraft_core::{
-    AppHandle, NodeOptions, PeerId, RaftError, RaftGroupBuilder, RaftGroupService, Rejection,
-    Runtime, StartError, Status,
+    AppHandle, Configuration, GroupId, NodeOptions, PeerId, RaftError, RaftGroupBuilder,
+    RaftGroupService, Rejection, Runtime, StartError, Status,
 };
 use slog::Level;
-use tokio::sync::{SetOnce, oneshot};
+use tokio::sync::oneshot;
 
 use crate::certificates::{AccessArgs, Certificates};
 use crate::counter::{Counter, Stats, group_names};
@@ -175,21 +175,11 @@ async fn start(
     group: GroupId,
     access: AccessArgs,
 ) -> Result<RaftGroupService<AppHandle<Counter>>, StartError> {
-    // The port opens before `start_app` returns the `AppHandle`, so a request that arrives in
-    // between waits until the handle is set.
-    let handle = Arc::new(SetOnce::<AppHandle<Counter>>::new());
-    let handle_slot = Arc::clone(&handle);
-    let builder =
-        builder.on_request(Stats::request_name(&group), Access::Anyone, move |node, _| {
-            let handle = Arc::clone(&handle);
-            async move {
-                let counter = handle.wait().await;
-                let value = async { Ok(counter.read_local(|counter| counter.value).await?) };
-                Stats::respond(&node, value).await
-            }
-        });
     let service = builder.start_app(Counter::default()).await?;
-    handle_slot.set(service.handle().clone()).expect("the handle is set only once");
+    service.on_request(Stats::request_name(&group), Access::Anyone, |counter, _| async move {
+        let value = async { Ok(counter.read_local(|counter| counter.value).await?) };
+        Stats::respond(counter.node(), value).await
+    })?;
     // With TLS, only clients with a certificate from a trusted CA reach this access check.
     service.serve::<Counter>(
         move |identity, _| access.allows_client(identity),
@@ -207,13 +197,13 @@ async fn start_on_disk(
 ) -> Result<RaftGroupService<RawHandle>, StartError> {
     let read_error = |error| Status::new(RaftError::EIO, format!("cannot read a row: {error}"));
     let reader = ledger.clone();
-    let builder =
-        builder.on_request(Stats::request_name(&group), Access::Anyone, move |node, _| {
-            let reader = reader.clone();
-            // A load is one transaction, so a direct read is consistent. The row is cached.
-            async move { Stats::respond(&node, async { reader.value().map_err(read_error) }).await }
-        });
     let service = builder.start_forwarding(ledger.clone()).await?;
+    service.on_request(Stats::request_name(&group), Access::Anyone, move |handle, _| {
+        let reader = reader.clone();
+        // A load is one transaction, so a direct read is consistent. The row is cached.
+        let value = async move { reader.value().map_err(read_error) };
+        async move { Stats::respond(handle.node(), value).await }
+    })?;
     let handle = service.handle().clone();
     let query = move |()| {
         let (handle, ledger) = (handle.clone(), ledger.clone());

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use jraft_core::members::{Configuration, ParseError};
+use jraft_core::members::ParseError;
 use jraft_core::option::OptionError;
-use jraft_core::{NodeOptions, PeerId};
+use jraft_core::{Configuration, NodeOptions, PeerId};
 
 /// Parses one `host:port`.
 ///
@@ -131,13 +131,18 @@ mod tests {
     fn set_overrides_file_and_file_overrides_base() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.toml");
-        std::fs::write(&file, "electionTimeoutMs = 300\n[raft]\napply_batch = 7\n").unwrap();
+        std::fs::write(
+            &file,
+            "electionTimeoutMs = 300\n[raft]\nmax_replicator_inflight_msgs = 7\n",
+        )
+        .unwrap();
         let mut base = NodeOptions::default();
         base.election_timeout_ms = 200;
         base.raft.max_entries_size = 9;
-        let options = settings(Some(&file), &["apply_batch=8"]).apply_to(base).unwrap();
+        let options =
+            settings(Some(&file), &["max_replicator_inflight_msgs=8"]).apply_to(base).unwrap();
         assert_eq!(options.election_timeout_ms, 300);
-        assert_eq!(options.raft.apply_batch, 8);
+        assert_eq!(options.raft.max_replicator_inflight_msgs, 8);
         assert_eq!(options.raft.max_entries_size, 9);
     }
 
@@ -146,9 +151,12 @@ mod tests {
         let error_message =
             |settings: Settings| settings.apply_to(NodeOptions::default()).unwrap_err().to_string();
         assert!(
-            error_message(settings(None, &["aply_batch=8"])).contains("did you mean `apply_batch`")
+            error_message(settings(None, &["max_replicator_inflihgt_msgs=8"]))
+                .contains("did you mean `max_replicator_inflight_msgs`")
         );
-        assert!(error_message(settings(None, &["apply_batch"])).contains("name=value"));
+        assert!(
+            error_message(settings(None, &["max_replicator_inflight_msgs"])).contains("name=value")
+        );
         assert!(
             error_message(settings(Some(Path::new("/no/such.toml")), &[]))
                 .contains("/no/such.toml")
@@ -165,7 +173,7 @@ mod tests {
         let rows = banner.lines().filter(|line| line.starts_with("option")).count();
         assert_eq!(rows, NodeOptions::default().rows().len());
         assert!(banner.contains("option * step_down_when_vote_timedout = false (default true)\n"));
-        assert!(banner.contains("option   apply_batch = 32\n"), "{banner}");
+        assert!(banner.contains("option   max_replicator_inflight_msgs = 256\n"), "{banner}");
         assert!(banner.contains("warning  option `sync`"), "{banner}");
     }
 

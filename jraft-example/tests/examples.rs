@@ -187,6 +187,41 @@ async fn counter_survives_loss_of_one_process() {
 }
 
 #[tokio::test]
+async fn sofajraft_counter_keeps_its_value_across_restarts() {
+    let (dir, address) = (tempfile::tempdir().unwrap(), free_address());
+    for value in [5, 10] {
+        let mut server = Command::new(example("sofajraft_counter"));
+        server.args(["server", dir.path().to_str().unwrap(), &address, &address]);
+        let mut server = server.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
+        while lines.next_line().await.unwrap().unwrap() != "ready" {}
+        let output = run_example("sofajraft_counter", &["client", &address, "5"]).await;
+        assert_eq!(output, format!("IncrementAndGetRequest: {value}\nGetValueRequest: {value}\n"));
+        server.kill().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn election_replaces_killed_leader() {
+    let (dir, peers) = (tempfile::tempdir().unwrap(), three_addresses());
+    let start = |index: usize| {
+        let data = dir.path().join(index.to_string());
+        ConsoleMember::start("election", &peers[index], &peers.join(","), &data)
+    };
+    let mut members: Vec<ConsoleMember> = (0..3).map(start).collect();
+    let mut terms = Vec::new();
+    while terms.len() < 2 {
+        let lines = members.iter_mut().map(|member| Box::pin(member.next_line()));
+        let (line, index, _) = futures_util::future::select_all(lines).await;
+        if let Some(term) = line.unwrap().strip_prefix("leader of term ") {
+            terms.push(term.parse::<u64>().unwrap());
+            members.remove(index).child.kill().await.unwrap();
+        }
+    }
+    assert_ne!(terms[0], terms[1]);
+}
+
+#[tokio::test]
 async fn on_disk_counters_survive_restarts_and_loss_of_database() {
     let dir = tempfile::tempdir().unwrap();
     let peers = three_addresses();

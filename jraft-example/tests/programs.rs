@@ -64,7 +64,7 @@ async fn usage_error_exits_with_2() {
         (SERVER, &["/tmp/x", "counter", "a:1", "-", "--listen", "a:0"]),
         (SERVER, &["/tmp/x", "counter", "a:1"]),
         (SERVER, &["/tmp/x", "counter", "a:1", "a:1", "--set", "election_timeout=5"]),
-        (CLUSTER, &["--set", "apply_batch=0"]),
+        (CLUSTER, &["--set", "max_replicator_inflight_msgs=0"]),
         (CLUSTER, &["server", "/tmp/x"]),
     ] {
         let output = run(program, arguments).await;
@@ -239,7 +239,7 @@ async fn servers_recover_from_local_and_installed_snapshots() {
 async fn server_prints_options_and_exits_on_eof() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
-    std::fs::write(&file, "[raft]\napply_batch = 7\n").unwrap();
+    std::fs::write(&file, "[raft]\nmax_replicator_inflight_msgs = 7\n").unwrap();
     let [data, file] = [dir.path().join("data"), file].map(|path| path.display().to_string());
     let port = reserve_ports(1).unwrap()[0];
     let me = format!("127.0.0.1:{port}");
@@ -249,7 +249,7 @@ async fn server_prints_options_and_exits_on_eof() {
     let output = run(SERVER, &arguments).await;
     assert!(output.status.success(), "{}", stderr(&output));
     let lines = stdout(&output);
-    assert!(lines.contains("option * apply_batch = 7 (default 32)\n"), "{lines}");
+    assert!(lines.contains("option * max_replicator_inflight_msgs = 7 (default 256)\n"), "{lines}");
     assert!(lines.contains("option * step_down_when_vote_timedout = false (default true)\n"));
     assert!(lines.contains(&format!("ready {me} of group counter\n")));
     assert!(lines.ends_with("exiting: stdin closed\n"));

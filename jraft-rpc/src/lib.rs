@@ -21,6 +21,7 @@
 //! - Transport errors carry a status code, but no serialized Java exception.
 //! - Invalid entries are rejected with `EINVAL`, whereas a SOFAJRaft follower sends no response.
 
+#![warn(missing_debug_implementations)]
 #![forbid(unsafe_code)]
 
 pub mod bolt;

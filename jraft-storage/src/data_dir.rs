@@ -42,6 +42,12 @@ use open::{Engine, OpenDir};
 /// succeed on a full disk.
 pub struct DataDirEngine(Arc<Engine>);
 
+impl std::fmt::Debug for DataDirEngine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DataDirEngine").finish_non_exhaustive()
+    }
+}
+
 /// A handle to the directory of a [`DataDirEngine`], for use on any thread. Cheap to clone.
 ///
 /// It does not keep the directory open or locked.
@@ -50,6 +56,12 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     path: Arc<Path>,
     engine: Weak<Engine>,
+}
+
+impl std::fmt::Debug for DataDir {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DataDir").field("path", &self.path).finish_non_exhaustive()
+    }
 }
 
 impl DataDirEngine {
@@ -178,16 +190,10 @@ impl LogEngine for DataDirEngine {
 }
 
 impl DataDir {
-    /// Returns the snapshot store of `group`, which retains the newest `max_snapshots` snapshots
-    /// (at least one).
+    /// Returns the snapshot store of `group`.
     ///
     /// Performs no I/O. Before using the store, open the group with the engine and sync it.
-    pub fn snapshots(
-        &self,
-        group: &GroupId,
-        max_snapshots: usize,
-        logger: Logger,
-    ) -> FileSnapshotStorage {
+    pub fn snapshots(&self, group: &GroupId, logger: Logger) -> FileSnapshotStorage {
         let (dir, name, group) = (self.clone(), group.clone(), group.clone());
         let locate = Box::new(move || {
             dir.snapshot_dir(&group).ok_or_else(|| {
@@ -196,7 +202,7 @@ impl DataDir {
             })
         });
         let disk = Arc::clone(&self.disk);
-        FileSnapshotStorage::in_data_dir(disk, (&self.path, name, locate), max_snapshots, logger)
+        FileSnapshotStorage::in_data_dir(disk, (&self.path, name, locate), logger)
     }
 
     /// Returns the directory for the snapshots of `group`, which exists only after the first one.

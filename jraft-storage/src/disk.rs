@@ -397,7 +397,7 @@ impl<T> Context<T> for io::Result<T> {
             Err(error) if is_full(&error) => {
                 let dir = parent_dir(path).to_path_buf();
                 let source = Arc::new(error);
-                Err(StorageError::Full { dir, source, appended: 0 })
+                Err(StorageError::Full { dir, error: source, appended: 0 })
             }
             other => other.context(operation, path),
         }
@@ -407,9 +407,9 @@ impl<T> Context<T> for io::Result<T> {
 /// Converts an I/O error in `dir` to the retryable [`StorageError::Full`]. Use it only if the
 /// operation can be repeated, whether or not it has taken effect.
 pub(crate) fn into_retryable(error: StorageError, dir: &Path) -> StorageError {
-    let StorageError::Io { source, .. } = &error else { return error };
+    let StorageError::Io { error: source, .. } = &error else { return error };
     let source = Arc::new(io::Error::new(source.kind(), error.to_string()));
-    StorageError::Full { dir: dir.to_owned(), source, appended: 0 }
+    StorageError::Full { dir: dir.to_owned(), error: source, appended: 0 }
 }
 
 /// The result of [`read_or_fill`].

@@ -5,8 +5,7 @@
 //!
 //! | Type | Implements | SOFAJRaft class |
 //! | --- | --- | --- |
-//! | [`DataDirEngine`] | `LogEngine` | `RocksDBLogStorage` |
-//! | [`FileMetaStorage`] | `RaftMetaStorage` | `LocalRaftMetaStorage` |
+//! | [`DataDirEngine`] | `LogEngine` | `RocksDBLogStorage`, `LocalRaftMetaStorage` |
 //! | [`FileSnapshotStorage`] | `SnapshotStorage` | `LocalSnapshotStorage` |
 //!
 //! A [`DataDirEngine`] stores the entries and the metadata of any number of groups in one log, and
@@ -39,9 +38,10 @@
 //! # }
 //! ```
 
+#![warn(missing_debug_implementations)]
+
 mod data_dir;
 mod disk;
-mod meta;
 mod proto_file;
 mod recorder;
 #[cfg(any(test, feature = "sim"))]
@@ -55,6 +55,5 @@ mod testing;
 
 pub use data_dir::{DataDir, DataDirEngine};
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
-pub use meta::FileMetaStorage;
 pub use snapshot::FileSnapshotStorage;
 pub use wal::WalOptions;

@@ -11,8 +11,7 @@ use bytes::Bytes;
 use jraft_spi::entity::{GroupId, LogEntry, LogId, LogIndex, Term};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime, SeededRng, SpawnTarget, Spawner};
 use jraft_spi::storage::{
-    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
-    SyncCallback,
+    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, SyncCallback,
 };
 use parking_lot::Mutex;
 
@@ -158,13 +157,12 @@ pub(crate) struct Log {
     pub(crate) storage: Box<dyn LogStorage>,
     pub(crate) reader: Arc<dyn LogReader>,
     pub(crate) recovered: Recovered,
-    pub(crate) meta: StoredMeta,
 }
 
 impl Log {
     pub(crate) fn open(mut engine: DataDirEngine) -> Result<Self, StorageError> {
-        let OpenedLog { storage, reader, recovered, meta, .. } = engine.open(&group("g"))?;
-        Ok(Self { engine, storage, reader, recovered, meta })
+        let OpenedLog { storage, reader, recovered, .. } = engine.open(&group("g"))?;
+        Ok(Self { engine, storage, reader, recovered })
     }
 
     pub(crate) fn sync(&mut self) -> Result<(), StorageError> {

@@ -235,8 +235,7 @@ def run(programs, seed, free_ports):
     rng = random.Random(seed)
     options = ["election_timeout_ms=500", "max_election_delay_ms=300",
                f"wal_segment_bytes={rng.choice([8192, 16384, 262144])}",
-               f"log_retention_bytes={rng.choice([0, 1 << 20])}",
-               f"max_snapshots={rng.choice([1, 2])}"]
+               f"log_retention_bytes={rng.choice([0, 1 << 20])}"]
     directory = pathlib.Path(tempfile.mkdtemp(prefix=f"jraft-corruption-{seed}-"))
     first_port = free_ports.get()
     group = Group(programs, directory, first_port, options)

@@ -299,7 +299,7 @@ applied() { progress "$1" | grep -o ' applied: [0-9]*' | cut -d: -f2 | tr -d ' '
 has_applied() { paste <(applied_by_group "$1") <(echo "$2") | awk 'NF != 2 || $1 < $2 {exit 1}'; } # INDEX COUNTS: one count per group
 applied_by_group() { local group; for group in interop $(seq -f interop-%g $((group_count - 1))); do applied "$1"; done; } # INDEX
 last_snapshot() { # INDEX: prints the approximate index of that process's last loaded snapshot, or 0
-  grep -oE '(snapshot loaded: |installed snapshot; last=LogId .index=)[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
+  grep -oE '(snapshot loaded: |installed snapshot.* index: )[0-9]+' "$data/${ports[$1]}.err" | tail -1 | grep -oE '[0-9]+$' || echo 0
 }
 
 wait_for_convergence() { # waits until all three have the same applied count, and it is stable

@@ -10,9 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::NodeStatus;
-use jraft_core::storage::LogIndex;
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, PeerId, ProposeError, RaftGroupService, Runtime,
+    ApplyError, Entries, Error, LogIndex, Node, NodeOptions, PeerId, RaftGroupService, Runtime,
     RuntimeBuilder, StartError, StateMachine,
 };
 
@@ -261,12 +260,12 @@ impl TestCluster {
         let count = self.world.until_some("a leader commits the proposal", || {
             match self.propose(self.leader()?, number) {
                 Ok(count) => Some(count),
-                Err(ProposeError::Rejected(_)) => None,
+                Err(Error::Rejected(_)) => None,
                 // With real time, an overloaded machine can cause a leader change. Read the count
                 // to find out whether the proposal committed. `acknowledged` already includes this
                 // number. If the count is one less than that, the proposal did not commit, and is
                 // retried.
-                Err(ProposeError::Unknown { .. }) if !self.world.has_virtual_time() => {
+                Err(Error::Unknown(_)) if !self.world.has_virtual_time() => {
                     Some(self.committed_count())
                         .filter(|count| count + 1 != self.acknowledged.len())
                 }
@@ -289,8 +288,8 @@ impl TestCluster {
     ///
     /// # Errors
     ///
-    /// Returns the [`ProposeError`] of [`Node::propose`].
-    pub fn propose(&self, index: usize, number: i64) -> Result<usize, ProposeError> {
+    /// Returns the [`Error`] of [`Node::propose`].
+    pub fn propose(&self, index: usize, number: i64) -> Result<usize, Error> {
         self.world.block_on(self.node(index).propose::<usize>(number.to_be_bytes().to_vec()))
     }
 

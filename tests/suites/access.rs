@@ -18,9 +18,9 @@ use jraft_core::rpc::{
     Access, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener,
     UserMessage, UserProcessors,
 };
+use jraft_core::task::Task;
 use jraft_core::{
-    App, AppHandle, ProposeError, RaftError, RaftGroupService, Rejection, Runtime, Status, Task,
-    TlsFiles,
+    App, AppHandle, Error, RaftError, RaftGroupService, Rejection, Runtime, Status, TlsFiles,
 };
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
@@ -183,13 +183,13 @@ fn stored_reply_belongs_to_one_sender_and_one_command() {
         assert_eq!(leak_to(&other, 0).propose(100).await.unwrap(), 100);
         assert_eq!(leak_to(&other, 100).propose(100).await.unwrap(), 300);
         let error = leak_to(&own, 0).propose(100).await.unwrap_err();
-        assert!(matches!(error, ProposeError::RequestIdReused { .. }), "{error}");
+        assert!(matches!(error, Error::Rejected(Rejection::RequestIdReused { .. })), "{error}");
 
         let [own, other] = [own, other].map(|transport| world.counter(transport));
         let id = own.new_request_id().await.unwrap();
         assert_eq!(own.propose_once(id, 1).await.unwrap(), 301);
         let error = other.propose_once(id, 1).await.unwrap_err();
-        assert!(matches!(error, ProposeError::RequestIdReused { .. }), "{error}");
+        assert!(matches!(error, Error::Rejected(Rejection::RequestIdReused { .. })), "{error}");
         assert_eq!(own.propose_once(id, 1).await.unwrap(), 301);
     });
 }
@@ -330,8 +330,8 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
 struct Counter(i64);
 
 impl App for Counter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, delta: i64) -> i64 {
         self.0 += delta;
@@ -340,8 +340,8 @@ impl App for Counter {
 }
 
 impl Api for Counter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
     type Query = ();
     type Answer = i64;
 }
@@ -390,16 +390,17 @@ impl World {
         let transport = self.transport(files);
         let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
         // `in_memory` supplies only the storage here, because `rpc` replaces its network.
-        let mut builder = RaftGroupService::builder("g", peers[index].as_str())
+        let builder = RaftGroupService::builder("g", peers[index].as_str())
             .initial_conf(peers.join(","))
             .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())
             .in_memory(&Network::new())
             .rpc(Arc::clone(&transport) as _);
+        let member = builder.start_app(Counter::default()).await.unwrap();
         for access in [Access::Anyone, Access::MemberOrAdmin, Access::Member, Access::Admin] {
             let respond = |_, _| ready(Ok(UserMessage::new("done", "")));
-            builder = builder.on_request(format!("Access::{access:?}"), access, respond);
+            member.on_request(format!("Access::{access:?}"), access, respond).unwrap();
         }
-        (builder.start_app(Counter::default()).await.unwrap(), transport)
+        (member, transport)
     }
 
     /// Starts three members, and adds 1 to the counter.

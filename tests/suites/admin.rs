@@ -174,8 +174,8 @@ fn status_reports_halted_state_machines() {
 struct Number<const VERSION: u32>(u64);
 
 impl<const VERSION: u32> App for Number<VERSION> {
-    type Cmd = u64;
-    type Out = u64;
+    type Command = u64;
+    type Reply = u64;
     const VERSION: u32 = VERSION;
 
     fn apply(&mut self, delta: u64) -> u64 {

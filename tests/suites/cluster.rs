@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use jraft_core::admin::{Cause, CliService, Record, explain};
 use jraft_core::status::Role;
-use jraft_core::storage::LogIndex;
-use jraft_core::task::RejectedTask;
-use jraft_core::{AdminError, NodeOptions, Outcome, ProposeError, Rejection, Task};
+use jraft_core::task::{Outcome, RejectedTask, Task};
+use jraft_core::{Error, LogIndex, NodeOptions, Rejection};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::world::World;
 
@@ -106,7 +105,7 @@ fn node_without_quorum_has_no_leader() {
     world.wait(Duration::from_secs(1));
     for number in 0..10 {
         match cluster.propose(0, number) {
-            Err(ProposeError::Rejected(Rejection::NotLeader { leader: None, .. })) => {}
+            Err(Error::Rejected(Rejection::NotLeader { leader: None, .. })) => {}
             other => panic!("{other:?}"),
         }
     }
@@ -344,7 +343,7 @@ fn leadership_transfers_to_requested_peer() {
     let outsider = "127.0.0.1:1".parse().unwrap();
     let leader = cluster.node(cluster.await_leader());
     let rejected = world.block_on(leader.transfer_leadership(Some(outsider), TIMEOUT)).unwrap_err();
-    assert!(matches!(rejected, AdminError::Rejected(Rejection::Invalid(_))), "{rejected}");
+    assert!(matches!(rejected, Error::Rejected(Rejection::Invalid(_))), "{rejected}");
     cluster.shutdown();
 }
 

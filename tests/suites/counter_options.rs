@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use clap::Parser;
-use jraft_core::NodeOptions;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteResponse};
@@ -12,7 +11,7 @@ use jraft_core::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
-use jraft_core::storage::Term;
+use jraft_core::{NodeOptions, Term};
 use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
 use jraft_tests::world::World;

@@ -6,17 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jraft_core::env::{Rng, SeededRng};
-use jraft_core::members::{Configuration, ConfigurationChange};
+use jraft_core::members::ConfigurationChange;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{AdminError, Node, NodeOptions, PeerId, RaftGroupService, Rejection, StartError};
+use jraft_core::{
+    Configuration, Error, Node, NodeOptions, PeerId, RaftGroupService, Rejection, StartError,
+};
 use jraft_tests::cluster::{self, History, TestCluster};
 use jraft_tests::world::World;
 
 const GROUP: &str = "unit";
 const ELECTION_TIMEOUT_MS: u64 = 1000;
-/// The values of the `only_alive` argument of `Node::list_members`.
-const ONLY_ALIVE: bool = true;
-const ALL_MEMBERS: bool = false;
 
 /// A group of `N` members, whose nodes may be stopped.
 struct TestGroup<const N: usize> {
@@ -88,7 +87,7 @@ impl<const N: usize> TestGroup<N> {
     /// Waits for a leader, and returns how many voters (including the leader) and learners it
     /// considers alive. Returns zeros if the node has stopped being the leader.
     fn alive_counts(&self) -> [usize; 2] {
-        let alive = self.leader().list_members(ONLY_ALIVE).unwrap_or_default();
+        let alive = self.leader().alive_members().unwrap_or_default();
         [alive.peers().len(), alive.learners().len()]
     }
 
@@ -109,7 +108,7 @@ impl<const N: usize> TestGroup<N> {
         self.world.until("the membership change succeeds", || {
             match self.world.block_on(self.leader().change_members(change.clone())) {
                 Ok(_) => true,
-                Err(AdminError::Rejected(Rejection::Invalid(status))) => panic!("{status}"),
+                Err(Error::Rejected(Rejection::Invalid(status))) => panic!("{status}"),
                 Err(_) => false,
             }
         });
@@ -151,7 +150,7 @@ fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
     group.change_members(&ConfigurationChange::set_peers(group.conf(&[0, 1, 2]).peers().to_vec()));
     group.world.until("both followers respond", || group.alive_counts() == [3, 0]);
-    let replicates = |index: &usize| group.node(*index).list_members(ONLY_ALIVE).is_ok();
+    let replicates = |index: &usize| group.node(*index).alive_members().is_ok();
     group.world.until("exactly one node replicates", || (0..3).filter(replicates).count() == 1);
 }
 
@@ -184,7 +183,7 @@ fn learner_in_initial_configuration_catches_up_after_late_start() {
     let conf = Configuration::new(group.conf(&[0, 1, 2]).peers().to_vec(), vec![group.peer(3)]);
     (0..3).for_each(|index| group.start_node(index, &conf.to_string()));
     group.propose_numbers(0..10);
-    assert_eq!(group.leader().list_members(ALL_MEMBERS).unwrap(), conf);
+    assert_eq!(group.leader().members().unwrap(), conf);
     group.world.until("the voters respond", || group.alive_counts() == [3, 0]);
     group.start_node(3, &conf.to_string());
     group.world.until("the learner responds", || group.alive_counts() == [3, 1]);

@@ -31,8 +31,8 @@ enum Command {
 }
 
 impl App for Counter {
-    type Cmd = Command;
-    type Out = u64;
+    type Command = Command;
+    type Reply = u64;
 
     fn apply(&mut self, command: Command) -> u64 {
         if matches!(command, Command::Block) {
@@ -58,7 +58,7 @@ fn stuck_state_machines_disturb_no_other_group() {
             .configure(|options| {
                 // The load of a busy machine must cause neither an election nor a timeout.
                 options.election_timeout_ms = 10_000;
-                options.rpc.rpc_default_timeout = 60_000;
+                options.request_timeout_ms = 60_000;
                 options.raft.wal_segment_bytes = 1 << 20;
             })
             .start_app(Counter::default())

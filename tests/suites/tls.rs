@@ -14,11 +14,11 @@ use std::time::{Duration, SystemTime};
 
 use jraft_core::admin::CliService;
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
-use jraft_core::members::{Configuration, Endpoint};
+use jraft_core::members::Endpoint;
 use jraft_core::option::PlaintextPolicy;
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::StatusPort;
-use jraft_core::{Runtime, TlsFiles, block_on};
+use jraft_core::{Configuration, Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};

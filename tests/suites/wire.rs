@@ -15,8 +15,8 @@ use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest,
     RequestVoteRequest, TimeoutNowRequest,
 };
-use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
-use jraft_core::{RaftError, RaftGroupService};
+use jraft_core::storage::LogEntry;
+use jraft_core::{LogId, LogIndex, RaftError, RaftGroupService, Term};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::wire::{RawConnection, ReadOutcome, class, frame, recorded, request_frame};
@@ -464,7 +464,7 @@ fn responses_match_sofajraft_recordings() {
 fn append_first_entry() -> RaftRequest {
     let peers =
         ["127.0.0.1:18181", "127.0.0.1:18182", "127.0.0.1:18183"].map(|peer| peer.parse().unwrap());
-    let conf = jraft_core::members::Configuration::new(peers.to_vec(), Vec::new());
+    let conf = jraft_core::Configuration::new(peers.to_vec(), Vec::new());
     let conf = jraft_core::members::ConfigurationEntry::new(LogId::NONE, conf, Default::default())
         .to_peers();
     RaftRequest::AppendEntries(AppendEntriesRequest {

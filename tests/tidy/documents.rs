@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use jraft_core::admin::Cause;
 
-use super::source::{Source, has_word, root};
+use super::source::{Source, root};
 use super::{assert_clean, assert_finds, repository};
 
 const EXAMPLE: &str = "jraft-example/examples/counter.rs";
@@ -116,7 +116,7 @@ fn missing_paths(files: &[Source]) -> Vec<String> {
     findings
 }
 
-/// Reports options that are never read and are not marked `no_effect`.
+/// Reports options that are never read.
 fn unused_options(files: &[Source]) -> Vec<String> {
     let is_library_code = |file: &&Source| {
         let packages = ["jraft-core/src/", "jraft-rpc/src/", "jraft-storage/src/"];
@@ -136,9 +136,7 @@ fn unused_options(files: &[Source]) -> Vec<String> {
                 continue;
             };
             let name = name.0;
-            // An `AlwaysTrue` option accepts no other value, so no code needs to read it.
-            let is_exempt = row.contains("AlwaysTrue") || has_word(row, "no_effect");
-            if !is_exempt && !used_names.contains(name) {
+            if !used_names.contains(name) {
                 findings.push(format!("{}: option {name} is never read", file.path));
             }
         }
@@ -199,9 +197,9 @@ fn links_and_paths_in_documents_exist() {
 }
 
 #[test]
-fn every_option_is_read_or_marked_no_effect() {
+fn every_option_is_read() {
     assert_clean(&unused_options(repository()));
-    let table = "\noptions! {\n pub struct O {\n /// A.\n idle: u32 = 1, Any;\n later: u32 = 1, Any, no_effect \"x\";\n }\n}";
+    let table = "\noptions! {\n pub struct O {\n /// A.\n idle: u32 = 1, Any;\n }\n}";
     assert_finds(1, "jraft-core/spi/src/option/x.rs", table, unused_options);
 }
 

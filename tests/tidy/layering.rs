@@ -128,14 +128,12 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     // schedules.
     ("parking_lot", "jraft-core/src/", &["jraft-core/src/sync/"]),
     ("shuttle", "jraft-core/src/", &["jraft-core/src/sync/"]),
-    // Only the log writer uses the log storage. Within `node`, only the lifecycle code uses the
-    // meta storage.
+    // Only the log writer uses the log storage.
     (
         "LogStorage",
         "jraft-core/src/",
         &["jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
     ),
-    ("RaftMetaStorage", "jraft-core/src/node/", &["jraft-core/src/node/lifecycle.rs"]),
     // The protobuf types must not appear in `jraft-core`.
     ("prost", "jraft-core/src/", &[]),
     ("pb", "jraft-core/src/", &[]),

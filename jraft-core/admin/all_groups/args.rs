@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
-use jraft_core::members::{Configuration, Endpoint, ParseError};
+use jraft_core::Configuration;
+use jraft_core::members::{Endpoint, ParseError};
 
 use crate::args::{Args, CommonArgs};
 

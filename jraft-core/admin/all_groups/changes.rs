@@ -6,9 +6,8 @@ use std::slice;
 use std::time::Duration;
 
 use jraft_core::admin::{GroupResults, GroupSummary, Inventory};
-use jraft_core::members::{Endpoint, GroupId};
-use jraft_core::storage::LogIndex;
-use jraft_core::{AdminError, PeerId, RaftError, Rejection, Status};
+use jraft_core::members::Endpoint;
+use jraft_core::{Error, GroupId, LogIndex, PeerId, RaftError, Rejection, Status};
 use serde_json::json;
 
 use super::cluster::{Cluster, count_groups};
@@ -105,7 +104,7 @@ impl Cluster {
         inventory: &Inventory,
         view: &GroupSummary,
         member: Option<&PeerId>,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let group = &view.group;
         let Some(peer) = member else {
             let message = format!("none of the processes runs one of the members {}", view.conf);
@@ -121,7 +120,7 @@ impl Cluster {
         self.cli.snapshot(group, peer).await?;
         same_group.map_err(Rejection::Invalid)?;
         let index = snapshot_index(&self.cli, group, peer).await;
-        let index = index.map_err(|status| AdminError::Unknown { status })?;
+        let index = index.map_err(|status| Error::Unknown(status))?;
         let message = match required_index.map(|required| required.saturating_sub(index)) {
             Some(0) => return Ok(()),
             Some(missing) => format!("{peer} saved a snapshot that lacks {missing} entries"),
@@ -143,11 +142,7 @@ impl Cluster {
         Ok(self.add_coverage(output, inventory, &[]))
     }
 
-    async fn check_hash_of(
-        &self,
-        inventory: &Inventory,
-        view: &GroupSummary,
-    ) -> Result<(), AdminError> {
+    async fn check_hash_of(&self, inventory: &Inventory, view: &GroupSummary) -> Result<(), Error> {
         inventory.check_same_group(&view.group).map_err(Rejection::Invalid)?;
         let check =
             self.cli.check_hash(&view.group, &view.conf).await.map_err(Rejection::Invalid)?;
@@ -225,7 +220,7 @@ impl Cluster {
             let advice = "no leader with a quorum yet; `status` shows the reason";
             let error = if results.contains_key(group) {
                 let message = format!("the configuration was forced, but there is {advice}");
-                AdminError::Unknown { status: Status::new(RaftError::EAGAIN, message) }
+                Error::Unknown(Status::new(RaftError::EAGAIN, message))
             } else {
                 rejection(
                     RaftError::EAGAIN,
@@ -236,7 +231,7 @@ impl Cluster {
         }
     }
 
-    async fn reset_one(&self, group: &GroupId, reset: Reset<'_>) -> Result<(), AdminError> {
+    async fn reset_one(&self, group: &GroupId, reset: Reset<'_>) -> Result<(), Error> {
         for node in reset.nodes {
             self.cli.reset_peer(group, node, &reset.voters).await?;
         }
@@ -254,7 +249,7 @@ struct Reset<'a> {
 }
 
 impl Reset<'_> {
-    fn check(self) -> Result<Self, AdminError> {
+    fn check(self) -> Result<Self, Error> {
         if let Some(peer) = &self.missing {
             let message = format!("{peer} does not run this group: start it there first");
             return Err(rejection(RaftError::ENOENT, message));
@@ -337,7 +332,7 @@ fn check_listed(inventory: &Inventory, process: &Endpoint) -> Result<(), Failure
     inventory.processes.get(process).ok_or_else(other_address)?.clone().map_err(Failure::rejected)
 }
 
-fn rejection(code: RaftError, message: String) -> AdminError {
+fn rejection(code: RaftError, message: String) -> Error {
     Rejection::Invalid(Status::new(code, message)).into()
 }
 

@@ -5,10 +5,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jraft_core::RaftError;
 use jraft_core::admin::{Cause, ClusterRecords, Diagnosis, explain, explain_no_leader};
-use jraft_core::members::GroupId;
 use jraft_core::report::in_millis;
+use jraft_core::{GroupId, RaftError};
 use serde_json::json;
 
 use super::cluster::{Cluster, count_groups};

@@ -29,7 +29,7 @@ fn check_invariants<S>(invariants: &[Invariant<S>], state: &S) -> Result<(), Str
 type AppClientFn<A> = dyn Fn(AppHandle<A>, SimRng) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Generates an `App` command.
-type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Cmd + Send + Sync>;
+type GenerateCmd<A> = Box<dyn Fn(&mut SimRng) -> <A as App>::Command + Send + Sync>;
 
 /// The workload of an `App`.
 pub(crate) enum Clients<A: App> {
@@ -205,7 +205,7 @@ impl<Old: App, New: App> AppUnderTest for PreviousAppAdapter<Old, New> {
         let error = |error: &dyn std::error::Error| {
             format!("reply divergence: the old version cannot decode the new reply ({error})")
         };
-        let reply: Old::Out = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
+        let reply: Old::Reply = rmp_serde::from_slice(reply).map_err(|cause| error(&cause))?;
         Ok(rmp_serde::to_vec_named(&reply).map_err(|cause| error(&cause))?.into())
     }
 }

@@ -30,8 +30,8 @@
 //! }
 //!
 //! impl App for Stock {
-//!     type Cmd = Order;
-//!     type Out = bool;
+//!     type Command = Order;
+//!     type Reply = bool;
 //!
 //!     fn apply(&mut self, order: Order) -> bool {
 //!         match order {

@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use jraft_core::sim::decode_replicated;
-use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{App, ApplyContext, GroupTime};
+use jraft_core::{App, ApplyContext, GroupTime, LogId, LogIndex, Term};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +58,8 @@ struct Step {
 /// struct Counter(i64);
 ///
 /// impl App for Counter {
-///     type Cmd = i64;
-///     type Out = i64;
+///     type Command = i64;
+///     type Reply = i64;
 ///
 ///     fn apply(&mut self, add: i64) -> i64 {
 ///         self.0 += add;
@@ -89,7 +88,7 @@ struct Step {
 pub fn check_old_commands<A: App>(
     file: impl AsRef<Path>,
     init: impl Fn() -> A,
-    generate: impl FnMut(&mut SimRng) -> A::Cmd,
+    generate: impl FnMut(&mut SimRng) -> A::Command,
 ) {
     let file = file.as_ref();
     if let Err(error) = record_or_compare(file, init, generate) {
@@ -100,7 +99,7 @@ pub fn check_old_commands<A: App>(
 fn record_or_compare<A: App>(
     file: &Path,
     init: impl Fn() -> A,
-    generate: impl FnMut(&mut SimRng) -> A::Cmd,
+    generate: impl FnMut(&mut SimRng) -> A::Command,
 ) -> Result<(), String> {
     if file.exists() {
         let bytes = fs::read(file).map_err(|error| error.to_string())?;
@@ -130,7 +129,7 @@ fn apply_context(step_index: usize, time: GroupTime, version: u32) -> ApplyConte
 }
 
 /// Applies generated commands and records the results.
-fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Cmd) -> Recording {
+fn record<A: App>(mut app: A, mut generate: impl FnMut(&mut SimRng) -> A::Command) -> Recording {
     let mut rng = SimRng::new(/* seed */ 1, "old commands");
     let (mut steps, mut time) = (Vec::new(), START_TIME);
     for number in 1..=COMMAND_COUNT {
@@ -185,7 +184,7 @@ fn replay<A: App>(recording: &Recording, first_step: usize, mut app: A) -> Resul
         let cmd = decode_replicated(command).map_err(|error| {
             format!("cannot decode the recorded command {command_text}: {error}")
         })?;
-        let decoded_reply: A::Out = decode(reply).map_err(|error| {
+        let decoded_reply: A::Reply = decode(reply).map_err(|error| {
             format!("cannot decode the recorded reply to {command_text}: {error}")
         })?;
         let (recorded, expected) = (Value::decode(reply)?, Value::decode(&encode(&decoded_reply))?);
@@ -263,8 +262,8 @@ mod tests {
     }
 
     impl App for Stock {
-        type Cmd = Restock;
-        type Out = StockLevel;
+        type Command = Restock;
+        type Reply = StockLevel;
 
         fn apply(&mut self, Restock { item, count }: Restock) -> StockLevel {
             let stock = self.stock.entry(item).or_default();
@@ -294,8 +293,8 @@ mod tests {
     }
 
     impl<const IGNORES_VERSION: bool> App for CappedStock<IGNORES_VERSION> {
-        type Cmd = Restock;
-        type Out = Reply;
+        type Command = Restock;
+        type Reply = Reply;
         const VERSION: u32 = 2;
 
         fn on_time(&mut self, now: &ApplyContext) {
@@ -340,8 +339,8 @@ mod tests {
         }
 
         impl App for NoStock {
-            type Cmd = RestockOne;
-            type Out = StockLevel;
+            type Command = RestockOne;
+            type Reply = StockLevel;
 
             fn apply(&mut self, _: RestockOne) -> StockLevel {
                 StockLevel { count: 0 }
@@ -361,8 +360,8 @@ mod tests {
         }
 
         impl App for StockWithRequiredField {
-            type Cmd = Restock;
-            type Out = StockLevel;
+            type Command = Restock;
+            type Reply = StockLevel;
 
             fn apply(&mut self, Restock { item, count }: Restock) -> StockLevel {
                 let stock = self.stock.entry(item).or_default();

@@ -167,7 +167,7 @@ fn escape_html(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use jraft_core::status::Role;
-    use jraft_core::storage::{LogIndex, Term};
+    use jraft_core::{LogIndex, Term};
 
     use super::*;
     use crate::rows::build_rows;

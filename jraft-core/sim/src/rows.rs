@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jraft_core::status::Role;
-use jraft_core::storage::{LogIndex, Term};
+use jraft_core::{LogIndex, Term};
 
 use crate::sim::observer::columns::{Line, LineKind};
 use crate::sim::plan::{Action, CrashMode};

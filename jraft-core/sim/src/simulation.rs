@@ -52,7 +52,7 @@ impl<A: App> Sim<A> {
     /// run your own client code instead.
     pub fn new(
         init: impl Fn() -> A + Send + Sync + 'static,
-        generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
         Self::with_spec_builder(|invariants| {
             app_spec(init, Clients::Generate(Box::new(generate)), invariants)
@@ -74,8 +74,8 @@ impl<A: App> Sim<A> {
     /// struct Bank(BTreeMap<u64, u64>);
     ///
     /// impl App for Bank {
-    ///     type Cmd = (u64, u64);      // account and amount
-    ///     type Out = u64;             // the new balance
+    ///     type Command = (u64, u64);      // account and amount
+    ///     type Reply = u64;             // the new balance
     ///
     ///     fn apply(&mut self, (account, sum): (u64, u64)) -> u64 {
     ///         let total = self.0.entry(account).or_default();
@@ -117,7 +117,7 @@ impl<A: App> Sim<A> {
     /// **When a member crashes, its client is dropped mid-call**, as in production. A new client
     /// calls `run` once the member has restarted. Other calls can therefore see the partial work of
     /// the interrupted call. While a member is running, its handle returns the errors documented on
-    /// `AppHandle`. Many simulated groups use an `rpc_default_timeout` of 100 ms, so *unknown*
+    /// `AppHandle`. Many simulated groups use a `request_timeout_ms` of 100 ms, so *unknown*
     /// outcomes are frequent. Raise that timeout with [`option`](Self::option) if your code needs
     /// more time.
     ///
@@ -166,8 +166,8 @@ impl<A: App> Sim<A> {
     /// struct OldCounter(i64);
     ///
     /// impl App for OldCounter {
-    ///     type Cmd = u8;
-    ///     type Out = ();
+    ///     type Command = u8;
+    ///     type Reply = ();
     ///
     ///     fn apply(&mut self, amount: u8) {
     ///         self.0 += i64::from(amount);
@@ -179,8 +179,8 @@ impl<A: App> Sim<A> {
     /// struct Counter(i64);
     ///
     /// impl App for Counter {
-    ///     type Cmd = i16;
-    ///     type Out = ();
+    ///     type Command = i16;
+    ///     type Reply = ();
     ///     const VERSION: u32 = 2;
     ///
     ///     fn required_version(amount: &i16) -> u32 {
@@ -204,9 +204,9 @@ impl<A: App> Sim<A> {
     /// ```
     pub fn upgrade<Old: App>(
         old_init: impl Fn() -> Old + Send + Sync + 'static,
-        old_generate: impl Fn(&mut SimRng) -> Old::Cmd + Send + Sync + 'static,
+        old_generate: impl Fn(&mut SimRng) -> Old::Command + Send + Sync + 'static,
         init: impl Fn() -> A + Send + Sync + 'static,
-        generate: impl Fn(&mut SimRng) -> A::Cmd + Send + Sync + 'static,
+        generate: impl Fn(&mut SimRng) -> A::Command + Send + Sync + 'static,
     ) -> Self {
         Self::with_spec_builder(|invariants| AppSpec {
             previous: Some(Box::new(previous_app_spec::<Old, A>(old_init, Box::new(old_generate)))),
@@ -295,7 +295,7 @@ impl<S> Sim<S> {
     }
 
     /// Sets an option on all members. `name` is the key used in option files, such as
-    /// `raft.apply_batch`.
+    /// `raft.max_entries_size`.
     ///
     /// Has no effect on a [plan](Self::plan), which carries its own options.
     pub fn option(mut self, name: &str, value: impl fmt::Display) -> Self {
@@ -443,8 +443,8 @@ mod tests {
     struct KeySet(HashMap<u64, u64>);
 
     impl App for KeySet {
-        type Cmd = u64;
-        type Out = Option<u64>;
+        type Command = u64;
+        type Reply = Option<u64>;
 
         fn apply(&mut self, key: u64) -> Option<u64> {
             self.0.insert(key, key);
@@ -456,8 +456,8 @@ mod tests {
     struct Sum(u64);
 
     impl App for Sum {
-        type Cmd = u64;
-        type Out = u64;
+        type Command = u64;
+        type Reply = u64;
 
         fn apply(&mut self, amount: u64) -> u64 {
             self.0 = self.0.wrapping_add(amount);

@@ -49,9 +49,9 @@ struct Transfer {
 }
 
 impl App for Bank {
-    type Cmd = Transfer;
+    type Command = Transfer;
     /// The remaining balance, or `None` if the funds were insufficient.
-    type Out = Option<i64>;
+    type Reply = Option<i64>;
 
     fn apply(&mut self, Transfer { from, to, amount, bug }: Transfer) -> Option<i64> {
         self.recipients.insert(from, to);
@@ -155,8 +155,8 @@ struct Seats {
 }
 
 impl App for Seats {
-    type Cmd = u64;
-    type Out = bool;
+    type Command = u64;
+    type Reply = bool;
 
     fn apply(&mut self, seat: u64) -> bool {
         let is_free = !self.reservations.contains_key(&seat);

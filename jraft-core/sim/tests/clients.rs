@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use jraft_core::{App, AppHandle, ProposeError, Rejection};
+use jraft_core::{App, AppHandle, Error, Rejection};
 use jraft_sim::Sim;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -24,9 +24,9 @@ impl Bank {
 
 impl App for Bank {
     /// Account and amount.
-    type Cmd = (u64, u64);
+    type Command = (u64, u64);
     /// The new balance.
-    type Out = u64;
+    type Reply = u64;
 
     fn apply(&mut self, (account, amount): (u64, u64)) -> u64 {
         *self.0.entry(account).or_default() += amount;
@@ -98,7 +98,7 @@ fn detects_new_request_id_after_rejection() {
         loop {
             match bank.propose_once(id, (account, amount)).await {
                 Ok(balance) => return balance,
-                Err(ProposeError::Rejected(_)) => id = bank.new_request_id(),
+                Err(Error::Rejected(_)) => id = bank.new_request_id(),
                 Err(_) => {}
             }
             sleep(RETRY_INTERVAL).await;

@@ -93,7 +93,7 @@ fn failure_writes_replayable_plan_and_html() {
 #[test]
 #[ignore = "takes several seconds"]
 fn sets_options_by_name() {
-    correct_counter_sim().seeds(1..2).option("raft.apply_batch", 3).run();
+    correct_counter_sim().seeds(1..2).option("raft.max_entries_size", 3).run();
     let run_with_typo = || correct_counter_sim().seeds(1..2).option("raft.apply_bunch", 3).run();
     let panic = catch_unwind(run_with_typo).unwrap_err();
     let message = panic.downcast::<String>().unwrap();

@@ -7,8 +7,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, Position, StateMachine, SyncState};
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, StateMachine, SyncState,
+};
 use jraft_sim::{Sim, SimFile, SimRng};
 
 use self::total::Total;

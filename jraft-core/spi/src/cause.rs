@@ -12,8 +12,8 @@ macro_rules! causes {
         ///
         /// Logs, metrics, `jraft-admin why` and `docs/operations.md` all use the names returned by
         /// [`as_str`](Self::as_str). For diagnostics, the name is also sent in `TimeoutNow`
-        /// requests and written to the flight recorder (a buffer of a node's recent events). It is
-        /// not part of the persistent Raft state.
+        /// requests and written to the flight recorder. It is not part of the persistent Raft
+        /// state.
         #[non_exhaustive]
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(from = "String", into = "&'static str")]

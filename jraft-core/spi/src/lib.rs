@@ -14,6 +14,8 @@
 //! The crate also contains the encodings and checksums of these types. It contains no consensus
 //! logic, and opens no files or sockets.
 
+#![warn(missing_debug_implementations)]
+
 pub mod cause;
 pub mod conf;
 pub mod entity;
@@ -41,6 +43,6 @@ pub use entity::{
 };
 pub use error::{RaftError, Status};
 pub use option::{
-    ApplyMode, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
-    ReadOnlyOption, RpcOptions,
+    ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
+    RpcOptions,
 };

@@ -18,7 +18,7 @@ fn checksums_match_sofajraft() {
         let sum = entry.compute_checksum();
         assert_eq!(format!("{sum:016x}"), row["checksum_hex"], "{row:?}");
         assert_eq!(sum.cast_signed().to_string(), row["checksum_dec"], "{row:?}");
-        assert_eq!(entry.with_checksum().verify_checksum(), Ok(()));
+        entry.with_checksum().verify_checksum().unwrap();
     }
 }
 
@@ -40,15 +40,20 @@ fn checksum_detects_corruption() {
     let mut entry = LogEntry::data(id, Bytes::from_static(b"hello")).with_checksum();
     let expected = entry.checksum.unwrap();
     entry.data = Bytes::from_static(b"hellp");
-    let mismatch = entry.verify_checksum().unwrap_err();
-    assert_eq!((mismatch.index, mismatch.term), (LogIndex(5), Term(1)));
-    assert_eq!((mismatch.expected, mismatch.actual), (expected, entry.compute_checksum()));
+    let (expected, actual) = (expected.cast_signed(), entry.compute_checksum().cast_signed());
+    assert_eq!(
+        entry.verify_checksum().unwrap_err().to_string(),
+        format!(
+            "The log entry is corrupted, index=5, term=1, expectedChecksum={expected}, \
+             realChecksum={actual}"
+        )
+    );
     entry.data = Bytes::from_static(b"hello");
-    assert_eq!(entry.verify_checksum(), Ok(()));
+    entry.verify_checksum().unwrap();
     entry.id.index = LogIndex(6);
     assert!(entry.verify_checksum().is_err());
     entry.checksum = None;
-    assert_eq!(entry.verify_checksum(), Ok(()));
+    entry.verify_checksum().unwrap();
 }
 
 // SOFAJRaft: BaseLogEntryCodecFactoryTest.testEncodeDecodeEmpty,
@@ -140,7 +145,7 @@ fn decoder_survives_random_input() {
         bytes.truncate(bytes.len() - random_below(bytes.len().min(9)));
         if let Ok(entry) = LogEntry::decode(&bytes) {
             let round_tripped = LogEntry::decode(&entry.encode());
-            assert_eq!(round_tripped.as_ref(), Ok(&entry), "{bytes:02x?}");
+            assert_eq!(round_tripped.unwrap(), entry, "{bytes:02x?}");
         }
         let noise: Vec<u8> =
             (0..random_below(64)).map(|_| u8::try_from(random_below(256)).unwrap()).collect();
@@ -152,8 +157,8 @@ fn decoder_survives_random_input() {
 }
 
 fn check_decoded(bytes: &[u8], entry: &LogEntry) {
-    assert_eq!(LogEntry::decode(bytes).as_ref(), Ok(entry));
-    assert_eq!(LogEntry::decode_bytes(&Bytes::copy_from_slice(bytes)).as_ref(), Ok(entry));
+    assert_eq!(LogEntry::decode(bytes).as_ref().unwrap(), entry);
+    assert_eq!(LogEntry::decode_bytes(&Bytes::copy_from_slice(bytes)).as_ref().unwrap(), entry);
     // `PeerId` equality ignores the priority, so compare the string forms too.
     let texts = |entry: &LogEntry| -> Vec<String> {
         entry.conf.iter().flat_map(|conf| conf.iter().map(ToString::to_string)).collect()

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use jraft_spi::{
-    ApplyMode, ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions,
-    ReadOnlyOption, RpcOptions,
+    ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
+    RpcOptions,
 };
 
 /// One row per SOFAJRaft option, obtained by Java reflection. The columns are the options class,
@@ -12,41 +12,41 @@ use jraft_spi::{
 const JAVA_OPTIONS: &str = include_str!("vectors/options-1.4.1.tsv");
 
 /// The options whose default deliberately differs from SOFAJRaft's, with our default.
-const DIFFERENT_DEFAULTS: [(&str, &str); 4] = [
+const DIFFERENT_DEFAULTS: [(&str, &str); 3] = [
     ("enableLogEntryChecksum", "true"),
     ("maxElectionDelayMs", "200"),
     ("maxLogsInMemoryBytes", "268435456"),
-    ("syncMeta", "true"),
 ];
 
 /// Options that SOFAJRaft does not have.
-const EXTENSIONS: [&str; 18] = [
-    "apply_mode",
+const EXTENSIONS: [&str; 14] = [
     "hash_check_interval_secs",
     "log_dir_bytes",
     "log_retention_bytes",
     "log_retention_for_peer_bytes",
-    "log_retention_secs",
     "max_call_bytes",
     "max_connections",
     "max_frame_bytes",
     "max_open_requests_per_connection",
-    "max_snapshots",
     "prefer_higher_priority",
-    "readmit_after_data_loss",
+    "request_timeout_ms",
     "shutdown_timeout_ms",
-    "snapshot_at_shutdown",
     "snapshot_bytes_per_sec",
     "snapshot_log_bytes",
     "wal_segment_bytes",
 ];
 
 /// SOFAJRaft options that are accepted with a warning, and have no field here.
-const IGNORED_OPTIONS: [&str; 14] = [
+const IGNORED_OPTIONS: [&str; 20] = [
+    "applyBatch",
     "cliRpcThreadPoolSize",
+    "decayPriorityGap",
     "disruptorPublishEventWaitTimeoutSecs",
     "enableBoltReconnect",
+    "enableMetrics",
+    "enableRpcChecksum",
     "fileCheckHole",
+    "maxAppendBufferSize",
     "openStatistics",
     "raftRpcThreadPoolSize",
     "rpcProcessorThreadPoolSize",
@@ -56,6 +56,7 @@ const IGNORED_OPTIONS: [&str; 14] = [
     "sharedTimerPool",
     "sharedVoteTimer",
     "startupOldStorage",
+    "syncMeta",
     "timerPoolSize",
 ];
 
@@ -71,15 +72,6 @@ const UNSUPPORTED: [&str; 10] = [
     "snapshotTempUri",
     "snapshotThrottle",
     "snapshotUri",
-];
-
-/// Options that have a field but no effect.
-const FIELDS_WITHOUT_EFFECT: [&str; 5] = [
-    "apply_batch",
-    "decay_priority_gap",
-    "enable_metrics",
-    "enable_rpc_checksum",
-    "max_append_buffer_size",
 ];
 
 /// Returns the name and default of each option of the SOFAJRaft classes that were ported.
@@ -123,16 +115,13 @@ fn warned_options(warnings: &[OptionWarning]) -> Vec<&'static str> {
     names
 }
 
-/// Returns options in which every value differs from its default, except `sync_meta`, which has
-/// only one valid value.
+/// Returns options in which every value differs from its default.
 fn all_non_default_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     for row in options.rows() {
         let new_value = match row.name {
-            "sync_meta" => continue,
             "read_only_options" => "lease_based".to_owned(),
             "apply_task_mode" => "blocking".to_owned(),
-            "apply_mode" => "inline".to_owned(),
             _ => match row.value.as_str() {
                 "true" => "false".to_owned(),
                 "false" => "true".to_owned(),
@@ -199,7 +188,6 @@ fn defaults_are_valid_without_warnings() {
     let options = NodeOptions::default();
     options.validate().unwrap();
     assert_eq!(options.warnings(), []);
-    assert_eq!(options.apply_mode, ApplyMode::Thread);
     assert_eq!(options.raft.wal_segment_bytes, 64 * 1024 * 1024);
     assert_eq!(options.rpc.max_frame_bytes, 64 * 1024 * 1024);
     assert_eq!(options.rpc.max_connections, 1024);
@@ -252,9 +240,7 @@ fn enum_options_accept_sofajraft_spellings() {
         assert_eq!(options.raft.read_only_options, expected);
     }
     options.set("applyTaskMode", "Blocking").unwrap();
-    options.set("apply_mode", "inline").unwrap();
     assert_eq!(options.apply_task_mode, ApplyTaskMode::Blocking);
-    assert_eq!(options.apply_mode, ApplyMode::Inline);
     let error = options.set("apply_task_mode", "sometimes").unwrap_err().to_string();
     assert_eq!(
         error,
@@ -298,21 +284,29 @@ fn merges_nested_and_flat_toml_and_json() {
 #[test]
 fn merge_keeps_options_that_it_does_not_set() {
     let mut options = NodeOptions::default();
-    options.raft.apply_batch = 5;
+    options.raft.max_replicator_inflight_msgs = 5;
     options.merge(toml::Deserializer::parse("raft.max_body_size = 6").unwrap()).unwrap();
     options.set("maxEntriesSize", "7").unwrap();
     let raft = &options.raft;
-    assert_eq!((raft.apply_batch, raft.max_body_size, raft.max_entries_size), (5, 6, 7));
+    assert_eq!(
+        (raft.max_replicator_inflight_msgs, raft.max_body_size, raft.max_entries_size),
+        (5, 6, 7)
+    );
 }
 
 #[test]
 fn raft_and_rpc_sections_accept_only_their_own_options() {
-    let raft: RaftOptions = toml::from_str("applyBatch = 3\nmax_body_size = 4").unwrap();
-    assert_eq!((raft.apply_batch, raft.max_body_size, raft.max_entries_size), (3, 4, 1024));
+    let raft: RaftOptions =
+        toml::from_str("maxReplicatorInflightMsgs = 3\nmax_body_size = 4").unwrap();
+    assert_eq!(
+        (raft.max_replicator_inflight_msgs, raft.max_body_size, raft.max_entries_size),
+        (3, 4, 1024)
+    );
     let rpc: RpcOptions = serde_json::from_str(r#"{"rpcDefaultTimeout": 8}"#).unwrap();
     assert_eq!(rpc.rpc_default_timeout, 8);
-    let error = serde_json::from_str::<RpcOptions>(r#"{"applyBatch": 8}"#).unwrap_err();
-    let expected = "unknown option `rpc.applyBatch`; did you mean `raft.applyBatch`?";
+    let error =
+        serde_json::from_str::<RpcOptions>(r#"{"maxReplicatorInflightMsgs": 8}"#).unwrap_err();
+    let expected = "unknown option `rpc.maxReplicatorInflightMsgs`; did you mean `raft.maxReplicatorInflightMsgs`?";
     assert!(error.to_string().starts_with(expected), "{error}");
 }
 
@@ -320,13 +314,13 @@ fn raft_and_rpc_sections_accept_only_their_own_options() {
 fn options_round_trip() {
     let options = all_non_default_options();
     for row in options.rows() {
-        assert_eq!(row.value == row.default, row.name == "sync_meta", "{}", row.name);
+        assert_ne!(row.value, row.default, "{}", row.name);
     }
     let text = toml::to_string(&options).unwrap();
     let mut parsed_options = NodeOptions::default();
     let warnings = parsed_options.merge(toml::Deserializer::parse(&text).unwrap()).unwrap();
     assert_eq!(parsed_options, options);
-    assert_eq!(warned_options(&warnings), FIELDS_WITHOUT_EFFECT);
+    assert!(warnings.is_empty(), "{warnings:?}");
     let json = serde_json::to_string(&options).unwrap();
     assert_eq!(serde_json::from_str::<NodeOptions>(&json).unwrap(), options);
 
@@ -347,7 +341,7 @@ fn suggests_nearest_name_in_same_case_style() {
         ("election_timeout", Some("election_timeout_ms")),
         ("election_timeoutMs", Some("electionTimeoutMs")),
         ("sycn", Some("sync")),
-        ("raft.aplyBatch", Some("raft.applyBatch")),
+        ("raft.maxReplicatorInflihgtMsgs", Some("raft.maxReplicatorInflightMsgs")),
         ("raft.rpc_default_timeout", Some("rpc.rpc_default_timeout")),
         ("rpc.election_timeout_ms", Some("election_timeout_ms")),
         ("timerPoolsize", Some("timerPoolSize")),
@@ -373,22 +367,33 @@ fn invalid_file_leaves_options_unchanged() {
     for (file, part_of_error) in [
         ("sync = false\nsycn = true", "did you mean `sync`?"),
         (
-            "sync = false\nraft.aplyBatch = 3",
-            "unknown option `raft.aplyBatch`; did you mean `raft.applyBatch`?",
+            "sync = false\nraft.maxReplicatorInflihgtMsgs = 3",
+            "unknown option `raft.maxReplicatorInflihgtMsgs`; did you mean `raft.maxReplicatorInflightMsgs`?",
         ),
         ("sync = false\nrft = { sync = true }", "did you mean `raft`?"),
         ("sync = false\nraft = 5", "`raft` cannot be `5`: expected a table of options"),
         (
-            "sync = false\napply_batch = 0",
-            "`apply_batch` cannot be `0`: expected an integer from 1 to",
+            "sync = false\nmax_replicator_inflight_msgs = 0",
+            "`max_replicator_inflight_msgs` cannot be `0`: expected an integer from 1 to",
         ),
-        ("sync = false\napply_batch = 1.5", "`apply_batch` cannot be `1.5`"),
-        ("sync = false\napply_batch = [1]", "`apply_batch` cannot be `a list`"),
-        ("sync = false\napply_batch = { x = 1 }", "`apply_batch` cannot be `a table`"),
+        (
+            "sync = false\nmax_replicator_inflight_msgs = 1.5",
+            "`max_replicator_inflight_msgs` cannot be `1.5`",
+        ),
+        (
+            "sync = false\nmax_replicator_inflight_msgs = [1]",
+            "`max_replicator_inflight_msgs` cannot be `a list`",
+        ),
+        (
+            "sync = false\nmax_replicator_inflight_msgs = { x = 1 }",
+            "`max_replicator_inflight_msgs` cannot be `a table`",
+        ),
         ("sync = false\nraft.sync = false", "`sync` is given twice"),
-        ("apply_batch = 3\nraftOptions.applyBatch = 3", "is given twice"),
+        (
+            "max_replicator_inflight_msgs = 3\nraftOptions.maxReplicatorInflightMsgs = 3",
+            "is given twice",
+        ),
         ("timer_pool_size = 3\ntimerPoolSize = 3", "is given twice"),
-        ("sync = false\nsync_meta = false", "may vote twice"),
         ("sync = false\nfsm = 'com.example.Fsm'", "`.start(fsm)`"),
     ] {
         let mut options = NodeOptions::default();
@@ -402,8 +407,14 @@ fn invalid_file_leaves_options_unchanged() {
         ("[1]", "cannot read `a list`: expected a table of options"),
         ("7", "cannot read `7`: expected a table of options"),
         ("null", "cannot read `null`"),
-        (r#"{"applyBatch": null}"#, "`apply_batch` cannot be `null`"),
-        (r#"{"sync": false, "applyBatch": }"#, "cannot read options: expected value at line 1"),
+        (
+            r#"{"maxReplicatorInflightMsgs": null}"#,
+            "`max_replicator_inflight_msgs` cannot be `null`",
+        ),
+        (
+            r#"{"sync": false, "maxReplicatorInflightMsgs": }"#,
+            "cannot read options: expected value at line 1",
+        ),
     ] {
         let mut options = NodeOptions::default();
         let file = &mut serde_json::Deserializer::from_str(json);
@@ -432,7 +443,6 @@ fn set_rejects_out_of_range_values() {
         ("snapshot_interval_secs", "2147483648", "-1"),
         ("wal_segment_bytes", "8191", "8192"),
         ("max_connections", "0", "1"),
-        ("sync_meta", "false", "true"),
         ("sync", "yes", "true"),
     ] {
         let mut options = NodeOptions::default();
@@ -451,16 +461,11 @@ fn set_rejects_out_of_range_values() {
 #[test]
 fn validate_checks_assigned_fields() {
     type Change = fn(&mut NodeOptions);
-    let invalid: [(Change, &str); 6] = [
+    let invalid: [(Change, &str); 5] = [
         (
             |o| o.election_timeout_ms = 9,
             "option `election_timeout_ms` cannot be `9`: expected an integer from 10 to 2147483647: \
              heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy leaders",
-        ),
-        (
-            |o| o.raft.sync_meta = false,
-            "option `sync_meta` cannot be `false`: expected `true`: \
-             a node that loses its vote may vote twice in one term",
         ),
         (
             |o| o.rpc.max_connections = 0,
@@ -508,11 +513,6 @@ fn warns_about_ineffective_or_risky_options() {
         "option `timer_pool_size`: has no effect: all nodes of a runtime share its timers"
     );
     assert_eq!(options, NodeOptions::default());
-    let warnings = options.set("applyBatch", "7").unwrap();
-    assert_eq!(
-        warnings[0].to_string(),
-        "option `apply_batch`: has no effect: all queued tasks are processed in one batch"
-    );
     assert!(options.set("readOnlyOptions", "ReadOnlyLeaseBased").unwrap().is_empty());
     assert_eq!(options.raft.read_only_options, ReadOnlyOption::LeaseBased);
 
@@ -541,13 +541,4 @@ fn warns_about_ineffective_or_risky_options() {
     options.raft.read_only_options = ReadOnlyOption::LeaseBased;
     options.leader_lease_time_ratio = 100;
     assert_eq!(warned_options(&options.warnings()), ["leader_lease_time_ratio"]);
-    let mut options = NodeOptions::default();
-    options.apply_mode = ApplyMode::Inline;
-    options.apply_task_mode = ApplyTaskMode::Blocking;
-    assert_eq!(warned_options(&options.warnings()), ["apply_mode"]);
-    let warnings = all_non_default_options().warnings();
-    assert!(
-        FIELDS_WITHOUT_EFFECT.iter().all(|name| warned_options(&warnings).contains(name)),
-        "{warnings:?}"
-    );
 }

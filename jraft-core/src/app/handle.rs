@@ -11,11 +11,11 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::App;
 use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::{
     AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
 };
-use crate::node::{Node, ProposeError};
+use crate::node::Node;
 
 /// Proposes commands to an [`App`] and reads its state, on any member.
 ///
@@ -67,7 +67,7 @@ impl<A: App> AppHandle<A> {
     /// The command is queued before this method returns, and a follower forwards it to the leader.
     /// The commands of one member are applied in the order of the calls, also across leader
     /// changes, except for those that fail. Rejected commands are retried until
-    /// `rpc_default_timeout` expires. If the leader fails, this member determines from the log
+    /// `request_timeout_ms` expires. If the leader fails, this member determines from the log
     /// whether a command can still commit, and retries only if it cannot, so the command is applied
     /// at most once.
     ///
@@ -84,18 +84,18 @@ impl<A: App> AppHandle<A> {
     /// much as the encoding.
     ///
     /// # Errors
-    /// - [`ProposeError::Rejected`]: the command was not applied. The queue is full (`EBUSY`), the
+    /// - [`Error::Rejected`]: the command was not applied. The queue is full (`EBUSY`), the
     ///   timeout expired, or a retry cannot help: the node is shut down (`ENODESHUTDOWN`), has
     ///   failed or halted, or is [not a member](Rejection::NotMember), or the command is invalid
     ///   (`EINVAL`). A command is invalid
     ///   if it is too large, cannot be decoded (for example, more than 128 levels of nesting), or
     ///   requires an [`App::VERSION`] that some member does not run yet. It is also invalid if it
     ///   is proposed from within [`App::apply`] or a read closure, because that could deadlock.
-    /// - [`ProposeError::Unknown`]: the command may have been applied. This node stopped, its state
+    /// - [`Error::Unknown`]: the command may have been applied. This node stopped, its state
     ///   machine [halted](crate::status::NodeStatus::halted), it installed a snapshot that may
     ///   include the command, or it could not reach a quorum before the timeout.
-    /// - [`ProposeError::InvalidReply`]: the command was applied, but its reply could not be
-    ///   encoded or decoded.
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
+    ///   reply could not be encoded or decoded.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the command only if it still waits for room in the queue.
@@ -110,7 +110,7 @@ impl<A: App> AppHandle<A> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
-    pub fn propose(&self, cmd: A::Cmd) -> AppProposal<A> {
+    pub fn propose(&self, cmd: A::Command) -> AppProposal<A> {
         self.send(None, &cmd)
     }
 
@@ -122,12 +122,12 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):
-    /// - [`ProposeError::ReplyEvicted`]: the command was applied earlier, but its reply is no
-    ///   longer stored.
-    /// - [`ProposeError::RequestIdReused`]: a different command has used `id`. This one is not
-    ///   applied.
-    /// - [`ProposeError::Unknown`] with `ESTALE`: `id` is older than every ID that the group keeps.
-    /// - [`ProposeError::Rejected`] with `EINVAL`: `id` is too far ahead of the group time.
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`: the command was
+    ///   applied earlier, but its reply is no longer stored.
+    /// - [`RequestIdReused`](crate::Rejection::RequestIdReused): a different command has used `id`.
+    ///   This one is not applied.
+    /// - [`Error::Unknown`] with `ESTALE`: `id` is older than every ID that the group keeps.
+    /// - [`Error::Rejected`] with `EINVAL`: `id` is too far ahead of the group time.
     ///
     /// # Examples
     ///
@@ -139,11 +139,11 @@ impl<A: App> AppHandle<A> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
     /// ```
-    pub fn propose_once(&self, id: RequestId, cmd: A::Cmd) -> AppProposal<A> {
+    pub fn propose_once(&self, id: RequestId, cmd: A::Command) -> AppProposal<A> {
         self.send(Some(id), &cmd)
     }
 
-    fn send(&self, id: Option<RequestId>, cmd: &A::Cmd) -> AppProposal<A> {
+    fn send(&self, id: Option<RequestId>, cmd: &A::Command) -> AppProposal<A> {
         AppProposal::new(match self.encode(id, cmd) {
             Ok(command) => self.raw.submit_encoded(id, command, A::required_version(cmd)),
             Err(error) => self.raw.reject(error),
@@ -165,7 +165,7 @@ impl<A: App> AppHandle<A> {
         self.raw.common_version()
     }
 
-    fn encode(&self, id: Option<RequestId>, cmd: &A::Cmd) -> Result<Vec<u8>, Rejection> {
+    fn encode(&self, id: Option<RequestId>, cmd: &A::Command) -> Result<Vec<u8>, Rejection> {
         self.state.check_not_reentrant().map_err(Rejection::Invalid)?;
         let invalid = |message| Rejection::Invalid(Status::new(RaftError::EINVAL, message));
         let (required, own) = (A::required_version(cmd), A::VERSION);
@@ -212,15 +212,15 @@ impl<A: App> AppProposal<A> {
     /// ```
     ///
     /// # Errors
-    /// Returns the [`ProposeError`] described at [`AppHandle::propose`].
-    pub async fn with_index(self) -> Result<(A::Out, LogIndex), ProposeError> {
+    /// Returns the [`Error`] described at [`AppHandle::propose`].
+    pub async fn with_index(self) -> Result<(A::Reply, LogIndex), Error> {
         let AppliedReply { index, reply } = self.reply_future.await?;
         Ok((decode_reply_at::<A>(&reply, index)?, index))
     }
 }
 
 impl<A: App> Future for AppProposal<A> {
-    type Output = Result<A::Out, ProposeError>;
+    type Output = Result<A::Reply, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.reply_future).poll(context));
@@ -230,6 +230,6 @@ impl<A: App> Future for AppProposal<A> {
     }
 }
 
-fn decode_reply_at<A: App>(reply: &[u8], index: LogIndex) -> Result<A::Out, ProposeError> {
-    decode_reply(reply).map_err(|status| ProposeError::InvalidReply { at: index, status })
+fn decode_reply_at<A: App>(reply: &[u8], index: LogIndex) -> Result<A::Reply, Error> {
+    decode_reply(reply).map_err(|status| Error::ReplyUnavailable { index, reason: status })
 }

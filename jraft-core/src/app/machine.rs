@@ -28,7 +28,7 @@ impl<A: App> StateMachine for AppMachine<A> {
     fn on_apply(&mut self, entries: &mut Entries<'_>) -> Result<(), ApplyError> {
         let mut app = self.state.lock();
         for entry in entries {
-            let cmd = decode::<A::Cmd>(entry.data())
+            let cmd = decode::<A::Command>(entry.data())
                 .map_err(|error| ApplyError::new(format!("cannot decode the command: {error}")))?;
             let reply = app.apply(&entry.apply_context(), cmd);
             if entry.needs_reply() {

@@ -47,8 +47,8 @@ use crate::fsm::{ApplyContext, GroupTime};
 /// }
 ///
 /// impl App for Stock {
-///     type Cmd = Order;
-///     type Out = bool;
+///     type Command = Order;
+///     type Reply = bool;
 ///
 ///     fn apply(&mut self, order: Order) -> bool {
 ///         match order {
@@ -72,18 +72,18 @@ use crate::fsm::{ApplyContext, GroupTime};
 /// before you change these types or the behavior of `apply`.
 pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// The command type. Lists and maps can be nested up to 128 levels deep.
-    type Cmd: Serialize + DeserializeOwned + Send + 'static;
+    type Command: Serialize + DeserializeOwned + Send + 'static;
     /// The reply type.
     ///
     /// The proposer always receives the reply after a MessagePack round trip, even on the leader.
     /// `Some(())` and `Some(None)` therefore become `None`, and fields marked `#[serde(skip)]` get
     /// their defaults. If the round trip fails, the command is still applied and the proposer gets
-    /// [`InvalidReply`](crate::ProposeError::InvalidReply). A member encodes a reply only if it has
-    /// to return it to the proposer, or store it for a retry of the request.
-    type Out: Serialize + DeserializeOwned + Send + 'static;
+    /// [`ReplyUnavailable`](crate::Error::ReplyUnavailable). A member encodes a reply only if it
+    /// has to return it to the proposer, or store it for a retry of the request.
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
 
     /// Applies a committed command and returns its reply.
-    fn apply(&mut self, cmd: Self::Cmd) -> Self::Out;
+    fn apply(&mut self, cmd: Self::Command) -> Self::Reply;
 
     /// Receives the current [group time](GroupTime) and log position. The group time is stored in
     /// the log, so it is the same on every member. Called before each command, and when the time
@@ -103,8 +103,8 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     /// }
     ///
     /// impl App for Locks {
-    ///     type Cmd = String;
-    ///     type Out = bool;
+    ///     type Command = String;
+    ///     type Reply = bool;
     ///
     ///     fn apply(&mut self, name: String) -> bool {
     ///         let is_free = !self.expiries.contains_key(&name);
@@ -158,7 +158,7 @@ pub trait App: Serialize + DeserializeOwned + Send + 'static {
     const VERSION: u32 = 1;
 
     /// Returns the lowest [`VERSION`](Self::VERSION) that can apply the command. Default: 1.
-    fn required_version(_cmd: &Self::Cmd) -> u32 {
+    fn required_version(_cmd: &Self::Command) -> u32 {
         1
     }
 }

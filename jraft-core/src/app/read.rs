@@ -4,7 +4,7 @@ use jraft_spi::{LogIndex, Status};
 
 use super::state::TryReadError;
 use super::{App, AppHandle};
-use crate::closure::Rejection;
+use crate::error::Rejection;
 
 impl<A: App> AppHandle<A> {
     /// Runs `f` on the state as a linearizable read, on any member.
@@ -22,7 +22,7 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if no leader is found within `rpc_default_timeout`; if this node has
+    /// Returns a [`Rejection`] if no leader is found within `request_timeout_ms`; if this node has
     /// failed, is shutting down or is not a member; if its state machine has
     /// [halted](crate::status::NodeStatus::halted); or if called from within [`App::apply`] or
     /// another read.
@@ -44,7 +44,7 @@ impl<A: App> AppHandle<A> {
             }
         };
         // Wait until this node has applied the log up to the read index.
-        let index = self.raw.read_barrier().await?;
+        let index = self.raw.read_index().await?;
         self.read_current_state(index, f).await
     }
 
@@ -62,7 +62,7 @@ impl<A: App> AppHandle<A> {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Rejection::Timeout`] if the entry is not applied within `rpc_default_timeout`, or
+    /// Returns [`Rejection::Timeout`] if the entry is not applied within `request_timeout_ms`, or
     /// an error of [`Self::read_local`].
     ///
     /// # Cancel safety
@@ -95,7 +95,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the state machine has [halted](crate::status::NodeStatus::halted)
-    /// or stays busy for `rpc_default_timeout`, or if called from within [`App::apply`] or another
+    /// or stays busy for `request_timeout_ms`, or if called from within [`App::apply`] or another
     /// read.
     ///
     /// # Cancel safety

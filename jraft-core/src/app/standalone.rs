@@ -16,6 +16,12 @@ pub struct StandaloneApp<A: App> {
     state: State<A>,
 }
 
+impl<A: App> std::fmt::Debug for StandaloneApp<A> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StandaloneApp").finish_non_exhaustive()
+    }
+}
+
 impl<A: App> StandaloneApp<A> {
     /// Wraps `app` in a state machine.
     pub fn new(app: A) -> Self {
@@ -54,7 +60,7 @@ impl<A: App> StandaloneApp<A> {
 ///
 /// # Errors
 /// Returns `EINVAL` if the command cannot be encoded, or cannot be decoded again.
-pub fn encode_command<A: App>(cmd: &A::Cmd) -> Result<Vec<u8>, Status> {
+pub fn encode_command<A: App>(cmd: &A::Command) -> Result<Vec<u8>, Status> {
     let mut bytes = Vec::new();
     encode_command_into(&mut bytes, cmd)
         .map_err(|error| Status::new(RaftError::EINVAL, error.to_string()))?;

@@ -17,7 +17,7 @@ impl RaftGroupBuilder {
     ///
     /// ```no_run
     /// # use jraft_core::{App, RaftGroupBuilder};
-    /// # async fn example(builder: RaftGroupBuilder, counter: impl App<Cmd = i64, Out = i64>) -> Result<(), Box<dyn std::error::Error>> {
+    /// # async fn example(builder: RaftGroupBuilder, counter: impl App<Command = i64, Reply = i64>) -> Result<(), Box<dyn std::error::Error>> {
     /// let service = builder.data_dir("data").start_app(counter).await?;
     /// assert_eq!(service.handle().propose(5).await?, 5);
     /// # Ok(())
@@ -46,6 +46,6 @@ impl RaftGroupBuilder {
 
 /// Decodes a command and returns the application version that it requires.
 pub(super) fn required_version<A: App>(command: &[u8]) -> Result<u32, String> {
-    let cmd = decode::<A::Cmd>(command).map_err(|error| error.to_string())?;
+    let cmd = decode::<A::Command>(command).map_err(|error| error.to_string())?;
     Ok(A::required_version(&cmd))
 }

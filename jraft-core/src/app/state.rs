@@ -82,7 +82,7 @@ impl<'a, A: App> StateGuard<'a, A> {
         Self { value, holder }
     }
 
-    pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Cmd) -> A::Out {
+    pub(super) fn apply(&mut self, context: &ApplyContext, cmd: A::Command) -> A::Reply {
         self.mutate(|app| {
             // Pass the group's replicated time to the application before it applies the command.
             app.on_time(context);

@@ -5,7 +5,7 @@ use std::future::Future;
 use jraft_spi::{RaftError, Status, Term};
 
 use super::{App, AppHandle};
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node_status::{NodeStatus, Role};
 
 impl<A: App> AppHandle<A> {
@@ -35,7 +35,7 @@ impl<A: App> AppHandle<A> {
     ///
     /// # Errors
     /// - [`Rejection::Timeout`]: this member has had no leader, or has lagged behind its leader,
-    ///   for `rpc_default_timeout`. Retry, preferably on another member.
+    ///   for `request_timeout_ms`. Retry, preferably on another member.
     /// - [`Rejection::NotMember`]: this node was removed from the group, or is not added yet.
     /// - [`Rejection::ShuttingDown`] or [`Rejection::Failed`]: the node has stopped, or its state
     ///   machine has halted.
@@ -124,5 +124,5 @@ fn has_lost_leadership(node: &NodeStatus) -> bool {
 }
 
 const fn has_stopped(role: Role) -> bool {
-    matches!(role, Role::Error | Role::Shutting | Role::Shutdown)
+    matches!(role, Role::Error | Role::ShuttingDown | Role::Shutdown)
 }

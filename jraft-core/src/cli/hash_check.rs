@@ -133,7 +133,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
     ) -> Result<HashCheck, Status> {
-        let members = self.get_members(group, conf).await?;
+        let members = self.members(group, conf).await?;
         let checker = HashChecker { env: &self.env, client: self.transport(), group };
         let deadline = self.env.clock.now() + REQUEST_TIMEOUT;
         let index = loop {

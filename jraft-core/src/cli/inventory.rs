@@ -8,8 +8,8 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
 use super::service::{CliService, Progress, REQUEST_TIMEOUT, rpc_status};
+use crate::error::Error;
 use crate::group_summary::GroupSummary;
-use crate::node::AdminError;
 use crate::service::admin::codec::{decode, encode};
 use crate::service::admin::list_groups::{LIST_GROUPS_RPC, NodeKey, Page, PageRequest};
 
@@ -17,7 +17,7 @@ use crate::service::admin::list_groups::{LIST_GROUPS_RPC, NodeKey, Page, PageReq
 const MAX_LISTED_NODES: usize = 1_000_000;
 
 /// The result of an operation on many groups, for each group that the operation had to change.
-pub type GroupResults = BTreeMap<GroupId, Result<(), AdminError>>;
+pub type GroupResults = BTreeMap<GroupId, Result<(), Error>>;
 
 /// The nodes of all groups in a cluster.
 #[non_exhaustive]
@@ -242,7 +242,7 @@ impl CliService {
     #[doc(hidden)]
     pub async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
     where
-        F: Future<Output = (GroupId, Result<(), AdminError>)>,
+        F: Future<Output = (GroupId, Result<(), Error>)>,
     {
         let total = operations.len();
         let mut running = stream::iter(operations).buffer_unordered(limit);

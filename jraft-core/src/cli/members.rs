@@ -10,7 +10,7 @@ use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::leader::DISCOVERY_TIMEOUT;
 use super::service::{CliService, no_leader_known};
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
 use crate::service::admin::processors::REPORT_RPC;

@@ -9,8 +9,7 @@ use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
 use super::inventory::{GroupResults, Inventory};
 use super::service::{CliService, REQUEST_TIMEOUT};
-use crate::closure::Rejection;
-use crate::node::AdminError;
+use crate::error::{Error, Rejection};
 use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
 
 /// The maximum number of groups whose leader is looked up at a time.
@@ -30,8 +29,8 @@ impl CliService {
     /// [`rebalance_everywhere`](Self::rebalance_everywhere), which finds the groups itself.
     ///
     /// # Errors
-    /// Returns the error of one group, after the others are rebalanced: [`AdminError::Rejected`] if
-    /// the group has no leader or the transfer did not take place, and [`AdminError::Unknown`] if
+    /// Returns the error of one group, after the others are rebalanced: [`Error::Rejected`] if
+    /// the group has no leader or the transfer did not take place, and [`Error::Unknown`] if
     /// the transfer may have taken place.
     ///
     /// # Cancel safety
@@ -41,7 +40,7 @@ impl CliService {
         groups: &[GroupId],
         conf: &Configuration,
         leaders: &mut BTreeMap<GroupId, PeerId>,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let groups: BTreeSet<&GroupId> = groups.iter().collect();
         let lookups: Vec<_> = groups.into_iter().map(|group| self.placement(group, conf)).collect();
         let lookups: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
@@ -64,7 +63,7 @@ impl CliService {
             }
         }
         // An unknown outcome takes precedence, because a rejection implies that nothing changed.
-        errors.into_iter().min_by_key(AdminError::is_rejected).map_or(Ok(()), Err)
+        errors.into_iter().min_by_key(Error::is_rejected).map_or(Ok(()), Err)
     }
 
     /// Transfers leadership so that the leaders of all groups are spread evenly over the processes.
@@ -161,7 +160,7 @@ impl CliService {
 }
 
 /// Adds the group to the error of a transfer, in SOFAJRaft's words.
-fn transfer_error(group: &GroupId, status: &Status) -> AdminError {
+fn transfer_error(group: &GroupId, status: &Status) -> Error {
     let message = format!("Fail to transfer leader of group {group}: {}", status.message());
-    AdminError::from_transfer_response(Status::from_wire(status.code(), message))
+    Error::from_transfer_response(Status::from_wire(status.code(), message))
 }

@@ -10,9 +10,8 @@ use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 use super::inventory::{GroupResults, Inventory};
 use super::members::all_members;
 use super::service::{CliService, REQUEST_TIMEOUT};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::group_summary::GroupSummary;
-use crate::node::AdminError;
 
 /// The maximum number of membership changes in flight.
 const CONCURRENT_CHANGES: usize = 16;
@@ -118,7 +117,7 @@ struct Replacement<'a> {
 
 impl Replacement<'_> {
     /// Replaces the member in one group, with retries.
-    async fn run(&self, view: &GroupSummary) -> Result<(), AdminError> {
+    async fn run(&self, view: &GroupSummary) -> Result<(), Error> {
         let group = &view.group;
         self.inventory.check_same_group(group).map_err(Rejection::from_remote_status)?;
         let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
@@ -164,12 +163,7 @@ impl Replacement<'_> {
     }
 
     /// Makes the changes that remain, according to the leader's current configuration.
-    async fn attempt(
-        &self,
-        group: &GroupId,
-        leader: PeerId,
-        new: &PeerId,
-    ) -> Result<(), AdminError> {
+    async fn attempt(&self, group: &GroupId, leader: PeerId, new: &PeerId) -> Result<(), Error> {
         let cli = self.cli;
         let read_members =
             || cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT);
@@ -192,7 +186,7 @@ impl Replacement<'_> {
         leader: &PeerId,
         members: &Configuration,
         new: &PeerId,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let (cli, leader) = (self.cli, &Configuration::new(vec![leader.clone()], Vec::new()));
         let set_voters = |peers, expected| {
             cli.change_membership(group, leader, CliCommand::ChangePeersIf { peers, expected })
@@ -227,7 +221,7 @@ fn member_at<'a>(conf: &'a Configuration, endpoint: &Endpoint) -> Option<&'a Pee
 }
 
 /// Returns whether the error can result from a leader change or from another membership change.
-fn is_transient(error: &AdminError) -> bool {
+fn is_transient(error: &Error) -> bool {
     use RaftError::{EAGAIN, EBUSY, EHOSTDOWN, EPERM};
     !error.is_rejected() || matches!(error.status().error(), EAGAIN | EBUSY | EHOSTDOWN | EPERM)
 }

@@ -85,7 +85,7 @@ impl RouteTable {
         cli: &CliService,
         group: &GroupId,
     ) -> Result<Configuration, Status> {
-        let conf = cli.get_members(group, &self.registered_conf(group)?).await?;
+        let conf = cli.members(group, &self.registered_conf(group)?).await?;
         self.update_configuration(group, conf.clone());
         Ok(conf)
     }

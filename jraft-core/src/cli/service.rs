@@ -10,9 +10,8 @@ use jraft_spi::rpc::{RaftClientService, RpcError};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde::de::DeserializeOwned;
 
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::memory::Network;
-use crate::node::AdminError;
 use crate::node_status::NodeStatus;
 use crate::report::NodeReport;
 use crate::service::admin::codec::{decode, encode};
@@ -34,7 +33,7 @@ const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// except leader lookups.
 ///
 /// # Errors
-/// Methods that change the group fail with an [`AdminError`]. It is [`AdminError::Unknown`] if the
+/// Methods that change the group fail with an [`Error`]. It is [`Error::Unknown`] if the
 /// request was sent and then timed out, or the node stepped down or shut down; check
 /// [`get_peers`](Self::get_peers) before retrying. A SOFAJRaft leader that steps down during a
 /// membership change responds with `EPERM`, which cannot be distinguished from a rejection.
@@ -54,7 +53,7 @@ const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// let cli = CliService::new(&Runtime::new()?);
 /// let (group, conf) = ("counter".parse()?, "a:8081,b:8081,c:8081".parse()?);
 /// println!("leader: {}", cli.get_leader(&group, &conf).await?);
-/// println!("members: {}", cli.get_members(&group, &conf).await?);
+/// println!("members: {}", cli.members(&group, &conf).await?);
 /// # Ok(())
 /// # }
 /// ```
@@ -168,7 +167,7 @@ impl CliService {
     /// # Errors
     /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
     /// unreachable.
-    pub async fn get_members(
+    pub async fn members(
         &self,
         group: &GroupId,
         conf: &Configuration,
@@ -182,7 +181,7 @@ impl CliService {
     /// # Errors
     /// Returns `EAGAIN` if there is no leader, and `EHOSTDOWN` or `ETIMEDOUT` if the leader is
     /// unreachable.
-    pub async fn get_alive_members(
+    pub async fn alive_members(
         &self,
         group: &GroupId,
         conf: &Configuration,
@@ -247,8 +246,8 @@ impl CliService {
     /// quorum.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
-    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`Error::Unknown`] if
     /// the request times out or the leader steps down; the change may still commit.
     ///
     /// # Cancel safety
@@ -257,7 +256,7 @@ impl CliService {
     /// # Examples
     /// ```no_run
     /// # use jraft_core::admin::CliService;
-    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # use jraft_core::{Configuration, GroupId};
     /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let voters = cli.add_peer(&group, &conf, &"d:8081".parse()?).await?;
@@ -269,15 +268,15 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peer: &PeerId,
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::AddPeer(peer.clone())).await
     }
 
     /// Removes a voter and returns the remaining voters.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
-    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`Error::Unknown`] if the request times out or the leader steps down; the
     /// change may still commit.
     ///
     /// # Cancel safety
@@ -286,7 +285,7 @@ impl CliService {
     /// # Examples
     /// ```no_run
     /// # use jraft_core::admin::CliService;
-    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # use jraft_core::{Configuration, GroupId};
     /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let voters = cli.remove_peer(&group, &conf, &"c:8081".parse()?).await?;
@@ -298,7 +297,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peer: &PeerId,
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::RemovePeer(peer.clone())).await
     }
 
@@ -306,8 +305,8 @@ impl CliService {
     /// SOFAJRaft leader also removes all learners.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
-    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`Error::Unknown`] if
     /// the request times out or the leader steps down; the change may still commit.
     ///
     /// # Cancel safety
@@ -316,7 +315,7 @@ impl CliService {
     /// # Examples
     /// ```no_run
     /// # use jraft_core::admin::CliService;
-    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # use jraft_core::{Configuration, GroupId};
     /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let voters: Configuration = "a:8081,b:8081,d:8081".parse()?;
@@ -329,15 +328,15 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         peers: &[PeerId],
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::ChangePeers(peers.to_vec())).await
     }
 
     /// Adds learners, which replicate the log but do not vote. Returns all learners.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
-    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`Error::Unknown`] if the request times out or the leader steps down; the
     /// change may still commit.
     ///
     /// # Cancel safety
@@ -347,15 +346,15 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::AddLearners(learners.to_vec())).await
     }
 
     /// Removes learners and returns the remaining ones.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
-    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`Error::Unknown`] if the request times out or the leader steps down; the
     /// change may still commit.
     ///
     /// # Cancel safety
@@ -365,15 +364,15 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::RemoveLearners(learners.to_vec())).await
     }
 
     /// Replaces the learners with `learners`, and returns the new learners.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change.
-    /// Returns [`AdminError::Unknown`] if the request times out or the leader steps down; the
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change.
+    /// Returns [`Error::Unknown`] if the request times out or the leader steps down; the
     /// change may still commit.
     ///
     /// # Cancel safety
@@ -383,7 +382,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learners: &[PeerId],
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.change_membership(group, conf, CliCommand::ResetLearners(learners.to_vec())).await
     }
 
@@ -394,8 +393,8 @@ impl CliService {
     /// In that case, call this method again.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the leader rejects the change, for
-    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`AdminError::Unknown`] if
+    /// Returns [`Error::Rejected`] if there is no leader or the leader rejects the change, for
+    /// example with `ECATCHUP` if a new voter does not catch up. Returns [`Error::Unknown`] if
     /// the request times out or the leader steps down; the change may still commit.
     ///
     /// # Cancel safety
@@ -405,7 +404,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         learner: &PeerId,
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         self.remove_learners(group, conf, std::slice::from_ref(learner)).await?;
         self.add_peer(group, conf, learner).await
     }
@@ -413,8 +412,8 @@ impl CliService {
     /// Transfers leadership to `target`, or to the most up-to-date follower if `target` is `None`.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if there is no leader or the transfer did not take place.
-    /// Returns [`AdminError::Unknown`] if leadership may have moved.
+    /// Returns [`Error::Rejected`] if there is no leader or the transfer did not take place.
+    /// Returns [`Error::Unknown`] if leadership may have moved.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a transfer that has been requested.
@@ -422,7 +421,7 @@ impl CliService {
     /// # Examples
     /// ```no_run
     /// # use jraft_core::admin::CliService;
-    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # use jraft_core::{Configuration, GroupId};
     /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// cli.transfer_leader(&group, &conf, None).await?;
@@ -434,18 +433,18 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         target: Option<&PeerId>,
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
         let command = CliCommand::TransferLeader(target.cloned());
         let response = self.send_command(group, &leader, command, REQUEST_TIMEOUT).await;
-        response.map(drop).map_err(AdminError::from_transfer_response)
+        response.map(drop).map_err(Error::from_transfer_response)
     }
 
     /// Saves a snapshot on `peer` and waits for it to finish.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if the node is unreachable or cannot save a snapshot.
-    /// Returns [`AdminError::Unknown`] if the request times out or the node shuts down.
+    /// Returns [`Error::Rejected`] if the node is unreachable or cannot save a snapshot.
+    /// Returns [`Error::Unknown`] if the request times out or the node shuts down.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a snapshot that has been requested.
@@ -453,17 +452,17 @@ impl CliService {
     /// # Examples
     /// ```no_run
     /// # use jraft_core::admin::CliService;
-    /// # use jraft_core::members::{Configuration, GroupId};
+    /// # use jraft_core::{Configuration, GroupId};
     /// # async fn example(cli: CliService, group: GroupId, conf: Configuration)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// cli.snapshot(&group, &"a:8081".parse()?).await?;
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), AdminError> {
+    pub async fn snapshot(&self, group: &GroupId, peer: &PeerId) -> Result<(), Error> {
         let response =
             self.send_command(group, peer, CliCommand::Snapshot, self.change_timeout).await;
-        response.map(drop).map_err(AdminError::from_response)
+        response.map(drop).map_err(Error::from_response)
     }
 
     /// Forces `peer` to use `new_peers` as the group's voters, without consensus.
@@ -472,8 +471,8 @@ impl CliService {
     /// [`Node::reset_peers`](crate::Node::reset_peers).
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if the node is unreachable or rejects the configuration.
-    /// Returns [`AdminError::Unknown`] if the request times out or the node shuts down.
+    /// Returns [`Error::Rejected`] if the node is unreachable or rejects the configuration.
+    /// Returns [`Error::Unknown`] if the request times out or the node shuts down.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a request that has been sent.
@@ -482,10 +481,10 @@ impl CliService {
         group: &GroupId,
         peer: &PeerId,
         new_peers: &[PeerId],
-    ) -> Result<(), AdminError> {
+    ) -> Result<(), Error> {
         let command = CliCommand::ResetPeer(new_peers.to_vec());
         let response = self.send_command(group, peer, command, REQUEST_TIMEOUT).await;
-        response.map(drop).map_err(AdminError::from_response)
+        response.map(drop).map_err(Error::from_response)
     }
 
     async fn members_from_leader(
@@ -519,16 +518,16 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         command: CliCommand,
-    ) -> Result<Vec<PeerId>, AdminError> {
+    ) -> Result<Vec<PeerId>, Error> {
         let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
         let response = self.send_command(group, &leader, command, self.change_timeout).await;
-        match response.map_err(AdminError::from_response)? {
+        match response.map_err(Error::from_response)? {
             CliResponse::AddPeer(change)
             | CliResponse::RemovePeer(change)
             | CliResponse::ChangePeers(change)
             | CliResponse::Learners(change) => Ok(change.new),
             CliResponse::Done | CliResponse::Members(_) => {
-                Err(AdminError::Unknown { status: unexpected_response(&leader) })
+                Err(Error::Unknown(unexpected_response(&leader)))
             }
         }
     }

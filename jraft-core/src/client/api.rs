@@ -9,10 +9,10 @@ use serde::de::DeserializeOwned;
 /// with field names. A member rejects a command or query with an unknown field, and a client
 /// ignores unknown fields in replies and answers. Upgrade the members before their clients.
 pub trait Api: 'static {
-    /// The command type: [`App::Cmd`](crate::App::Cmd).
-    type Cmd: Serialize + DeserializeOwned + Send + 'static;
-    /// The reply to a command: [`App::Out`](crate::App::Out).
-    type Out: Serialize + DeserializeOwned + Send + 'static;
+    /// The command type: [`App::Command`](crate::App::Command).
+    type Command: Serialize + DeserializeOwned + Send + 'static;
+    /// The reply to a command: [`App::Reply`](crate::App::Reply).
+    type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// A read-only request. Queries are linearizable, and are not written to the log.
     type Query: Serialize + DeserializeOwned + Send + 'static;
     /// The answer to a query.
@@ -20,12 +20,13 @@ pub trait Api: 'static {
 }
 
 /// What a client asks for, as the access check of a member sees it.
+#[derive(Debug)]
 pub enum Request<'a, P: Api> {
     /// The client wants to call the group. This is checked for every RPC before its body is read,
     /// so deny it to senders that may make no call at all.
     Connect,
     /// A command that the client proposes.
-    Command(&'a P::Cmd),
+    Command(&'a P::Command),
     /// A query.
     Query(&'a P::Query),
 }

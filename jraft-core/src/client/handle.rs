@@ -18,10 +18,9 @@ use super::call::{Kind, PendingCall};
 use super::route::{Route, endpoints};
 use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::{AppliedReply, CommandResult, RequestId};
 use crate::memory::Network;
-use crate::node::ProposeError;
 use crate::service::Runtime;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -171,22 +170,23 @@ impl<P: Api> GroupClient<P> {
     /// The group applies the command at most once.
     ///
     /// # Errors
-    /// - [`ProposeError::Rejected`]: the command was not applied. It is invalid or too large
+    /// - [`Error::Rejected`]: the command was not applied. It is invalid or too large
     ///   (`EINVAL`), the access check denied it (`EACCES`), no address serves the group (`ENOENT`),
     ///   the leader's disk is full (`EBUSY`), or no member accepted it before the timeout
     ///   (`ETIMEDOUT`, with the reason in the message).
-    /// - [`ProposeError::Unknown`]: the command may have been applied. A member received it, but no
+    /// - [`Error::Unknown`]: the command may have been applied. A member received it, but no
     ///   result arrived before the timeout.
-    /// - [`ProposeError::ReplyEvicted`]: the command was applied, but its reply was lost or did not
-    ///   fit into the response, and the group does not store it. The replies in one response may
-    ///   fill half of `max_frame_bytes`. Replies of more than 64 KiB are not stored.
-    /// - [`ProposeError::InvalidReply`]: the command was applied, but its reply could not be
-    ///   encoded or decoded.
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`: the command was
+    ///   applied, but its reply was lost or did not fit into the response, and the group does not
+    ///   store it. The replies in one response may fill half of `max_frame_bytes`. Replies of more
+    ///   than 64 KiB are not stored.
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
+    ///   reply could not be encoded or decoded.
     ///
     /// # Cancel safety
     /// Nothing is sent until the future is polled. If it is dropped later, the command is no longer
     /// retried, but may still be applied.
-    pub async fn propose(&self, cmd: P::Cmd) -> Result<P::Out, ProposeError> {
+    pub async fn propose(&self, cmd: P::Command) -> Result<P::Reply, Error> {
         let body = self.shared.encode(cmd)?;
         decode(self.shared.call(Kind::NewCommand, body).await?)
     }
@@ -203,7 +203,7 @@ impl<P: Api> GroupClient<P> {
     ///
     /// # Cancel safety
     /// As for [`propose`](Self::propose).
-    pub async fn propose_once(&self, id: RequestId, cmd: P::Cmd) -> Result<P::Out, ProposeError> {
+    pub async fn propose_once(&self, id: RequestId, cmd: P::Command) -> Result<P::Reply, Error> {
         let body = self.shared.encode(cmd)?;
         decode(self.shared.call(Kind::CommandWithId(id), body).await?)
     }
@@ -254,7 +254,7 @@ impl Shared {
         Ok(body)
     }
 
-    async fn call(&self, kind: Kind, body: Vec<u8>) -> Result<AppliedReply, ProposeError> {
+    async fn call(&self, kind: Kind, body: Vec<u8>) -> Result<AppliedReply, Error> {
         let stopped = || Status::new(RaftError::ESHUTDOWN, "the client's event loop has stopped");
         let (result, receiver) = oneshot::channel();
         let deadline = self.env.clock.now() + self.timeout;
@@ -274,17 +274,16 @@ impl Shared {
     }
 }
 
-fn decode<T: DeserializeOwned>(applied: AppliedReply) -> Result<T, ProposeError> {
+fn decode<T: DeserializeOwned>(applied: AppliedReply) -> Result<T, Error> {
     let AppliedReply { index, reply } = applied;
-    decode_reply(&reply).map_err(|status| ProposeError::InvalidReply { at: index, status })
+    decode_reply(&reply).map_err(|status| Error::ReplyUnavailable { index, reason: status })
 }
 
 /// Converts the error of a call that has no effect, and therefore no unknown outcome.
-fn to_rejection(error: ProposeError) -> Rejection {
+fn to_rejection(error: Error) -> Rejection {
     match error {
-        ProposeError::Rejected(rejection) => rejection,
-        ProposeError::InvalidReply { status, .. } => Rejection::Failed(status),
-        other => Rejection::Failed(other.into()),
+        Error::Rejected(rejection) => rejection,
+        other => Rejection::Failed(other.status().clone()),
     }
 }
 

@@ -11,16 +11,16 @@
 //! struct CounterApi;
 //!
 //! impl Api for CounterApi {
-//!     type Cmd = i64;
-//!     type Out = i64;
+//!     type Command = i64;
+//!     type Reply = i64;
 //!     type Query = ();
 //!     type Answer = i64;
 //! }
 //! # #[derive(Default, serde::Serialize, serde::Deserialize)]
 //! # struct Counter(i64);
 //! # impl App for Counter {
-//! #     type Cmd = i64;
-//! #     type Out = i64;
+//! #     type Command = i64;
+//! #     type Reply = i64;
 //! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
 //! # }
 //! # block_on(async {

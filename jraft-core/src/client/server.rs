@@ -19,11 +19,10 @@ use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
 use crate::app::codec::{decode, encode_reply};
 use crate::app::{App, AppHandle};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::{
     CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
 };
-use crate::node::ProposeError;
 use crate::service::{RaftGroupService, StartError};
 
 /// The bytes of calls that the event loop decodes before it runs other tasks. A larger request is
@@ -47,7 +46,7 @@ impl<A: App> RaftGroupService<AppHandle<A>> {
     ///
     /// # Errors
     /// Returns [`StartError::Duplicate`] if this listener already serves clients of the group.
-    pub fn serve<P: Api<Cmd = A::Cmd, Out = A::Out>>(
+    pub fn serve<P: Api<Command = A::Command, Reply = A::Reply>>(
         &self,
         allow: impl Fn(Option<&Identity>, Request<'_, P>) -> bool + Send + Sync + 'static,
         query: impl Fn(&A, P::Query) -> P::Answer + Send + Sync + 'static,
@@ -67,8 +66,8 @@ impl RaftGroupService<RawHandle> {
     /// Accepts the commands and queries of remote [clients](crate::client) on this node's port,
     /// like the `serve` method for an [`App`].
     ///
-    /// The state machine receives each command as MessagePack, and must reply with `P::Out` as
-    /// MessagePack. `query` is called after a [read barrier](RawHandle::read_barrier), so it can
+    /// The state machine receives each command as MessagePack, and must reply with `P::Reply` as
+    /// MessagePack. `query` is called after a [read barrier](RawHandle::read_index), so it can
     /// read the local state directly. Its future is polled on the event loop and must not block:
     /// read a database in [`read_local`](RawHandle::read_local).
     ///
@@ -258,7 +257,7 @@ where
         let has_queries = started.iter().any(|call| matches!(call, Started::Query(_)));
         // All queries of the request share one barrier.
         let barrier = if has_queries {
-            self.member.read_barrier_until(retry_until).await
+            self.member.read_index_until(retry_until).await
         } else {
             Ok(LogIndex::ZERO)
         };
@@ -484,13 +483,14 @@ fn rejection_status(rejection: &Rejection) -> Status {
     }
 }
 
-fn to_result(error: ProposeError) -> CommandResult {
+fn to_result(error: Error) -> CommandResult {
     match error {
-        ProposeError::Rejected(rejection) => CommandResult::Rejected(rejection_status(&rejection)),
-        ProposeError::Unknown { status } => CommandResult::Unknown(status),
-        ProposeError::ReplyEvicted { at } => CommandResult::ReplyEvicted(at),
-        ProposeError::RequestIdReused { at } => CommandResult::IdReused(at),
-        ProposeError::InvalidReply { at, .. } => CommandResult::InvalidReply(at),
-        ProposeError::NoReply { at, .. } => CommandResult::InvalidReply(at.index),
+        Error::Rejected(Rejection::RequestIdReused { index, .. }) => CommandResult::IdReused(index),
+        Error::Rejected(rejection) => CommandResult::Rejected(rejection_status(&rejection)),
+        Error::Unknown(status) => CommandResult::Unknown(status),
+        Error::ReplyUnavailable { index, reason } if reason.is(RaftError::ENOENT) => {
+            CommandResult::ReplyEvicted(index)
+        }
+        Error::ReplyUnavailable { index, .. } => CommandResult::InvalidReply(index),
     }
 }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use jraft_spi::{LogId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::rejection::Rejection;
+use crate::error::Rejection;
 
-/// The outcome of a [`Task`](crate::Task).
+/// The outcome of a [`Task`](crate::task::Task).
 ///
 /// This enum is deliberately exhaustive: callers must handle all three cases.
 #[derive(Debug)]

@@ -4,13 +4,10 @@
 
 mod done;
 mod reader;
-mod rejection;
 mod task;
 
 pub(crate) use done::{Callback, Done, DoneQueue};
 pub use done::{Committed, Outcome, Reply};
 pub(crate) use reader::{ReadResult, Reader};
-pub(crate) use rejection::NODE_SHUT_DOWN;
-pub use rejection::Rejection;
 pub(crate) use task::{AcceptedTask, Context};
 pub use task::{RejectedTask, Task};

@@ -2,12 +2,13 @@
 
 use std::any::Any;
 use std::fmt;
+use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use jraft_spi::{LogId, Term};
 
 use super::done::{Done, Outcome};
-use super::rejection::Rejection;
+use crate::error::Rejection;
 
 /// A value that is attached to a task and not replicated. See [`Task::context`].
 pub(crate) type Context = Box<dyn Any + Send>;
@@ -90,18 +91,28 @@ impl fmt::Debug for AcceptedTask {
 /// The error of [`Node::apply`](crate::Node::apply): the task was not queued and can be retried.
 #[must_use = "the task's callback does not run unless the task is retried or `run_callback` is called"]
 pub struct RejectedTask {
-    /// The unchanged task.
-    pub task: Box<Task>,
+    /// Never locked. The mutex makes this error `Sync`, as `anyhow` and most boxed errors require.
+    task: Box<Mutex<Task>>,
     /// Why the task was rejected.
     pub reason: Rejection,
 }
 
 impl RejectedTask {
+    pub(crate) fn new(task: Task, reason: Rejection) -> Self {
+        Self { task: Box::new(Mutex::new(task)), reason }
+    }
+
+    /// Returns the unchanged task, for a retry.
+    pub fn into_task(self) -> Task {
+        self.task.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Runs the task's callback with [`Outcome::Rejected`] on the current thread, as SOFAJRaft
     /// does.
     pub fn run_callback(self) {
-        if let Some(done) = self.task.done {
-            done.run(Outcome::Rejected(self.reason));
+        let reason = self.reason.clone();
+        if let Some(done) = self.into_task().done {
+            done.run(Outcome::Rejected(reason));
         }
     }
 }

@@ -6,8 +6,8 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::envelope::{ENCODING_VERSION, EnvelopeError};
 use super::wire::truncated_message;
 use crate::closure::Reply;
+use crate::error::{Error, Rejection};
 use crate::fsm::Slot;
-use crate::node::ProposeError;
 
 // The second byte of an encoded result, which identifies its kind.
 const COMMITTED: u8 = 0;
@@ -112,17 +112,17 @@ impl CommandResult {
     /// Converts to the caller's result. `to_rejection` turns a status into this node's `Rejection`.
     pub(crate) fn into_result(
         self,
-        to_rejection: impl FnOnce(Status) -> crate::closure::Rejection,
-    ) -> Result<AppliedReply, ProposeError> {
+        to_rejection: impl FnOnce(Status) -> Rejection,
+    ) -> Result<AppliedReply, Error> {
         match self {
             Self::Committed(index, reply) => Ok(AppliedReply { index, reply }),
-            Self::ReplyEvicted(index) => Err(ProposeError::ReplyEvicted { at: index }),
-            Self::IdReused(index) => Err(ProposeError::RequestIdReused { at: index }),
+            Self::ReplyEvicted(index) => Err(Error::reply_evicted(index)),
+            Self::IdReused(index) => Err(Rejection::request_id_reused(index).into()),
             Self::InvalidReply(index) => {
-                Err(ProposeError::InvalidReply { at: index, status: not_bytes_error() })
+                Err(Error::ReplyUnavailable { index, reason: not_bytes_error() })
             }
-            Self::Rejected(status) => Err(ProposeError::Rejected(to_rejection(status))),
-            Self::Unknown(status) => Err(ProposeError::Unknown { status }),
+            Self::Rejected(status) => Err(Error::Rejected(to_rejection(status))),
+            Self::Unknown(status) => Err(Error::Unknown(status)),
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The format of log entries in a forwarding group, that is, a group whose
-//! followers forward proposals to the leader.
+//! The format of log entries in a forwarding group.
 //!
 //! - An *envelope* is the header in front of each body.
 //! - The *group time* is the time that the leader writes to the log, so that all members
@@ -242,7 +241,6 @@ pub(crate) fn header(key: Option<RequestKey>) -> Vec<u8> {
 }
 
 /// Like [`header`], for the command of a remote client.
-#[cfg(any(feature = "app", fuzzing))]
 pub(super) fn header_with_owner(key: Option<RequestKey>, owner: Owner) -> Vec<u8> {
     let mut bytes = header(key);
     if owner != Owner::NONE {

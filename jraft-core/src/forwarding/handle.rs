@@ -1,23 +1,19 @@
-//! The handle for proposing raw byte commands in a forwarding group, that is, a group whose
-//! followers forward proposals to the leader.
+//! The handle for proposing raw byte commands in a forwarding group.
 
 use std::fmt;
 #[cfg(feature = "sim")]
 use std::sync::Arc;
 
-#[cfg(feature = "app")]
 use jraft_spi::{ApplyTaskMode, RaftError, Status, env::MonoTime};
 
 use super::envelope::{self, RequestKey};
 #[cfg(feature = "sim")]
 use super::interceptor::ClientInterceptor;
 use super::member::Member;
-#[cfg(feature = "app")]
 use super::owner::Owner;
 use super::proposal::{RawProposal, ReplyFuture};
 use super::request_id::RequestId;
-#[cfg(feature = "app")]
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node::Node;
 
 /// The lowest application version, which every member supports.
@@ -60,7 +56,7 @@ impl RawHandle {
     /// The command is queued before this method returns, and a follower forwards it to the leader.
     /// The commands of one member are applied in the order of the calls, also across leader
     /// changes, except for those that fail. Rejected commands are retried until
-    /// `rpc_default_timeout` expires. If the leader fails, this member determines from the log
+    /// `request_timeout_ms` expires. If the leader fails, this member determines from the log
     /// whether a command can still commit, and retries only if it cannot, so the command is applied
     /// at most once.
     ///
@@ -73,14 +69,14 @@ impl RawHandle {
     /// room instead, and keep their order.
     ///
     /// # Errors
-    /// - [`Rejected`](crate::ProposeError::Rejected): the command was not applied. The queue is
+    /// - [`Rejected`](crate::Error::Rejected): the command was not applied. The queue is
     ///   full (`EBUSY`), the timeout expired, or a retry cannot help: the command is too large or
     ///   malformed (`EINVAL`), or the node is shut down (`ENODESHUTDOWN`), has failed or halted, or
     ///   is [not a member](crate::Rejection::NotMember).
-    /// - [`Unknown`](crate::ProposeError::Unknown): the command may have been applied. This node
+    /// - [`Unknown`](crate::Error::Unknown): the command may have been applied. This node
     ///   stopped, its state machine [halted](crate::status::NodeStatus::halted), it installed a
     ///   snapshot that may include the command, or it could not reach a quorum before the timeout.
-    /// - [`InvalidReply`](crate::ProposeError::InvalidReply): the command was applied, but its
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable): the command was applied, but its
     ///   reply is not of type `Bytes`.
     ///
     /// # Cancel safety
@@ -99,13 +95,13 @@ impl RawHandle {
     ///
     /// # Errors
     /// In addition to the errors of [`propose`](Self::propose):
-    /// - [`ReplyEvicted`](crate::ProposeError::ReplyEvicted): the command was applied earlier, but
-    ///   its reply is no longer stored.
-    /// - [`RequestIdReused`](crate::ProposeError::RequestIdReused): a different command, or a
+    /// - [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`: the command was
+    ///   applied earlier, but its reply is no longer stored.
+    /// - [`RequestIdReused`](crate::Rejection::RequestIdReused): a different command, or a
     ///   remote client with other certificate names, has used `id`. This one is not applied.
-    /// - [`Unknown`](crate::ProposeError::Unknown) with `ESTALE`: `id` is older than every ID that
+    /// - [`Unknown`](crate::Error::Unknown) with `ESTALE`: `id` is older than every ID that
     ///   the group keeps.
-    /// - [`Rejected`](crate::ProposeError::Rejected) with `EINVAL`: `id` is too far ahead of the
+    /// - [`Rejected`](crate::Error::Rejected) with `EINVAL`: `id` is too far ahead of the
     ///   group time.
     pub fn propose_once(&self, id: RequestId, command: impl AsRef<[u8]>) -> RawProposal {
         self.send(Some(id), command.as_ref(), INITIAL_APP_VERSION)
@@ -125,7 +121,6 @@ impl RawHandle {
     }
 
     /// Returns the highest application version that all members support, according to the log.
-    #[cfg(feature = "app")]
     pub(crate) fn common_version(&self) -> u32 {
         self.member.forwarding.recorded_app_version()
     }
@@ -161,7 +156,6 @@ impl RawHandle {
     }
 
     /// Submits the encoded command of a remote client. It is retried only until `retry_until`.
-    #[cfg(feature = "app")]
     pub(crate) fn submit_remote(
         &self,
         key: RequestKey,
@@ -190,7 +184,6 @@ impl RawHandle {
     }
 
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
-    #[cfg(feature = "app")]
     pub(crate) fn reject(&self, error: Rejection) -> ReplyFuture {
         #[cfg(feature = "sim")]
         self.interceptor.iter().for_each(|interceptor| interceptor.rejected(&error));
@@ -227,7 +220,6 @@ impl RawHandle {
 
     /// Reports the start of a read to the interceptor. Returns a callback to run when the read
     /// observes the state.
-    #[cfg(feature = "app")]
     pub(crate) fn begin_read(&self) -> impl FnOnce() + Send + use<> {
         let on_read = self.interceptor.as_ref().map(|interceptor| interceptor.read());
         move || on_read.into_iter().for_each(|on_read| on_read())

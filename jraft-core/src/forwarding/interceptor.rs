@@ -5,13 +5,12 @@ use bytes::Bytes;
 use jraft_spi::LogIndex;
 
 use super::request_id::RequestId;
-use crate::closure::Rejection;
-use crate::node::ProposeError;
+use crate::error::{Error, Rejection};
 
 /// Delivers the result of a command to the client: the reply and the index of the command's log
 /// entry, or an error. If the callback is dropped without being called, the client receives an
 /// unknown outcome.
-pub type ProposalCallback = Box<dyn FnOnce(Result<(Bytes, LogIndex), ProposeError>) + Send>;
+pub type ProposalCallback = Box<dyn FnOnce(Result<(Bytes, LogIndex), Error>) + Send>;
 
 /// Observes the calls that a client makes on a member's handle. Proposed commands reach the member
 /// only if the interceptor passes them on.

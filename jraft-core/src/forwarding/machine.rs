@@ -1,5 +1,4 @@
-//! The state machine that wraps the application's state machine in a forwarding group, that is, a
-//! group in which every member accepts commands and forwards them to the leader.
+//! The state machine that wraps the application's state machine in a forwarding group.
 //!
 //! It strips the envelope (the library's header) from each command, executes control entries (the
 //! library's own entries), and filters duplicate requests. If this member forwarded a command, the

@@ -37,7 +37,6 @@
 mod backoff;
 mod batch;
 mod clock;
-#[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `serve` encodes results"))]
 mod command_result;
 mod dedup;
 mod envelope;
@@ -64,34 +63,24 @@ mod standalone;
 mod start;
 mod table_budget;
 #[cfg(test)]
-#[cfg(feature = "app")]
 pub(crate) mod tests;
 mod versions;
 mod wake_timer;
-#[cfg(feature = "app")]
 mod watch;
 pub(crate) mod wire;
 
-#[cfg(feature = "app")]
 pub(crate) use self::backoff::Backoff;
-#[cfg(feature = "app")]
 pub(crate) use self::command_result::{AppliedReply, CommandResult};
-#[cfg(feature = "app")]
 pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
 pub use self::handle::RawHandle;
 #[cfg(feature = "sim")]
 pub use self::interceptor::{ClientInterceptor, ProposalCallback};
-#[cfg(feature = "app")]
 pub(crate) use self::member::AppInfo;
-#[cfg(feature = "app")]
 pub(crate) use self::owner::Owner;
 pub use self::proposal::RawProposal;
-#[cfg(feature = "app")]
 pub(crate) use self::proposal::ReplyFuture;
-#[cfg(feature = "app")]
 pub(crate) use self::request_id::RandomIds;
-pub use self::request_id::{ParseRequestIdError, RequestId};
+pub use self::request_id::RequestId;
 #[cfg(feature = "sim")]
 pub use self::standalone::{apply_standalone, state_hash};
-#[cfg(feature = "app")]
 pub(crate) use self::wake_timer::WakeTimer;

@@ -13,7 +13,6 @@ impl Owner {
     /// The owner for callers on members, and for clients without TLS.
     pub(super) const NONE: Self = Self(0);
 
-    #[cfg_attr(not(feature = "app"), expect(dead_code, reason = "only `serve` has clients"))]
     pub(crate) fn of(sender: Option<&Identity>) -> Self {
         let Some(identity) = sender else { return Self::NONE };
         // A renewed certificate may list the names in another order.

@@ -16,8 +16,7 @@ use super::command_result::AppliedReply;
 use super::interceptor::ProposalCallback;
 use super::member::{ForwardingState, Member};
 use super::pending::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
-use crate::closure::Rejection;
-use crate::node::ProposeError;
+use crate::error::{Error, Rejection};
 use crate::worker::fsm::shutdown_status;
 
 /// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
@@ -34,14 +33,14 @@ impl RawProposal {
     /// visible on every member that has applied this index.
     ///
     /// # Errors
-    /// Returns the [`ProposeError`] described at [`RawHandle::propose`](super::RawHandle::propose).
-    pub async fn with_index(self) -> Result<(Bytes, LogIndex), ProposeError> {
+    /// Returns the [`Error`] described at [`RawHandle::propose`](super::RawHandle::propose).
+    pub async fn with_index(self) -> Result<(Bytes, LogIndex), Error> {
         self.0.await.map(|AppliedReply { index, reply }| (reply, index))
     }
 }
 
 impl Future for RawProposal {
-    type Output = Result<Bytes, ProposeError>;
+    type Output = Result<Bytes, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.0)
@@ -110,7 +109,7 @@ impl ReplyFuture {
 
     pub(crate) fn rejected(error: Rejection) -> Self {
         let (sender, result) = oneshot::channel();
-        drop(sender.send(Err(ProposeError::Rejected(error))));
+        drop(sender.send(Err(Error::Rejected(error))));
         Self { result, blocked_in: None }
     }
 
@@ -133,9 +132,7 @@ impl Future for ReplyFuture {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let result = ready!(Pin::new(&mut self.result).poll(context));
         self.blocked_in = None;
-        Poll::Ready(
-            result.unwrap_or_else(|_| Err(ProposeError::Unknown { status: shutdown_status() })),
-        )
+        Poll::Ready(result.unwrap_or_else(|_| Err(Error::Unknown(shutdown_status()))))
     }
 }
 

@@ -9,19 +9,19 @@ use jraft_spi::env::MonoTime;
 
 use super::backoff::Backoff;
 use super::handle::RawHandle;
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node::Node;
 
 impl RawHandle {
     /// Runs `f` as a linearizable read on any member, between two calls of the state machine.
     ///
-    /// Like [`read_barrier`](Self::read_barrier), but `f` cannot observe a half-loaded snapshot, so
+    /// Like [`read_index`](Self::read_index), but `f` cannot observe a half-loaded snapshot, so
     /// use this for a state machine [on disk](crate::guide::on_disk). No entries are applied while
     /// `f` runs. For a long read, return a read transaction from `f`.
     ///
     /// # Errors
-    /// Returns the same [`Rejection`]s as `read_barrier`, or [`Rejection::Timeout`] if the state
-    /// machine is busy for 2 s.
+    /// Returns the same [`Rejection`]s as `read_index`, or [`Rejection::Timeout`] if the state
+    /// machine is busy for `request_timeout_ms`.
     ///
     /// # Panics
     /// A panic in `f` is propagated to the caller.
@@ -32,19 +32,20 @@ impl RawHandle {
         &self,
         f: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, Rejection> {
-        self.node().inner().read_at(self.read_barrier().await?, f).await
+        self.node().inner().read_at(self.read_index().await?, f).await
     }
 
     /// Runs `f` between two calls of the state machine, without contacting the leader.
     ///
-    /// The state may be stale, unless a [`read_barrier`](Self::read_barrier) has completed before
+    /// The state may be stale, unless a [`read_index`](Self::read_index) has completed before
     /// the call. That is the case in the `query` closure of
     /// [`serve`](crate::RaftGroupService::serve), where [`read`](Self::read) would cost a second
     /// round trip. `f` runs on the state machine's thread, so it may wait for the disk.
     ///
     /// # Errors
     /// Returns [`Rejection::ShuttingDown`] if the node has stopped, [`Rejection::Failed`] if its
-    /// state machine has halted, and [`Rejection::Timeout`] if that is busy for 2 s.
+    /// state machine has halted, and [`Rejection::Timeout`] if that is busy for
+    /// `request_timeout_ms`.
     ///
     /// # Panics
     /// A panic in `f` is propagated to the caller.
@@ -63,7 +64,7 @@ impl RawHandle {
     /// A read of this member's state machine that starts afterwards is linearizable, even if the
     /// member is a follower. Returns the log index that the call waited for; the state machine may
     /// already have applied later entries. Nothing is written to the log. Unlike
-    /// [`Node::read_index`], this method retries for up to `rpc_default_timeout`, so it can succeed
+    /// [`Node::read_index`], this method retries for up to `request_timeout_ms`, so it can succeed
     /// even if an election is in progress.
     ///
     /// # Examples
@@ -72,7 +73,7 @@ impl RawHandle {
     /// # use jraft_core::{Rejection, task::RawHandle};
     /// // `total` is shared with the state machine.
     /// async fn read(handle: &RawHandle, total: &Mutex<i64>) -> Result<i64, Rejection> {
-    ///     handle.read_barrier().await?;
+    ///     handle.read_index().await?;
     ///     Ok(*total.lock().unwrap())
     /// }
     /// ```
@@ -85,17 +86,14 @@ impl RawHandle {
     ///
     /// # Cancel safety
     /// Cancel safe: a read has no side effects.
-    pub async fn read_barrier(&self) -> Result<LogIndex, Rejection> {
+    pub async fn read_index(&self) -> Result<LogIndex, Rejection> {
         let shared = self.node().inner();
-        let timeout = Duration::from_millis(shared.options.rpc.rpc_default_timeout);
-        self.read_barrier_until(shared.env.clock.now() + timeout).await
+        let timeout = Duration::from_millis(shared.options.request_timeout_ms);
+        self.read_index_until(shared.env.clock.now() + timeout).await
     }
 
-    /// Like [`read_barrier`](Self::read_barrier), but retries only until `deadline`.
-    pub(crate) async fn read_barrier_until(
-        &self,
-        deadline: MonoTime,
-    ) -> Result<LogIndex, Rejection> {
+    /// Like [`read_index`](Self::read_index), but retries only until `deadline`.
+    pub(crate) async fn read_index_until(&self, deadline: MonoTime) -> Result<LogIndex, Rejection> {
         match try_read_index(self.node()).await {
             ControlFlow::Break(result) => result,
             ControlFlow::Continue(_) => {

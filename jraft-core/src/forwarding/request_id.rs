@@ -3,11 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use jraft_spi::ParseError;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::fsm::GroupTime;
-#[cfg(feature = "app")]
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// The idempotency key of a request: a version 7 UUID, which starts with its creation time.
@@ -22,32 +22,11 @@ use crate::sync::atomic::{AtomicU64, Ordering};
 /// let id: jraft_core::RequestId = "01939c3e-6b00-7abc-8def-0123456789ab".parse()?;
 /// assert_eq!(id.to_string(), "01939c3e-6b00-7abc-8def-0123456789ab");
 /// assert!("9b2f8f3e-0000-4000-8000-000000000000".parse::<jraft_core::RequestId>().is_err());
-/// # Ok::<(), jraft_core::task::ParseRequestIdError>(())
+/// # Ok::<(), jraft_core::members::ParseError>(())
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RequestId(u128);
-
-/// An error from converting a string or number to a [`RequestId`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ParseRequestIdError {
-    /// The input is not a UUID.
-    #[error("{text:?} is not a UUID: {reason}")]
-    InvalidUuid {
-        /// The input, truncated to 50 characters.
-        text: String,
-        /// The parser's error message.
-        reason: String,
-    },
-    /// The input is a UUID, but not of version 7.
-    #[error("{id} is a version {version} UUID; a request ID must be version 7 (time-ordered)")]
-    Version {
-        /// The UUID.
-        id: String,
-        /// Its version.
-        version: usize,
-    },
-}
 
 impl RequestId {
     /// Builds an ID from a timestamp, a random number that identifies the generating member
@@ -87,13 +66,11 @@ impl RequestId {
 }
 
 /// Generates the IDs for remote clients. No ID reveals another one.
-#[cfg(feature = "app")]
 pub(crate) struct RandomIds {
     secret: [u64; 2],
     counter: AtomicU64,
 }
 
-#[cfg(feature = "app")]
 impl RandomIds {
     pub(crate) fn new(mut random: impl FnMut() -> u64) -> Self {
         Self { secret: [random(), random()], counter: AtomicU64::new(0) }
@@ -108,13 +85,17 @@ impl RandomIds {
 }
 
 impl TryFrom<u128> for RequestId {
-    type Error = ParseRequestIdError;
+    type Error = ParseError;
 
-    fn try_from(number: u128) -> Result<Self, ParseRequestIdError> {
+    fn try_from(number: u128) -> Result<Self, ParseError> {
         let id = Uuid::from_u128(number);
         match id.get_version_num() {
             7 => Ok(Self(number)),
-            version => Err(ParseRequestIdError::Version { id: id.to_string(), version }),
+            version => {
+                let reason =
+                    format!("is a version {version} UUID, but must be version 7 (time-ordered)");
+                Err(ParseError::new("request ID", &id.to_string(), reason))
+            }
         }
     }
 }
@@ -126,9 +107,9 @@ impl From<RequestId> for u128 {
 }
 
 impl TryFrom<String> for RequestId {
-    type Error = ParseRequestIdError;
+    type Error = ParseError;
 
-    fn try_from(text: String) -> Result<Self, ParseRequestIdError> {
+    fn try_from(text: String) -> Result<Self, ParseError> {
         text.parse()
     }
 }
@@ -140,13 +121,12 @@ impl From<RequestId> for String {
 }
 
 impl FromStr for RequestId {
-    type Err = ParseRequestIdError;
+    type Err = ParseError;
 
-    fn from_str(text: &str) -> Result<Self, ParseRequestIdError> {
-        let id = Uuid::try_parse(text).map_err(|reason| ParseRequestIdError::InvalidUuid {
-            text: text.chars().take(50).collect(),
-            reason: reason.to_string(),
-        })?;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let to_error =
+            |reason| ParseError::new("request ID", text, format!("not a UUID: {reason}"));
+        let id = Uuid::try_parse(text).map_err(to_error)?;
         id.as_u128().try_into()
     }
 }

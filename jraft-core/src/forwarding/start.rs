@@ -21,8 +21,7 @@ impl RaftGroupBuilder {
     /// them to the leader.
     ///
     /// As with `start_app`, a command is applied at most once even if the leader fails, clients can
-    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time (a
-    /// replicated clock).
+    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time.
     ///
     /// Each command is stored with a header that only this library understands, so all members must
     /// be started with this method and none can run SOFAJRaft. The state machine sees the command

@@ -13,8 +13,7 @@ use super::member::Member;
 use crate::fsm::GroupTime;
 use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
 
-/// The maximum time by which the timestamp in a request ID may be ahead of the group time (the
-/// clock that the members share through the log).
+/// The maximum time by which the timestamp in a request ID may be ahead of the group time.
 ///
 /// The dedup table cannot evict such an ID until the group time approaches its timestamp, so this
 /// limits how long a client with a wrong clock can occupy a part of the table.

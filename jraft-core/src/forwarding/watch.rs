@@ -11,7 +11,7 @@ use std::time::Duration;
 use jraft_spi::{LogIndex, RaftError, Status};
 
 use super::handle::RawHandle;
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::worker::fsm::waiters::{Limit, Monitor};
 
 impl RawHandle {
@@ -69,10 +69,10 @@ impl RawHandle {
         }
     }
 
-    /// Runs a [read barrier](Self::read_barrier). Every error that was retried until the timeout is
+    /// Runs a [read barrier](Self::read_index). Every error that was retried until the timeout is
     /// returned as [`Rejection::Timeout`], so that a caller can distinguish it from final errors.
     pub(crate) async fn confirm_up_to_date(&self) -> Result<LogIndex, Rejection> {
-        self.read_barrier().await.map_err(|error| {
+        self.read_index().await.map_err(|error| {
             super::read::final_error(self.node(), &error).unwrap_or_else(|| {
                 let message = format!("{} cannot follow the log: {error}", self.node().id());
                 Rejection::Timeout(Status::new(RaftError::ETIMEDOUT, message))

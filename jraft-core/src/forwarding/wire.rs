@@ -7,7 +7,6 @@ use bytes::{Buf, BufMut, TryGetError};
 use jraft_spi::{ParseError, Status};
 
 use super::envelope::EnvelopeError;
-use super::request_id::ParseRequestIdError;
 
 /// The maximum length of the message in an encoded status. A message can quote a client's input.
 const MAX_MESSAGE_LEN: usize = 700;
@@ -24,9 +23,7 @@ pub(crate) enum MalformedMessage {
     #[error("more than {0} items in one message")]
     TooManyItems(usize),
     #[error("{0}")]
-    Address(#[from] ParseError),
-    #[error("{0}")]
-    RequestId(#[from] ParseRequestIdError),
+    Parse(#[from] ParseError),
     #[error("{0}")]
     Result(#[from] EnvelopeError),
 }

@@ -47,6 +47,12 @@ pub struct Entries<'a> {
     commands: Option<Commands<'a>>,
 }
 
+impl std::fmt::Debug for Entries<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entries").field("last_yielded", &self.last_yielded).finish_non_exhaustive()
+    }
+}
+
 /// Describes a run of consecutive commands in a forwarding group. All of them have the same
 /// [group time](Entry::time) and application version.
 #[derive(Clone, Copy)]
@@ -238,6 +244,12 @@ pub struct Entry<'a> {
     info: CommandInfo,
 }
 
+impl std::fmt::Debug for Entry<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entry").field("entry", &self.entry).finish_non_exhaustive()
+    }
+}
+
 impl Entry<'_> {
     /// Returns the index and term of the entry.
     pub const fn id(&self) -> LogId {
@@ -249,8 +261,7 @@ impl Entry<'_> {
         self.command.as_ref().unwrap_or(&self.entry.data)
     }
 
-    /// Returns the group time (the group's replicated clock) at this entry. It is the same on every
-    /// member.
+    /// Returns the group time at this entry. It is the same on every member.
     ///
     /// Only a forwarding group, which accepts proposals on any member, has a group time. In a
     /// group from [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
@@ -275,13 +286,12 @@ impl Entry<'_> {
     }
 
     /// Sets the reply of a command in a forwarding group, without an allocation.
-    #[cfg(feature = "app")]
     pub(crate) fn set_encoded_reply(self, reply: Bytes) {
         self.slot.encoded_reply = Some(reply);
     }
 
-    /// Returns the value attached with [`Task::context`](crate::Task::context), if the entry was
-    /// proposed on this node and the value is a `T`.
+    /// Returns the value attached with [`Task::context`](crate::task::Task::context), if the entry
+    /// was proposed on this node and the value is a `T`.
     pub fn context<T: 'static>(&self) -> Option<&T> {
         self.slot.task.as_ref()?.context.as_ref()?.downcast_ref()
     }

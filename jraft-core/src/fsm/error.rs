@@ -1,13 +1,15 @@
 //! The fatal error of a state machine.
 
 use std::any::Any;
+use std::error::Error;
 use std::fmt;
 
 use crate::sync::panic_text;
 
 /// An error that a state machine returns when it cannot apply an entry, or save or load a snapshot.
 ///
-/// Any [`std::error::Error`] converts into it with `?`.
+/// `?` converts any error that is `Send` and `Sync` into it, including `anyhow::Error` and
+/// `Box<dyn Error + Send + Sync>`. The message then includes the error's causes.
 pub struct ApplyError {
     message: String,
     /// How many of the most recently yielded entries were not applied.
@@ -41,9 +43,18 @@ impl ApplyError {
     }
 }
 
-impl<E: std::error::Error + Send + Sync> From<E> for ApplyError {
+impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for ApplyError {
     fn from(error: E) -> Self {
-        Self::new(error.to_string())
+        let error = error.into();
+        let mut message = error.to_string();
+        for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+            let cause = cause.to_string();
+            // Some errors repeat their cause in their own message.
+            if !message.contains(&cause) {
+                message = format!("{message}: {cause}");
+            }
+        }
+        Self::new(message)
     }
 }
 

@@ -333,7 +333,8 @@ pub trait ForwardingStateMachine: StateMachine {
     /// Called only for a state machine [on disk](crate::guide::on_disk), after a restart, for the
     /// commands with a request ID that it applied since the last checkpoint. The default returns
     /// `None`. A retry of such a command is still not applied again, but on this member it fails
-    /// with [`ReplyEvicted`](crate::ProposeError::ReplyEvicted). Return `None` after a read error.
+    /// with [`ReplyUnavailable`](crate::Error::ReplyUnavailable) with `ENOENT`. Return `None` after
+    /// a read error.
     fn stored_reply(&mut self, _index: LogIndex) -> Option<Bytes> {
         None
     }

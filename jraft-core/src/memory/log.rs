@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jraft_spi::storage::{
-    LogEngine, LogReader, LogStorage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
-    SyncCallback,
+    LogEngine, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered,
+    StorageError, SyncCallback,
 };
 use jraft_spi::{GroupId, LogEntry, LogIndex};
 
@@ -32,10 +32,7 @@ impl LogEngine for MemoryLogEngine {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let log = Arc::clone(self.logs.entry(group.clone()).or_default());
         let recovered = log.recovered();
-        let meta = log.0.lock().meta.clone();
-        let mut opened = OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered);
-        opened.meta = StoredMeta::Here(meta);
-        Ok(opened)
+        Ok(OpenedLog::new(Box::new(Writer(Arc::clone(&log))), log, recovered))
     }
 
     fn groups(&mut self) -> Result<Vec<GroupId>, StorageError> {
@@ -92,6 +89,17 @@ impl MemoryLog {
 
 struct Writer(Arc<MemoryLog>);
 
+impl RaftMetaStorage for Writer {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.0.0.lock().meta.clone())
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        self.0.0.lock().meta = Some(Bytes::copy_from_slice(meta));
+        Ok(())
+    }
+}
+
 impl LogStorage for Writer {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         let mut log = self.0.0.lock();
@@ -126,11 +134,6 @@ impl LogStorage for Writer {
     fn reset(&mut self, next_index: LogIndex) -> Result<(), StorageError> {
         let mut log = self.0.0.lock();
         (log.first, log.entries) = (next_index, VecDeque::new());
-        Ok(())
-    }
-
-    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
-        self.0.0.lock().meta = Some(Bytes::copy_from_slice(meta));
         Ok(())
     }
 }
@@ -188,11 +191,14 @@ mod tests {
         let mut storage = engine.open(&group).unwrap().storage;
         storage.save_meta(b"vote").unwrap();
         storage.reset(LogIndex(5)).unwrap();
-        assert_eq!(engine.open(&group).unwrap().meta, StoredMeta::Here(Some("vote".into())));
+        assert_eq!(engine.open(&group).unwrap().storage.load_meta().unwrap().unwrap(), "vote");
         assert_eq!(engine.groups().unwrap(), std::slice::from_ref(&group));
         engine.remove(&group).unwrap();
         assert_eq!(engine.groups().unwrap(), []);
         let opened = engine.open(&group).unwrap();
-        assert_eq!((opened.meta, opened.recovered), (StoredMeta::Here(None), Recovered::empty()));
+        assert_eq!(
+            (opened.storage.load_meta().unwrap(), opened.recovered),
+            (None, Recovered::empty())
+        );
     }
 }

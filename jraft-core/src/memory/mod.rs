@@ -1,14 +1,12 @@
-//! In-memory log, metadata and snapshot storage, and an in-process network.
+//! In-memory log and snapshot storage, and an in-process network.
 //!
 //! These implementations use no files or sockets and are intended for tests. Their contents are
 //! lost when they are dropped.
 
 mod log;
-mod meta;
 mod network;
 mod snapshot;
 
 pub use log::MemoryLogEngine;
-pub use meta::MemoryMetaStorage;
 pub use network::Network;
 pub use snapshot::MemorySnapshotStorage;

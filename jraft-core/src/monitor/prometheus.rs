@@ -22,7 +22,7 @@ type Labelled = (String, NodeReport);
 impl Runtime {
     /// Returns a report for each node of this runtime.
     pub fn reports(&self) -> Vec<NodeReport> {
-        self.node_manager().all().iter().map(|node| node.report()).collect()
+        self.nodes().iter().map(|node| node.report()).collect()
     }
 
     /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
@@ -78,7 +78,7 @@ impl Runtime {
     /// samples if this runtime has no node of `group`.
     pub fn prometheus_text_of(&self, group: &GroupId) -> String {
         let mut text = String::new();
-        write_groups(&mut text, &self.node_manager().nodes_of(group), &[]);
+        write_groups(&mut text, &self.nodes_of(group), &[]);
         text
     }
 }

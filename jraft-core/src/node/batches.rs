@@ -4,9 +4,8 @@ use jraft_spi::LogId;
 use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
 
-use super::api::proposal::ProposeError;
 use super::node_impl::NodeImpl;
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::raft::state::event::Event;
 use crate::raft::state::replication::batch::{BatchOutcome, CommandBatch};
 use crate::sync::atomic::Ordering;
@@ -54,9 +53,9 @@ impl NodeImpl {
     }
 
     /// Counts a command of this member that has failed without being applied here.
-    pub(crate) fn record_failed_command(&self, error: &ProposeError) {
+    pub(crate) fn record_failed_command(&self, error: &Error) {
         match error {
-            ProposeError::Rejected(rejection) => self.metrics.record_rejected_command(rejection),
+            Error::Rejected(rejection) => self.metrics.record_rejected_command(rejection),
             _ => self.metrics.fsm.record_unknown_outcome(),
         }
     }

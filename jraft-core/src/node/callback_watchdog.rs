@@ -92,7 +92,7 @@ impl NodeImpl {
 
     /// Waits until the shutdown has timed out, and returns an error that names what blocks it.
     async fn shutdown_timeout(&self) -> Status {
-        self.watch_leader().until_or_shutdown(|status| status.role >= Role::Shutting).await;
+        self.watch_leader().until_or_shutdown(|status| status.role >= Role::ShuttingDown).await;
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms) + STALL_TIMEOUT;
         self.env.sleep(timeout).await;
         let snapshots = self.storage.snapshots.as_ref();

@@ -37,7 +37,7 @@ use crate::raft::state::effect::{Effect, SentRequest, SnapshotWork, Step};
 use crate::raft::state::event::Event;
 use crate::raft::state::ids::JobId;
 use crate::raft::state::log::EntrySlice;
-use crate::raft::state::log_event::{Level, LogEvent};
+use crate::raft::state::log_event::{Field, Level, LogEvent};
 use crate::raft::state::node_state::NodeState;
 use crate::raft::state::replication::batch::{AppendedBatch, BatchOutcome};
 use crate::sync::panic_text;
@@ -397,7 +397,7 @@ impl NodeDriver {
     /// whether they commit now depends on the next leader (see `worker::fsm::orphans`).
     ///
     /// The FSM worker learns whether these tasks were committed from the entries that it applies
-    /// next. Without a quorum it may never apply another entry, so after `rpc_default_timeout` it
+    /// next. Without a quorum it may never apply another entry, so after `request_timeout_ms` it
     /// completes the remaining tasks with an unknown outcome.
     fn orphan_pending_tasks(&mut self, reason: Status) {
         self.proposal_tracker.clear();
@@ -407,7 +407,7 @@ impl NodeDriver {
         let tasks = Vec::from(mem::take(&mut self.pending));
         let Some(last_term) = tasks.last().map(|task| task.id.term) else { return };
         self.send_to_fsm(FsmCommand::Orphans(tasks));
-        let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
+        let timeout = Duration::from_millis(self.node.options.request_timeout_ms);
         let node = Arc::downgrade(&self.node);
         let timer = self.node.env.sleep(timeout);
         self.node.env.spawn_on_loop("orphan timeout", async move {
@@ -439,15 +439,22 @@ impl NodeDriver {
     fn log_event(&self, event: &LogEvent) {
         self.node.metrics.iteration.record_event(event);
         let log = &self.node.env.log;
-        match (event.level(), event) {
-            (Level::RecorderOnly, _) => {}
-            (Level::Info, LogEvent::Role { reason, .. }) => {
-                slog::info!(log, "{}", event; "reason" => %reason)
-            }
-            (Level::Info, _) => slog::info!(log, "{}", event),
-            (Level::Warning, _) => slog::warn!(log, "{}", event),
-            (Level::Error, _) => slog::error!(log, "{}", event),
+        match event.level() {
+            Level::RecorderOnly => {}
+            Level::Info => slog::info!(log, "{}", event; event),
+            Level::Warning => slog::warn!(log, "{}", event; event),
+            Level::Error => slog::error!(log, "{}", event; event),
         }
+    }
+}
+
+impl slog::KV for LogEvent {
+    fn serialize(&self, _: &slog::Record<'_>, out: &mut dyn slog::Serializer) -> slog::Result {
+        // slog serializes the last key first.
+        self.fields().into_iter().rev().try_for_each(|(key, value)| match value {
+            Field::Number(number) => out.emit_u64(key, number),
+            Field::Text(text) => out.emit_str(key, &text),
+        })
     }
 }
 

@@ -1,5 +1,5 @@
 //! Thread-safe access to the cluster version (the versions that all members support) and the group
-//! time (the clock that the members share).
+//! time.
 //!
 //! The *protocol version* identifies this library's formats for payloads, snapshots and RPCs. The
 //! *application version* is set by the application. The values are read from `view`, a copy of the

@@ -12,9 +12,7 @@ use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
-use jraft_spi::{
-    ApplyMode, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
-};
+use jraft_spi::{Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
 use super::database::{OpenedMachine, open_machine};
@@ -25,7 +23,7 @@ use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
 use super::recovery::{Stored, recover_meta};
 use super::start_method::check_start_method;
 use super::view::StatusWatch;
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::fsm::{HostedMachine, Positions};
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::checkpoints::DatabaseState;
@@ -42,7 +40,7 @@ use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
 use crate::worker::log::reader::ReadThread;
-use crate::worker::log::{LogThread, MetaLocation, OpenGroup, OpenedGroup};
+use crate::worker::log::{LogThread, OpenGroup, OpenedGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
 
 /// The inputs of [`NodeImpl::open`].
@@ -60,7 +58,6 @@ pub(crate) struct NodeParts {
     pub(crate) log: Arc<LogThread>,
     pub(crate) reader: Arc<ReadThread>,
     pub(crate) file_reader: Arc<ReadThread>,
-    pub(crate) meta: MetaLocation,
     /// `None` disables snapshots, and with them log compaction.
     pub(crate) snapshots: Option<Box<dyn SnapshotStorage>>,
     /// Serves snapshot files to followers.
@@ -74,7 +71,7 @@ impl NodeImpl {
         let NodeParts { id, options, initial_conf, env, event_loop, client, log, .. } = parts;
         let (group, sync) = (id.group.clone(), options.raft.sync);
         let budget = LogBudget::new(&options.raft);
-        let opened = log.open(OpenGroup { group, meta: parts.meta, sync, budget }).await?;
+        let opened = log.open(OpenGroup { group, sync, budget }).await?;
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, storage);
         let snapshots = parts.snapshots.map(start_worker);
@@ -103,7 +100,6 @@ impl NodeImpl {
             log,
             slot,
             reader: Arc::clone(&reader),
-            is_meta_in_log: opened.is_meta_in_log,
             read_thread: parts.reader,
             file_read_thread: parts.file_reader,
             snapshots,
@@ -171,10 +167,6 @@ impl NodeImpl {
         let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
         // `run` only creates the worker's future, which is spawned below.
         let mut worker_task = Box::pin(self.fsm.thread.run(worker));
-        let target = match self.options.apply_mode {
-            ApplyMode::Inline => SpawnTarget::Loop,
-            _ => SpawnTarget::Pool,
-        };
         let fsm_thread = Arc::clone(&self.lifecycle.fsm_thread);
         let task = poll_fn(move |context| {
             *fsm_thread.lock() = Some(thread::current().id());
@@ -182,7 +174,7 @@ impl NodeImpl {
             *fsm_thread.lock() = None;
             poll
         });
-        self.env.spawn.spawn("fsm", &target, Box::pin(task));
+        self.env.spawn.spawn("fsm", &SpawnTarget::Pool, Box::pin(task));
         self.register_periodic_checks();
     }
 
@@ -342,8 +334,8 @@ impl FsmHost for NodeImpl {
     }
 
     fn is_shutting_down(&self) -> bool {
-        // Roles are ordered, and `Shutting` (shutting down) is followed only by `Shutdown`.
-        self.view.role() >= Role::Shutting
+        // Roles are ordered, and `ShuttingDown` is followed only by `Shutdown`.
+        self.view.role() >= Role::ShuttingDown
     }
 
     fn rejection(&self, status: Status) -> Rejection {

@@ -22,7 +22,6 @@ pub(crate) mod metrics;
 mod node_impl;
 mod phase;
 mod proposal_queue;
-#[cfg(feature = "app")]
 mod query;
 mod recovery;
 mod served_snapshot;
@@ -37,12 +36,11 @@ mod view;
 #[cfg(feature = "shuttle")]
 mod tests;
 
-pub use self::api::admin_error::AdminError;
 pub use self::api::handle::Node;
 pub use self::api::manager::NodeManager;
-pub use self::api::proposal::{Proposal, ProposeError};
+pub use self::api::proposal::Proposal;
 pub use self::api::reads::ReadIndex;
-pub use self::api::user_log::{UserLog, UserLogError};
+pub use self::api::user_log::UserLog;
 pub(crate) use self::batching::Batching;
 pub(crate) use self::event_loop::EventLoop;
 pub(crate) use self::lifecycle::NodeParts;

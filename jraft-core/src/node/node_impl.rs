@@ -21,7 +21,8 @@ use super::phase::Lifecycle;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::timers::NodeTimers;
 use super::view::ViewCell;
-use crate::closure::{DoneQueue, NODE_SHUT_DOWN, RejectedTask, Rejection, Task};
+use crate::closure::{DoneQueue, RejectedTask, Task};
+use crate::error::{NODE_SHUT_DOWN, Rejection};
 use crate::node_status::NodeStatus;
 use crate::raft::state::effect::Responder;
 use crate::raft::state::event::Event;
@@ -48,8 +49,6 @@ pub(crate) struct NodeStorage {
     /// Identifies this group within the log worker.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
-    /// Whether the log also stores the metadata.
-    pub(crate) is_meta_in_log: bool,
     pub(crate) read_thread: Arc<ReadThread>,
     /// Reads snapshot files for peers.
     pub(crate) file_read_thread: Arc<ReadThread>,
@@ -160,7 +159,7 @@ impl NodeImpl {
         when_full: &WhenFull<'_>,
     ) -> Result<(), RejectedTask> {
         if let Err(reason) = self.check_size(&task.data) {
-            return Err(RejectedTask { task: Box::new(task), reason });
+            return Err(RejectedTask::new(task, reason));
         }
         if self.options.raft.enable_log_entry_checksum && task.data_checksum.is_none() {
             task.data_checksum = Some(LogEntry::data_checksum(&task.data));

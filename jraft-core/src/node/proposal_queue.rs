@@ -10,7 +10,8 @@ use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
 use super::limits::Charge;
-use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Rejection, Task};
+use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Task};
+use crate::error::Rejection;
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};
 
@@ -110,7 +111,7 @@ impl ProposalQueue {
             }
         }
         if queue.closed {
-            return Err(RejectedTask { task: Box::new(task), reason: Rejection::shutting_down() });
+            return Err(RejectedTask::new(task, Rejection::shutting_down()));
         }
         let bytes = queue.bytes + task.data.len();
         queue.set_bytes(bytes);
@@ -211,5 +212,5 @@ fn queue_full_rejection(task: Task) -> RejectedTask {
         "Node is busy, has too many tasks (option `disruptor_buffer_size`, or its share of the \
          runtime's `log_memory_bytes`).",
     );
-    RejectedTask { task: Box::new(task), reason: Rejection::Busy(status) }
+    RejectedTask::new(task, Rejection::Busy(status))
 }

@@ -1,5 +1,6 @@
 //! Queries: closures of the application that run on the FSM worker once an index is applied.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::node_impl::NodeImpl;
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::worker::fsm::waiters::{Inserted, Limit, WaiterId};
 
 impl NodeImpl {
-    /// Returns the limit of a read that starts now: `rpc_default_timeout`.
+    /// Returns the limit of a read that starts now: `request_timeout_ms`.
     pub(crate) fn read_limit(&self) -> Limit {
-        let timeout = Duration::from_millis(self.options.rpc.rpc_default_timeout);
+        let timeout = Duration::from_millis(self.options.request_timeout_ms);
         Limit::Deadline(self.env.clock.now() + timeout, |index, applied| {
             let message = if index > applied {
                 format!("this member has not applied entry {index} yet (applied index {applied})")
@@ -24,7 +25,16 @@ impl NodeImpl {
         })
     }
 
-    /// Runs `query` on the FSM worker once `index` is applied.
+    /// Runs `f` on the FSM worker once `index` is applied, within the limit of a read.
+    pub(crate) async fn read_at<T: Send + 'static>(
+        self: &Arc<Self>,
+        index: LogIndex,
+        f: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Rejection> {
+        self.query_when_applied(index, self.read_limit(), || Ok(f())).result().await
+    }
+
+    /// Runs `query` on the FSM worker once `index` is applied. A panic continues in the caller.
     pub(crate) fn query_when_applied<T: Send + 'static>(
         self: &Arc<Self>,
         index: LogIndex,
@@ -34,7 +44,7 @@ impl NodeImpl {
         let (sender, receiver) = oneshot::channel();
         // Sending fails if the caller has just dropped its future.
         let callback = move |result: Result<(), Status>| {
-            drop(sender.send(result.and_then(|()| query())));
+            drop(sender.send(catch_unwind(AssertUnwindSafe(|| result.and_then(|()| query())))));
         };
         let Inserted { id, needs_monitor, .. } =
             self.when_applied(index, limit, Box::new(callback));
@@ -46,7 +56,7 @@ impl NodeImpl {
 pub(crate) struct PendingQuery<'a, T> {
     node: &'a NodeImpl,
     id: WaiterId,
-    receiver: oneshot::Receiver<Result<T, Status>>,
+    receiver: oneshot::Receiver<std::thread::Result<Result<T, Status>>>,
     /// Whether the caller must spawn the watch monitor. Ignore this for [`Limit::Deadline`], whose
     /// monitor is spawned by `when_applied`.
     pub(crate) needs_monitor: bool,
@@ -54,8 +64,8 @@ pub(crate) struct PendingQuery<'a, T> {
 
 impl<T> PendingQuery<'_, T> {
     pub(crate) async fn result(mut self) -> Result<T, Rejection> {
-        let panicked = |_| Err(Status::new(RaftError::EINTERNAL, "the closure has panicked"));
-        let result = (&mut self.receiver).await.unwrap_or_else(panicked);
+        let result = (&mut self.receiver).await.map_err(|_| Rejection::shutting_down())?;
+        let result = result.unwrap_or_else(|panic| resume_unwind(panic));
         result.map_err(|status| self.node.rejection(status))
     }
 }

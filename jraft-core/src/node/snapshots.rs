@@ -12,12 +12,11 @@ use jraft_spi::snapshot::SnapshotUri;
 use jraft_spi::{ClusterId, ConfigurationEntry, LogId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::callback_watchdog::STALL_TIMEOUT;
 use super::file_service::OpenReader;
 use super::node_impl::NodeImpl;
 use super::served_snapshot::ServedSnapshot;
 use super::slots::Slot;
-use crate::closure::NODE_SHUT_DOWN;
+use crate::error::NODE_SHUT_DOWN;
 use crate::raft::state::effect::{RequestKind, SentRequest, SnapshotResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
@@ -34,30 +33,25 @@ impl NodeImpl {
         receiver.await.unwrap_or_else(shutdown_error)
     }
 
-    /// Speeds up the next start: saves a checkpoint if the state machine is on disk, or else a
-    /// snapshot if `snapshot_at_shutdown` is set. Does nothing if the state machine is blocked in a
-    /// long call.
-    pub(super) async fn save_final_snapshot(&self) {
+    /// Speeds up the next start of a state machine on disk. Does nothing if it is blocked in a long
+    /// call.
+    pub(super) async fn save_final_checkpoint(&self) {
         let is_blocked =
             self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
-        if !self.view.role().is_active() || is_blocked {
+        if !self.view.role().is_active()
+            || is_blocked
+            || !self.with_state(|state| state.is_state_on_disk())
+        {
             return;
         }
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
-        let (purpose, timeout) = if self.with_state(|state| state.is_state_on_disk()) {
-            (SnapshotPurpose::Shutdown, timeout)
-        } else if self.options.raft.snapshot_at_shutdown {
-            (SnapshotPurpose::Backup, timeout + STALL_TIMEOUT)
-        } else {
-            return;
-        };
         let result = tokio::select! {
             biased;
-            result = self.snapshot(purpose) => result,
+            result = self.snapshot(SnapshotPurpose::Shutdown) => result,
             () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
         };
         if let Err(reason) = result {
-            slog::warn!(self.env.log, "failed to save a snapshot before shutdown"; "reason" => %reason);
+            slog::warn!(self.env.log, "failed to save a checkpoint before shutdown"; "reason" => %reason);
         }
     }
 }

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
 
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::membership::cluster_version::ClusterVersion;
 use crate::raft::state::membership::group_clock::GroupClock;

@@ -1,29 +1,22 @@
 //! The builder that configures and starts a node.
 
-use std::future::Future;
 use std::sync::Arc;
 
-use jraft_spi::identity::Access;
-use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::RaftMetaStorage;
-use jraft_spi::{
-    Configuration, Endpoint, GroupId, NodeId, NodeOptions, ParseError, PeerId, Status,
-};
+use jraft_spi::{Configuration, Endpoint, GroupId, NodeId, NodeOptions, ParseError, PeerId};
 use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
 use super::error::StartError;
 use super::group_service::RaftGroupService;
 use super::plan::{MakeProcessor, StartPlan, UnclaimedMember};
-use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use super::storages::Storages;
 use crate::fsm::{HostedMachine, StateMachine, hosted};
 use crate::memory::Network;
 use crate::node::{ExtractCommand, Node};
-use crate::worker::log::MetaLocation;
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 
@@ -69,7 +62,7 @@ impl RaftGroupService {
 /// | proposals are accepted by | any member | any member | the leader |
 /// | retry after a leader change | automatic | automatic | up to you |
 /// | idempotent requests (`propose_once`) | yes | yes | no |
-/// | linearizable reads | [`read`](crate::AppHandle::read) | [`read_barrier`](crate::task::RawHandle::read_barrier) | [`read_index`](Node::read_index) |
+/// | linearizable reads | [`read`](crate::AppHandle::read) | [`read_index`](crate::task::RawHandle::read_index) | [`read_index`](Node::read_index) |
 /// | [group time](crate::GroupTime) | yes | yes | no |
 /// | state hash check | periodic | on request | no |
 /// | log entry | command in an envelope | command in an envelope | your bytes |
@@ -178,8 +171,7 @@ impl RaftGroupBuilder {
     /// directory, and neither can two runtimes.
     ///
     /// With a custom [log engine](Self::log_engine), the snapshots are stored in
-    /// `groups/<group>/snapshot`, and the metadata in `groups/<group>/raft_meta` unless the engine
-    /// stores it.
+    /// `groups/<group>/snapshot`.
     #[cfg(feature = "wal")]
     pub fn data_dir(mut self, path: impl Into<std::path::PathBuf>) -> Self {
         self.data_dir = Some(path.into());
@@ -262,17 +254,9 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Stores the log in `engine` instead of the data directory.
+    /// Stores the log and the Raft metadata in `engine` instead of the data directory.
     pub fn log_engine(mut self, engine: &SharedLogEngine) -> Self {
         self.storages.engine = Some(engine.clone());
-        self
-    }
-
-    /// Stores the Raft metadata (term, vote and related fields) in `storage` instead of the log.
-    /// An election then costs up to three fsyncs instead of one, during which the other groups of
-    /// the log wait.
-    pub fn meta_storage(mut self, storage: impl RaftMetaStorage) -> Self {
-        self.storages.meta = MetaLocation::Separate(Box::new(storage));
         self
     }
 
@@ -290,33 +274,13 @@ impl RaftGroupBuilder {
     }
 
     /// Registers a processor for application requests. `factory` runs before the listener opens, so
-    /// no request is missed.
+    /// no request is missed. [`RaftGroupService::on_request`] is simpler for most handlers.
     pub fn user_processor<P: UserProcessor>(
         mut self,
         factory: impl FnOnce(&Node) -> P + Send + 'static,
     ) -> Self {
         self.processors.push(Box::new(move |node| Arc::new(factory(node))));
         self
-    }
-
-    /// Registers an async handler for the application request `name`.
-    ///
-    /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
-    /// finer rules, check [`UserRequest::identity`] in the handler. The future that `handler`
-    /// returns is polled on the event loop and must not block. A request may have up to 1 MiB. For
-    /// another limit, or to check the sender before the body is read, use
-    /// [`user_processor`](Self::user_processor).
-    pub fn on_request<F, A>(self, name: impl Into<String>, access: Access, handler: F) -> Self
-    where
-        F: Fn(Node, UserRequest) -> A + Send + Sync + 'static,
-        A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
-    {
-        let name = name.into();
-        self.user_processor(move |node: &Node| {
-            let env = node.inner().env.clone();
-            let node = node.clone();
-            FnProcessor::new(name, access, env, move |request| handler(node.clone(), request))
-        })
     }
 
     /// Opens the storage and the listener and starts the node. Does not wait for a leader.

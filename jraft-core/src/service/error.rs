@@ -14,16 +14,16 @@ use jraft_spi::{NodeId, OptionError, ParseError};
 #[derive(thiserror::Error)]
 pub enum StartError {
     /// A group name, address or configuration could not be parsed.
-    #[error("{0}")]
+    #[error(transparent)]
     Parse(#[from] ParseError),
     /// An option has an invalid value.
-    #[error("{0}")]
+    #[error(transparent)]
     Options(#[from] OptionError),
     /// The storage could not be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Storage(#[from] StorageError),
     /// The listener could not be opened.
-    #[error("{0}")]
+    #[error(transparent)]
     Listen(#[from] RpcError),
     /// A node with the same ID, or a processor with the same request name, is already registered.
     #[error("{0} is already registered")]
@@ -39,7 +39,7 @@ pub enum StartError {
     Tls(String),
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
-    Threads(#[from] std::io::Error),
+    Threads(std::io::Error),
     /// A required setting is missing.
     #[error("{missing} is missing: call `.{call}(..)` on the builder")]
     Missing {
@@ -56,6 +56,12 @@ pub enum StartError {
         /// What is wrong, and how to fix it.
         reason: String,
     },
+}
+
+impl From<std::io::Error> for StartError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Threads(error)
+    }
 }
 
 impl fmt::Debug for StartError {

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use jraft_spi::Status;
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{UserMessage, UserProcessor, UserRequest};
 use jraft_spi::storage::StorageError;
 use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
+use super::error::StartError;
+use super::processors::FnProcessor;
 use super::runtime::Runtime;
 use super::runtime::listeners::ListenerRegistration;
 use super::runtime::members::Claim;
@@ -19,7 +23,7 @@ use crate::sync::Mutex;
 ///
 /// ```no_run
 /// # use jraft_core::{App, RaftGroupService};
-/// # async fn example(counter: impl App<Cmd = i64, Out = i64>) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example(counter: impl App<Command = i64, Reply = i64>) -> Result<(), Box<dyn std::error::Error>> {
 /// let members = "10.0.0.1:8081,10.0.0.2:8081,10.0.0.3:8081";
 /// let builder = RaftGroupService::builder("counter", "10.0.0.1:8081").initial_conf(members);
 /// let service = builder.data_dir("data").start_app(counter).await?;
@@ -71,18 +75,40 @@ impl<H> RaftGroupService<H> {
     }
 
     /// Registers a request processor on the node's listener. Does nothing if the node has stopped.
-    #[cfg(feature = "app")]
     pub(crate) fn add_processor(
         &self,
-        processor: Arc<dyn jraft_spi::rpc::UserProcessor>,
-    ) -> Result<(), super::error::StartError> {
+        processor: Arc<dyn UserProcessor>,
+    ) -> Result<(), StartError> {
         self.member.0.listener.lock().as_mut().map_or(Ok(()), |listener| listener.add(processor))
     }
 
-    /// Returns the number of fsyncs in this node's data directory since it was opened, for all of
-    /// its groups.
-    pub fn fsyncs(&self) -> u64 {
-        self.member.0.node.fsyncs()
+    /// Registers an async handler for the application request `name` on the node's port. It
+    /// receives the group's [handle](Self::handle), and is removed when the node stops.
+    ///
+    /// `access` declares who may send the request when TLS is on; other senders get `EACCES`. For
+    /// finer rules, check [`UserRequest::identity`] in the handler. The future that `handler`
+    /// returns runs on the event loop and [must not block](crate::guide::async_code).
+    ///
+    /// A request may have up to 1 MiB, and fails with `ENOENT` if it arrives before this call. To
+    /// avoid either, use
+    /// [`RaftGroupBuilder::user_processor`](crate::RaftGroupBuilder::user_processor).
+    ///
+    /// # Errors
+    /// Returns [`StartError::Duplicate`] if the port already has a handler for `name`.
+    pub fn on_request<F, A>(
+        &self,
+        name: impl Into<String>,
+        access: Access,
+        handler: F,
+    ) -> Result<(), StartError>
+    where
+        H: Clone + Send + Sync + 'static,
+        F: Fn(H, UserRequest) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<UserMessage, Status>> + Send + 'static,
+    {
+        let (handle, env) = (self.handle.clone(), self.node().inner().env.clone());
+        let respond = move |request| handler(handle.clone(), request);
+        self.add_processor(Arc::new(FnProcessor::new(name.into(), access, env, respond)))
     }
 
     /// Shuts the node down gracefully.
@@ -122,8 +148,8 @@ impl<H> RaftGroupService<H> {
     /// # Errors
     /// The node is shut down in any case.
     /// - [`StorageError::Other`] if the [shutdown](Self::shutdown) times out, if
-    ///   [`Runtime::shutdown`] has already stopped the service, if the metadata is not stored in
-    ///   the log, or if the log engine cannot remove groups. Nothing is deleted.
+    ///   [`Runtime::shutdown`] has already stopped the service, or if the log engine cannot remove
+    ///   groups. Nothing is deleted.
     /// - [`StorageError::Io`] or [`StorageError::Full`] if the removal cannot be persisted, or the
     ///   snapshots cannot be deleted.
     ///
@@ -232,12 +258,7 @@ impl Member {
             |reason: &str| StorageError::Other(format!("cannot destroy group {group}: {reason}"));
         self.stop().await.map_err(|status| error(status.message()))?;
         let engine = engine.ok_or_else(|| error("its runtime has been shut down"))?;
-        // Separate metadata would outlive the log. It can hold the incarnation, with which a new
-        // node would appear to have the entries that were deleted.
-        let result = match node.storage.is_meta_in_log {
-            true => engine.remove(group.clone(), &node.env).await,
-            false => Err(error("its metadata is not stored in the log")),
-        };
+        let result = engine.remove(group.clone(), &node.env).await;
         // The result does not depend on whether the engine closes in time.
         drop(node.await_shutdown(engine.release()).await);
         result

@@ -117,7 +117,6 @@ impl StartPlan {
             log: workers.log,
             reader: workers.read,
             file_reader: workers.file_read,
-            meta: self.storages.meta,
             snapshots: self.storages.snapshots,
             files: Arc::clone(&self.runtime.inner().manager.files),
             machine,

@@ -1,4 +1,4 @@
-//! Selects a node's log, metadata and snapshot storage.
+//! Selects a node's log and snapshot storage.
 
 #[cfg(feature = "wal")]
 use std::path::PathBuf;
@@ -7,30 +7,30 @@ use jraft_spi::snapshot::SnapshotStorage;
 #[cfg(feature = "wal")]
 use jraft_spi::{Configuration, GroupId, NodeId, RaftOptions, env::Env, storage::StorageError};
 
+#[cfg(feature = "wal")]
+use jraft_storage::FileSnapshotStorage;
+
 use super::engine::SharedLogEngine;
 #[cfg(feature = "wal")]
 use super::{
     engine::run_blocking, error::StartError, runtime::Runtime, runtime::directories::DirPath,
 };
-use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
-use crate::worker::log::MetaLocation;
+use crate::memory::{MemoryLogEngine, MemorySnapshotStorage};
 
 /// The storages that were set on the builder. Unset ones default to the data directory or to
 /// memory.
 #[derive(Default)]
 pub(super) struct Storages {
     pub(super) engine: Option<SharedLogEngine>,
-    pub(super) meta: MetaLocation,
     pub(super) snapshots: Option<Box<dyn SnapshotStorage>>,
 }
 
 impl Storages {
     /// Fills unset storage with in-memory implementations.
     pub(super) fn or_in_memory(self) -> Self {
-        let Self { engine, meta, snapshots } = self;
+        let Self { engine, snapshots } = self;
         Self {
             engine: engine.or_else(|| Some(SharedLogEngine::new(MemoryLogEngine::new()))),
-            meta: meta.or_fallback(MemoryMetaStorage::new()),
             snapshots: snapshots.or_else(|| Some(Box::new(MemorySnapshotStorage::new()))),
         }
     }
@@ -55,23 +55,22 @@ impl Storages {
         runtime: &Runtime,
         env: &Env,
     ) -> Result<(), StartError> {
-        let has_separate_meta = matches!(self.meta, MetaLocation::Separate(_));
-        let is_custom = self.engine.is_some() || self.snapshots.is_some() || has_separate_meta;
+        let is_custom = self.engine.is_some() || self.snapshots.is_some();
         if recover_from.is_some() && is_custom {
-            let text = "`recover_from` requires that the log, the metadata and the snapshots are \
-                        all in the data directory";
+            let text =
+                "`recover_from` requires that the log and the snapshots are in the data directory";
             return Err(StorageError::Other(text.into()).into());
         }
-        let max_snapshots = options.max_snapshots as usize;
         if self.engine.is_some() {
-            self.fill_beside_custom_engine(&path, (&id.group, max_snapshots), runtime, env);
+            let disk = std::sync::Arc::clone(&runtime.inner().directories.disk);
+            let root = path.given.join("groups").join(id.group.as_str()).join("snapshot");
+            let snapshots = FileSnapshotStorage::new(disk, root, env.log.clone());
+            self.snapshots.get_or_insert_with(|| Box::new(snapshots));
             return Ok(());
         }
         let engine = runtime.inner().directories.engine(&path, (id, options), env, runtime).await?;
         let dir = engine.data_dir().expect("the engine of a directory must have that directory");
-        self.snapshots.get_or_insert_with(|| {
-            Box::new(dir.snapshots(&id.group, max_snapshots, env.log.clone()))
-        });
+        self.snapshots.get_or_insert_with(|| Box::new(dir.snapshots(&id.group, env.log.clone())));
         if let Some(backup) = recover_from {
             let (group, members) = (id.group.clone(), members.clone());
             let recover = move || dir.recover((&group, &members), &backup);
@@ -82,25 +81,6 @@ impl Storages {
         }
         self.engine = Some(engine);
         Ok(())
-    }
-
-    /// Uses the data directory for what a custom log engine does not store.
-    fn fill_beside_custom_engine(
-        &mut self,
-        path: &DirPath,
-        (group, max_snapshots): (&GroupId, usize),
-        runtime: &Runtime,
-        env: &Env,
-    ) {
-        use jraft_storage::{FileMetaStorage, FileSnapshotStorage};
-        let disk = || std::sync::Arc::clone(&runtime.inner().directories.disk);
-        let root = path.given.join("groups").join(group.as_str());
-        let meta = FileMetaStorage::new(disk(), root.join("raft_meta"));
-        self.meta = std::mem::take(&mut self.meta).or_fallback(meta);
-        self.snapshots.get_or_insert_with(|| {
-            let root = root.join("snapshot");
-            Box::new(FileSnapshotStorage::new(disk(), root, max_snapshots, env.log.clone()))
-        });
     }
 }
 
@@ -149,7 +129,7 @@ impl Runtime {
     ///
     /// This is [`RaftGroupService::destroy`](crate::RaftGroupService::destroy) for a member that
     /// has been shut down or cannot start, and it has the same consequences. If the group uses a
-    /// custom metadata or snapshot storage, the caller must empty that storage too before it starts
+    /// custom snapshot storage, the caller must empty that storage too before it starts
     /// the group again. The data of a custom log engine is not affected.
     ///
     /// # Errors
@@ -176,7 +156,7 @@ mod tests {
     use std::sync::Arc;
 
     use jraft_spi::snapshot::{SnapshotStorage, SnapshotTable, TABLE_NAME};
-    use jraft_spi::storage::{ForcedConfiguration, LogEngine, RaftMeta, StoredMeta};
+    use jraft_spi::storage::{ForcedConfiguration, LogEngine, RaftMeta};
     use jraft_spi::{Configuration, ConfigurationEntry, GroupId, LogId, LogIndex, Term};
     use jraft_storage::{DataDirEngine, FileSnapshotStorage, RealDisk};
 
@@ -190,7 +170,7 @@ mod tests {
         let group: GroupId = "g".parse().unwrap();
         let members: Configuration = "a:1,b:1".parse().unwrap();
         let mut snapshots =
-            FileSnapshotStorage::new(disk.clone(), old_dir.join("snapshot"), 1, log.clone());
+            FileSnapshotStorage::new(disk.clone(), old_dir.join("snapshot"), log.clone());
         snapshots.open().unwrap();
         let mut draft = snapshots.create().unwrap();
         let id = LogId::new(LogIndex(5), Term(2));
@@ -202,9 +182,7 @@ mod tests {
         let copy = old_dir.join("snapshot/snapshot_5");
         let mut engine = DataDirEngine::new(disk, &new_dir, Default::default(), log);
         engine.dir().recover((&group, &members), &copy).unwrap();
-        let StoredMeta::Here(Some(meta)) = engine.open(&group).unwrap().meta else {
-            panic!("recovery must save the metadata")
-        };
+        let meta = engine.open(&group).unwrap().storage.load_meta().unwrap().unwrap();
         let meta = RaftMeta::decode(&meta).unwrap();
         assert_eq!(
             meta.forced_conf,

@@ -28,7 +28,6 @@ impl<T> Mutex<T> {
         self.0.lock()
     }
 
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` uses it"))]
     pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock()
     }

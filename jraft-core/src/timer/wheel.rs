@@ -30,6 +30,12 @@ pub struct Wheel<T> {
     len: usize,
 }
 
+impl<T> std::fmt::Debug for Wheel<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Wheel").finish_non_exhaustive()
+    }
+}
+
 /// Identifies an entry of a [`Wheel`]. A stale key never matches a later entry of that wheel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {

@@ -35,20 +35,16 @@ pub(crate) fn storage_error_status(error: &StorageError) -> Status {
     Status::new(RaftError::EIO, error.to_string())
 }
 
-/// Converts the error of a log read to an `EIO` status.
+/// Converts the error of a log read to an `EIO` status. Unlike the error's own message, that for a
+/// corruption does not ask the operator to replace the data directory.
 pub(crate) fn read_error_status(error: &StorageError) -> Status {
-    let Some(corruption) = describe_corruption(error) else { return storage_error_status(error) };
+    let StorageError::Corrupt { file, index, reason, .. } = error else {
+        return storage_error_status(error);
+    };
+    let entry = if index.0 == 0 { String::new() } else { format!(" at entry {index}") };
     let remedy = "if the node stops, restart it: it then discards the corrupt entries, and the \
                   leader restores them";
-    Status::new(RaftError::EIO, format!("{corruption}; {remedy}"))
-}
-
-/// Returns the file and the problem if `error` reports corruption. Unlike the error's own message,
-/// the text does not ask the operator to replace the data directory.
-fn describe_corruption(error: &StorageError) -> Option<String> {
-    let StorageError::Corrupt { file, index, reason, .. } = error else { return None };
-    let entry = if index.0 == 0 { String::new() } else { format!(" at entry {index}") };
-    Some(format!("{} is corrupt{entry}: {reason}", file.display()))
+    Status::new(RaftError::EIO, format!("{} is corrupt{entry}: {reason}; {remedy}", file.display()))
 }
 
 #[cfg(test)]

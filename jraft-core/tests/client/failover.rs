@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use jraft_core::client::Client;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::{ProposeError, RaftError, Rejection, Runtime, Status};
+use jraft_core::{Error, RaftError, Rejection, Runtime, Status};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Fault, Group, Query, add, total};
@@ -161,7 +161,7 @@ fn call_is_never_rejected_after_attempt_with_unknown_outcome() {
             assert!(add(&client, 1).await.unwrap_err().is_rejected());
             group.transport.fail_next_call(Fault::LoseResponse, rejection);
             let error = add(&client, 5).await.unwrap_err();
-            assert!(matches!(error, ProposeError::Unknown { .. }), "{error}");
+            assert!(matches!(error, Error::Unknown(_)), "{error}");
             assert_eq!(group.total().await, 5);
         });
     }
@@ -272,7 +272,7 @@ fn client_does_not_depend_on_its_wall_clock() {
                 assert_eq!(client.propose_once(id, Command::Add(1)).await.unwrap().0, 2);
             }
             let error = client.propose_once(id, Command::Add(7)).await.unwrap_err();
-            assert!(matches!(error, ProposeError::RequestIdReused { .. }), "{error}");
+            assert!(matches!(error, Error::Rejected(Rejection::RequestIdReused { .. })), "{error}");
         });
     }
 }

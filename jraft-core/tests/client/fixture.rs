@@ -10,7 +10,7 @@ use jraft_core::members::Endpoint;
 use jraft_core::option::RpcOptions;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
-use jraft_core::{App, AppHandle, ProposeError, RaftGroupBuilder, RaftGroupService};
+use jraft_core::{App, AppHandle, Error, RaftGroupBuilder, RaftGroupService};
 use jraft_core::{Runtime, Status};
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
@@ -40,10 +40,10 @@ pub(super) enum Query {
 }
 
 impl App for Counter {
-    type Cmd = Command;
-    type Out = (i64, String);
+    type Command = Command;
+    type Reply = (i64, String);
 
-    fn apply(&mut self, command: Command) -> Self::Out {
+    fn apply(&mut self, command: Command) -> Self::Reply {
         let (amount, len) = match command {
             Command::Add(amount) => (amount, 0),
             Command::Text(len) => (1, len),
@@ -55,13 +55,13 @@ impl App for Counter {
 }
 
 impl Api for Counter {
-    type Cmd = Command;
-    type Out = (i64, String);
+    type Command = Command;
+    type Reply = (i64, String);
     type Query = Query;
     type Answer = (i64, String);
 }
 
-pub(super) async fn add(client: &GroupClient<Counter>, amount: i64) -> Result<i64, ProposeError> {
+pub(super) async fn add(client: &GroupClient<Counter>, amount: i64) -> Result<i64, Error> {
     client.propose(Command::Add(amount)).await.map(|(total, _)| total)
 }
 

@@ -1,5 +1,5 @@
 //! The remote client against real members, in virtual time. `tests/suites/access.rs` covers TLS.
-#![cfg(all(feature = "app", feature = "bolt", feature = "wal", feature = "sim"))]
+#![cfg(all(feature = "bolt", feature = "wal", feature = "sim"))]
 #![allow(clippy::disallowed_methods, reason = "the tests use tokio's virtual clock")]
 
 mod failover;

@@ -11,9 +11,7 @@ use jraft_core::client::{Api, Client, Request};
 use jraft_core::memory::Network;
 use jraft_core::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
-use jraft_core::{
-    ProposeError, RaftError, RaftGroupService, Rejection, Runtime, StartError, Status,
-};
+use jraft_core::{Error, RaftError, RaftGroupService, Rejection, Runtime, StartError, Status};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total};
@@ -93,8 +91,8 @@ fn malformed_request_is_rejected_as_a_whole() {
 struct Numbers;
 
 impl Api for Numbers {
-    type Cmd = u8;
-    type Out = u8;
+    type Command = u8;
+    type Reply = u8;
     type Query = u8;
     type Answer = u8;
 }
@@ -163,17 +161,17 @@ fn oversized_call_fails_alone() {
             add(&client, 10),
             client.query(Query::Text(1)),
         );
-        assert!(command.as_ref().is_err_and(ProposeError::is_rejected));
+        assert!(command.as_ref().is_err_and(Error::is_rejected));
         assert_error(command.unwrap_err(), RaftError::EINVAL, "bytes");
         assert_error(answer.unwrap_err(), RaftError::EINVAL, "answer is too large");
-        assert!(matches!(reply, Err(ProposeError::ReplyEvicted { .. })));
+        assert!(matches!(reply, Err(Error::ReplyUnavailable { .. })));
         small_command.unwrap();
         small_query.unwrap();
         assert_eq!(total(&client).await, 11);
 
         group.transport.take_requests();
         let error = client.propose(Command::Ignore("x".repeat(32 << 20))).await.unwrap_err();
-        assert!(matches!(error, ProposeError::Rejected(Rejection::TooLarge(_))), "{error}");
+        assert!(matches!(error, Error::Rejected(Rejection::TooLarge(_))), "{error}");
         assert!(group.transport.take_targets().is_empty());
     });
 }
@@ -211,7 +209,7 @@ fn panic_in_closure_fails_only_its_call() {
         );
         assert_eq!(group.transport.take_targets().len(), 2, "the commands must share a request");
         assert_eq!((before.unwrap(), after.unwrap()), (1, 11));
-        assert!(command.as_ref().is_err_and(ProposeError::is_rejected));
+        assert!(command.as_ref().is_err_and(Error::is_rejected));
         assert_error(command.unwrap_err(), RaftError::EINVAL, "panicked");
         assert_error(query.unwrap_err(), RaftError::EINVAL, "panicked");
         assert_eq!(total(&client).await, 11);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jraft_core::memory::Network;
-use jraft_core::{GroupTime, ProposeError, Rejection};
+use jraft_core::{Error, GroupTime, Rejection};
 
 use super::*;
 use crate::support::cluster::Disk;
@@ -38,7 +38,7 @@ fn error_undoes_whole_batch_until_fixed_binary_applies_it() {
         let proposal = cluster.handle(B).propose_once(id, encode_number(1));
         let failing = cluster.handle(B).propose(encode_number(FAIL));
         for result in [proposal.await, failing.await] {
-            assert!(matches!(result, Err(ProposeError::Unknown { .. })), "{result:?}");
+            assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
         }
         let halted = cluster.node(B).status().halted.unwrap();
         assert_eq!(halted.index, first);

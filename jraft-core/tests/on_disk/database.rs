@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, Position, StateMachine,
-    SyncState,
+    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, LogIndex, Position,
+    StateMachine, SyncState,
 };
 use tokio::sync::oneshot;
 

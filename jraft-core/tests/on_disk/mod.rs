@@ -133,7 +133,7 @@ impl Cluster {
         sleep_ms(200).await;
     }
 
-    async fn add_once(&self, i: usize, id: RequestId) -> Result<i64, jraft_core::ProposeError> {
+    async fn add_once(&self, i: usize, id: RequestId) -> Result<i64, jraft_core::Error> {
         let reply = self.handle(i).propose_once(id, encode_number(1)).await?;
         Ok(i64::from_be_bytes(reply[..].try_into().unwrap()))
     }

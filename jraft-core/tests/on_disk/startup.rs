@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jraft_core::{ApplyError, Entries, Position, ProposeError, StateMachine};
+use jraft_core::{ApplyError, Entries, Error, Position, StateMachine};
 
 use super::*;
 use crate::support::in_virtual_time;
@@ -65,13 +65,12 @@ fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
         cluster.databases[B].set_rows(rows);
         cluster.start(&[B]).await;
         let result = cluster.add_once(B, id).await;
-        assert!(matches!(result, Err(ProposeError::ReplyEvicted { .. })), "{result:?}");
+        assert!(matches!(result, Err(Error::ReplyUnavailable { .. })), "{result:?}");
         cluster.assert_sum(1).await;
     });
 }
 
 #[test]
-#[cfg(feature = "app")]
 fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
     use jraft_core::client::{Api, Client};
     use jraft_core::rpc::RaftRpcFactory;
@@ -79,8 +78,8 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
     /// In MessagePack, seven small numbers are the eight bytes that the state machine expects.
     struct EightBytes;
     impl Api for EightBytes {
-        type Cmd = [u8; 7];
-        type Out = [u8; 7];
+        type Command = [u8; 7];
+        type Reply = [u8; 7];
         type Query = ();
         type Answer = ();
     }
@@ -105,7 +104,7 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
             client.group::<EightBytes>("sum").unwrap().propose_once(id, command).await
         };
         let result = retry(client.clone().discovery(false)).await;
-        assert!(matches!(result, Err(ProposeError::ReplyEvicted { .. })), "{result:?}");
+        assert!(matches!(result, Err(Error::ReplyUnavailable { .. })), "{result:?}");
         assert_eq!(retry(client).await.unwrap(), command, "the sum must equal one command");
     });
 }

@@ -1,8 +1,7 @@
 //! The size limit of a directory.
 
 use jraft_core::members::ConfigurationChange;
-use jraft_core::storage::LogIndex;
-use jraft_core::{NodeOptions, Position, SyncState};
+use jraft_core::{LogIndex, NodeOptions, Position, SyncState};
 use tokio::sync::watch;
 
 use super::opening::Lines;

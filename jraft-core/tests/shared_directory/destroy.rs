@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::storage::SharedLogEngine;
 use jraft_storage::sim_disk::{Crash, HookAction};
 
@@ -142,16 +142,13 @@ fn works_with_memory_engine() {
 }
 
 #[test]
-fn deletes_nothing_with_separate_metadata_or_after_runtime_shutdown() {
+fn deletes_nothing_after_runtime_shutdown() {
     in_virtual_time(async {
         let host = Host::alone(SimDisk::new(1));
-        let builder = host.builder("a").meta_storage(MemoryMetaStorage::new());
-        let error = builder.start(ByteCount::default()).await.unwrap().destroy().await.unwrap_err();
-        assert!(error.to_string().ends_with("its metadata is not stored in the log"), "{error}");
         let service = host.start("b").await;
         host.runtime.shutdown().await.unwrap();
         let error = service.destroy().await.unwrap_err();
         assert!(error.to_string().ends_with("its runtime has been shut down"), "{error}");
-        assert_eq!(host.stored_groups().await, ["a", "b"]);
+        assert_eq!(host.stored_groups().await, ["b"]);
     });
 }

@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_core::Task;
-use jraft_core::members::{ConfigurationChange, GroupId};
+use jraft_core::GroupId;
+use jraft_core::members::ConfigurationChange;
 use jraft_core::memory::{MemoryLogEngine, Network};
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
+use jraft_core::task::Task;
 use jraft_storage::Disk;
 use jraft_storage::sim_disk::Crash;
 use tokio::sync::watch;

@@ -4,16 +4,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogId, LogIndex, LogReader, OpenedLog, RaftMeta, RaftMetaStorage,
-    ReadLimit, SharedLogEngine, StorageError, SyncCallback,
+    LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit,
+    SharedLogEngine, StorageError, SyncCallback,
 };
 use jraft_core::{
-    ApplyError, Entries, ForwardingStateMachine, Node, NodeOptions, RaftGroupBuilder,
-    RaftGroupService, Runtime, StateMachine, Status,
+    ApplyError, Configuration, Entries, ForwardingStateMachine, GroupId, LogId, LogIndex, Node,
+    NodeOptions, RaftGroupBuilder, RaftGroupService, Runtime, StateMachine, Status,
 };
 use tokio::sync::watch;
 
@@ -96,6 +95,7 @@ impl LogEngine for Faulty<MemoryLogEngine> {
     fn open(&mut self, group: &GroupId) -> Result<OpenedLog, StorageError> {
         let mut opened = self.0.open(group)?;
         opened.reader = Arc::new(Faulty(opened.reader, Arc::clone(&self.1)));
+        opened.storage = Box::new(Faulty(opened.storage, Arc::clone(&self.1)));
         Ok(opened)
     }
 
@@ -126,16 +126,34 @@ impl LogReader for Faulty<Arc<dyn LogReader>> {
     }
 }
 
-impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
-    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        self.0.load()
+impl RaftMetaStorage for Faulty<Box<dyn LogStorage>> {
+    fn load_meta(&self) -> Result<Option<bytes::Bytes>, StorageError> {
+        self.0.load_meta()
     }
 
-    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
         if self.1.fail_meta_writes.load(Ordering::SeqCst) {
-            return done.fail(StorageError::Other("injected write error".to_owned()));
+            return Err(StorageError::Other("injected write error".to_owned()));
         }
-        self.0.save(meta, done);
+        self.0.save_meta(meta)
+    }
+}
+
+impl LogStorage for Faulty<Box<dyn LogStorage>> {
+    fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
+        self.0.append(entries)
+    }
+
+    fn truncate_prefix(&mut self, first_kept: LogIndex) -> Result<(), StorageError> {
+        self.0.truncate_prefix(first_kept)
+    }
+
+    fn truncate_suffix(&mut self, last_kept: LogIndex) -> Result<(), StorageError> {
+        self.0.truncate_suffix(last_kept)
+    }
+
+    fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
+        self.0.reset(next)
     }
 }
 
@@ -143,7 +161,6 @@ impl RaftMetaStorage for Faulty<MemoryMetaStorage> {
 pub(crate) struct Disk {
     pub(crate) faults: Arc<Faults>,
     log: SharedLogEngine,
-    meta: MemoryMetaStorage,
     snapshots: MemorySnapshotStorage,
 }
 
@@ -151,19 +168,13 @@ impl Default for Disk {
     fn default() -> Self {
         let faults = Arc::<Faults>::default();
         let log = SharedLogEngine::new(Faulty(MemoryLogEngine::new(), Arc::clone(&faults)));
-        Self {
-            faults,
-            log,
-            meta: MemoryMetaStorage::new(),
-            snapshots: MemorySnapshotStorage::new(),
-        }
+        Self { faults, log, snapshots: MemorySnapshotStorage::new() }
     }
 }
 
 impl Disk {
     pub(crate) fn attach(&self, builder: RaftGroupBuilder) -> RaftGroupBuilder {
-        let meta = Faulty(self.meta.clone(), Arc::clone(&self.faults));
-        builder.log_engine(&self.log).meta_storage(meta).snapshot_storage(self.snapshots.clone())
+        builder.log_engine(&self.log).snapshot_storage(self.snapshots.clone())
     }
 }
 

@@ -7,8 +7,8 @@ use jraft_core::App;
 pub(crate) struct Counter(pub(crate) i64);
 
 impl App for Counter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         self.0 += amount;

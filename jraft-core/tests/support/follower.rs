@@ -7,9 +7,8 @@ use jraft_core::env::ready;
 use jraft_core::rpc::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
-use jraft_core::storage::Term;
 use jraft_core::{
-    ApplyError, Entries, NodeOptions, PeerId, RaftGroupService, Runtime, StateMachine, Status,
+    ApplyError, Entries, NodeOptions, PeerId, RaftGroupService, Runtime, StateMachine, Status, Term,
 };
 use tokio::sync::oneshot;
 

@@ -3,7 +3,6 @@
 #![allow(dead_code, reason = "not every test binary uses every helper")]
 
 pub(crate) mod cluster;
-#[cfg(feature = "app")]
 pub(crate) mod counter;
 pub(crate) mod faulty_transport;
 #[cfg(feature = "wal")]
@@ -20,9 +19,8 @@ use std::task::{Context, Poll, Waker};
 use jraft_core::memory::Network;
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::status::LeaderChange;
-use jraft_core::storage::Term;
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, StateMachine, Status,
+    ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, StateMachine, Status, Term,
 };
 
 #[allow(unused_imports, reason = "the helpers in use depend on the features")]

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, ready};
-use jraft_core::members::{Configuration, ConfigurationEntry, Endpoint};
+use jraft_core::members::{ConfigurationEntry, Endpoint};
 use jraft_core::rpc::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest, RaftResponse,
 };
@@ -14,8 +14,7 @@ use jraft_core::rpc::{
     UserProcessors,
 };
 use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable, TABLE_NAME, sha256};
-use jraft_core::storage::{LogId, LogIndex, Term};
-use jraft_core::{RaftError, Status};
+use jraft_core::{Configuration, LogId, LogIndex, RaftError, Status, Term};
 
 use super::faulty_transport::NullListener;
 use super::{PEERS, sleep_ms};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jraft_core::client::GroupClient;
-use jraft_core::{ProposeError, Runtime};
+use jraft_core::{Error, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::memory::Charge;
@@ -168,7 +168,7 @@ trait Operation: Clone + Send + Sync + 'static {
 impl Operation for Write {
     async fn send(client: &GroupClient<ShardApi>, batch: Vec<Self>) -> Result<Vec<Reply>, Reply> {
         client.propose(batch).await.map_err(|error| match error {
-            ProposeError::Rejected(rejection) => not_executed(rejection),
+            Error::Rejected(rejection) => not_executed(rejection),
             // Even an evicted reply leaves it open how much of the batch was executed.
             other => Reply::Error(format!("UNKNOWN the write may or may not take effect: {other}")),
         })

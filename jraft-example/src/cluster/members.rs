@@ -10,8 +10,8 @@ use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
 use fs_err as fs;
-use jraft_core::PeerId;
-use jraft_core::members::{Configuration, Endpoint};
+use jraft_core::members::Endpoint;
+use jraft_core::{Configuration, PeerId};
 
 use super::ports::{reserve_ports, reserve_saved_port};
 

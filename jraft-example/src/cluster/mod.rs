@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use jraft_core::admin::CliService;
 use jraft_core::client::{Client, GroupClient};
-use jraft_core::members::{Configuration, Endpoint, GroupId};
+use jraft_core::members::Endpoint;
 use jraft_core::status::{Role, StatusPort};
-use jraft_core::{PeerId, Runtime, StartError};
+use jraft_core::{Configuration, GroupId, PeerId, Runtime, StartError};
 use tempfile::TempDir;
 
 use crate::counter::{Counter, Stats, group_names};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jraft_core::ProposeError;
+use jraft_core::Error;
 use jraft_core::client::GroupClient;
 use tokio::task::JoinHandle;
 
@@ -204,7 +204,7 @@ async fn run_worker(
                 }
                 *last_value = value;
             }
-            Ok(None) | Err(ProposeError::Rejected(_)) => {
+            Ok(None) | Err(Error::Rejected(_)) => {
                 stats.failed.fetch_add(1, Ordering::Relaxed);
                 real_time::sleep(REJECTION_BACKOFF).await;
             }

@@ -125,6 +125,12 @@ pub struct Accepted {
     pub from: String,
 }
 
+impl std::fmt::Debug for Accepted {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Accepted").field("from", &self.from).finish_non_exhaustive()
+    }
+}
+
 /// Authenticates incoming connections.
 pub trait Acceptor: Send + Sync {
     /// Describes the access policy, for logging.
@@ -158,6 +164,12 @@ pub struct Authenticated {
     pub peer: Option<PeerIdentity>,
 }
 
+impl std::fmt::Debug for Authenticated {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Authenticated").field("peer", &self.peer).finish_non_exhaustive()
+    }
+}
+
 /// The authenticated identity of a client.
 pub struct PeerIdentity {
     /// The names in the client's certificate, and the roles that they grant.
@@ -169,6 +181,12 @@ pub struct PeerIdentity {
     /// does not count towards `max_connections`, so a member can connect even if clients have
     /// reached that limit.
     pub is_listed_member: bool,
+}
+
+impl std::fmt::Debug for PeerIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PeerIdentity").field("identity", &self.identity).finish_non_exhaustive()
+    }
 }
 
 /// A function that returns whether a certificate is valid for the given host.

@@ -28,8 +28,20 @@ pub struct PendingConnections {
     permits: Arc<Semaphore>,
 }
 
+impl std::fmt::Debug for PendingConnections {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PendingConnections").finish_non_exhaustive()
+    }
+}
+
 /// A connection's slot in a [`PendingConnections`] pool. The slot is released on drop.
 pub struct PendingSlot(Arc<Entry>);
+
+impl std::fmt::Debug for PendingSlot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PendingSlot").finish_non_exhaustive()
+    }
+}
 
 struct Entry {
     id: u64,

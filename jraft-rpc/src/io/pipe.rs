@@ -18,6 +18,12 @@ use super::{Accept, Accepted, Net, Stream, port_number};
 #[derive(Clone, Default)]
 pub struct PipeNet(Arc<Mutex<BTreeMap<Endpoint, mpsc::Sender<DuplexStream>>>>);
 
+impl std::fmt::Debug for PipeNet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PipeNet").finish_non_exhaustive()
+    }
+}
+
 impl PipeNet {
     /// Creates a network with no open ports.
     pub fn new() -> Self {

@@ -6,7 +6,7 @@ use std::io::Write;
 use jraft_spi::conf::{Configuration, ConfigurationEntry};
 use jraft_spi::entity::{LogEntry, LogId, Term};
 use jraft_spi::snapshot::{FileChecksum, SnapshotFile, SnapshotStorage, SnapshotTable};
-use jraft_spi::storage::{DATA_LOSS_REMEDY, StoredMeta};
+use jraft_spi::storage::DATA_LOSS_REMEDY;
 
 use super::*;
 use crate::testing::{
@@ -33,7 +33,7 @@ fn table() -> SnapshotTable {
 
 /// Publishes a snapshot of the group `name`, which must exist.
 pub(super) fn save_snapshot(dir: &DataDir, name: &str, is_installing: bool) {
-    let mut snapshots = dir.snapshots(&group(name), 1, null_logger());
+    let mut snapshots = dir.snapshots(&group(name), null_logger());
     snapshots.open().unwrap();
     let mut draft = snapshots.create().unwrap();
     let mut file = draft.create("state").unwrap();
@@ -80,8 +80,8 @@ fn open_and_check(disk: &SimDisk, path: &Path, incarnation: u64) -> Outcome {
         }
     };
     assert_eq!(log.recovered.incarnation, incarnation);
-    assert_eq!(log.meta, StoredMeta::Here(Some(META.into())));
-    let snapshot = engine.dir().snapshots(&group("g"), 1, null_logger()).open().unwrap().newest;
+    assert_eq!(log.storage.load_meta().unwrap(), Some(META.into()));
+    let snapshot = engine.dir().snapshots(&group("g"), null_logger()).open().unwrap().newest;
     if let Some(snapshot) = &snapshot {
         let mut state = [0; 100];
         let length = snapshot.read_at("state", 0, &mut state).unwrap();

@@ -8,7 +8,7 @@ use jraft_spi::entity::{GroupId, LogId, LogIndex};
 use jraft_spi::snapshot::{
     FileChecksum, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
-use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError, StoredMeta};
+use jraft_spi::storage::{ForcedConfiguration, RaftMeta, Recovered, StorageError};
 use slog::Logger;
 
 use super::DataDir;
@@ -81,13 +81,11 @@ impl DataDir {
         logger: &Logger,
     ) -> Result<bool, StorageError> {
         let log = dir.wal.open_group(group, /* initial_meta */ &[])?;
-        let is_interrupted = log.meta == StoredMeta::Here(Some(meta_during_restore().into()));
+        let is_interrupted = log.storage.load_meta()? == Some(meta_during_restore().into());
         if is_interrupted && log.recovered.last == LogIndex::ZERO {
             return Ok(true);
         }
-        // Retain every snapshot, because the node's own limit is not known here.
-        let mut snapshots =
-            self.snapshots(group, /* max_snapshots */ usize::MAX, logger.clone());
+        let mut snapshots = self.snapshots(group, logger.clone());
         if snapshots.open()?.newest.is_some() {
             return Ok(false);
         }
@@ -105,7 +103,7 @@ impl DataDir {
         let mut log = dir.wal.open_group(group, &meta_during_restore())?;
         // The group's number must be durable before it names a snapshot directory.
         dir.wal.sync_now()?;
-        let mut snapshots = self.snapshots(group, /* max_snapshots */ 1, logger.clone());
+        let mut snapshots = self.snapshots(group, logger.clone());
         snapshots.open()?;
         // `table()` is the snapshot's metadata: its last included entry and its list of files.
         let last_id = source.table().last.id;

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{DATA_LOSS_REMEDY, StoredMeta};
+use jraft_spi::storage::DATA_LOSS_REMEDY;
 
 use super::*;
 use crate::RealDisk;
@@ -21,15 +21,15 @@ fn reopen_preserves_incarnation_log_and_metadata() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("deep/data");
     let mut old = open_real(&path).unwrap();
-    assert_eq!(old.meta, StoredMeta::Here(None));
+    assert_eq!(old.storage.load_meta().unwrap(), None);
     old.storage.save_meta(b"term 3").unwrap();
     old.storage.append(&entries(1..=9, /* term */ 3)).unwrap();
     old.engine.close().unwrap();
     let log = open_real(&path).unwrap();
     assert_eq!(log.recovered.incarnation, old.recovered.incarnation);
-    assert_eq!(log.meta, StoredMeta::Here(Some("term 3".into())));
+    assert_eq!(log.storage.load_meta().unwrap(), Some("term 3".into()));
     assert_eq!(log.all_entries(), entries(1..=9, 3));
-    let mut snapshots = log.engine.dir().snapshots(&group("g"), 1, null_logger());
+    let mut snapshots = log.engine.dir().snapshots(&group("g"), null_logger());
     assert!(snapshots.open().unwrap().newest.is_none());
     assert_eq!(RealDisk::new().list(&path).unwrap(), ["END", "FORMAT", "GROUPS", "LOCK", "log"]);
 }

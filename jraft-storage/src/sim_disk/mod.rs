@@ -47,6 +47,12 @@ pub struct SimDisk {
     epoch: u64,
 }
 
+impl std::fmt::Debug for SimDisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SimDisk").finish_non_exhaustive()
+    }
+}
+
 struct State {
     /// The disk's files and directories.
     image: Image,

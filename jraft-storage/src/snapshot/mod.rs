@@ -59,7 +59,6 @@ pub struct FileSnapshotStorage {
     /// The name to record in each snapshot. Set for a store in a data directory.
     group: Option<GroupId>,
     recorder_dir: PathBuf,
-    max_snapshots: usize,
     log: Logger,
     /// The newest published snapshot. Its index is 0 if there is none.
     newest: SnapshotKey,
@@ -72,23 +71,22 @@ pub struct FileSnapshotStorage {
     sealed_table: Arc<OnceLock<SnapshotTable>>,
 }
 
+impl std::fmt::Debug for FileSnapshotStorage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("FileSnapshotStorage").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
 impl FileSnapshotStorage {
-    /// Creates a store in `root` that retains the newest `max_snapshots` snapshots (at least one).
-    /// If the newest is a checkpoint, no older one is retained.
+    /// Creates a store in `root`, which retains the newest snapshot and those that have readers.
     ///
     /// Performs no I/O; [`SnapshotStorage::open`] creates the directory.
-    pub fn new(
-        disk: Arc<dyn Disk>,
-        root: impl Into<PathBuf>,
-        max_snapshots: usize,
-        log: Logger,
-    ) -> Self {
+    pub fn new(disk: Arc<dyn Disk>, root: impl Into<PathBuf>, log: Logger) -> Self {
         let root = SnapshotRoot::new(disk, root.into());
         Self {
             locate: None,
             group: None,
             recorder_dir: parent_dir(root.path()).join(RECORDER),
-            max_snapshots: max_snapshots.max(1),
             log,
             newest: SnapshotKey::default(),
             readers: BTreeMap::new(),
@@ -104,14 +102,13 @@ impl FileSnapshotStorage {
     pub(crate) fn in_data_dir(
         disk: Arc<dyn Disk>,
         (data_dir, group, locate): (&Path, GroupId, Locate),
-        max_snapshots: usize,
         log: Logger,
     ) -> Self {
         Self {
             locate: Some(locate),
             group: Some(group),
             recorder_dir: data_dir.join(RECORDER),
-            ..Self::new(disk, PathBuf::new(), max_snapshots, log)
+            ..Self::new(disk, PathBuf::new(), log)
         }
     }
 
@@ -179,16 +176,12 @@ impl SnapshotStorage for FileSnapshotStorage {
         if !is_install_pending {
             self.root.clear_install_marker()?;
         }
-        let mut opened_snapshot =
-            OpenedSnapshot::new(newest.map(|newest| self.add(newest)), is_install_pending);
+        let opened = OpenedSnapshot::new(newest.map(|newest| self.add(newest)), is_install_pending);
         // If the database is lost, an older full snapshot may be the last copy of the state.
-        if self.newest.is_checkpoint || opened_snapshot.newest.is_none() {
-            return Ok(opened_snapshot);
+        if opened.newest.is_some() && !self.newest.is_checkpoint {
+            self.prune_or_warn();
         }
-        self.prune_or_warn();
-        opened_snapshot.older = self.root.published()?.iter().map(|key| key.index).collect();
-        opened_snapshot.older.retain(|index| *index < self.newest.index);
-        Ok(opened_snapshot)
+        Ok(opened)
     }
 
     fn create(&mut self) -> Result<Box<dyn SnapshotDraft>, StorageError> {
@@ -251,10 +244,9 @@ impl SnapshotStorage for FileSnapshotStorage {
             return Ok(());
         }
         self.readers.retain(|_, snapshot| snapshot.strong_count() > 0);
-        let retained = if self.newest.is_checkpoint { 1 } else { self.max_snapshots };
-        // The keys are in descending order, so `skip` retains the newest snapshots.
+        // The keys are in descending order, so `skip` retains the newest snapshot.
         let published = self.root.published()?.into_iter();
-        for key in published.filter(|key| *key <= self.newest).skip(retained) {
+        for key in published.filter(|key| *key <= self.newest).skip(1) {
             if !self.readers.contains_key(&key) {
                 self.root.remove_throttled(&self.root.published_dir(key), on_freed)?;
             }

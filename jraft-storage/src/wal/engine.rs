@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use jraft_spi::conf::ConfigurationEntry;
 use jraft_spi::entity::{GroupId, LogEntry, LogIndex, Term};
 use jraft_spi::env::Env;
 use jraft_spi::storage::{
-    LogReader, LogStorage, LogUsage, OpenedLog, ReadLimit, Recovered, StorageError, StoredMeta,
-    SyncCallback,
+    LogReader, LogStorage, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered,
+    StorageError, SyncCallback,
 };
 use parking_lot::Mutex;
 use slog::{Logger, error};
@@ -241,11 +242,9 @@ impl Wal {
         let reader = PersistingReader { reader, writer: Arc::downgrade(&self.writer) };
         let (writer, shared) = (Arc::clone(&self.writer), Arc::clone(&self.shared));
         let storage = Box::new(GroupWriter { writer, shared, group });
-        let mut opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
+        let opened = OpenedLog::new(storage, Arc::new(reader), recovered?);
         if let Some(group) = self.shared.lock().groups.by_number.get_mut(&group) {
             (group.is_open, group.needs_verification) = (true, false);
-            opened.meta =
-                StoredMeta::Here(Some(group.state.meta.clone()).filter(|m| !m.is_empty()));
         }
         Ok(opened)
     }
@@ -421,6 +420,25 @@ impl LogReader for PersistingReader {
     }
 }
 
+impl RaftMetaStorage for GroupWriter {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        let state = self.shared.lock();
+        let meta = state.groups.by_number.get(&self.group).map(|group| group.state.meta.clone());
+        Ok(meta.filter(|meta| !meta.is_empty()))
+    }
+
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
+        if !(1..=MAX_META_BYTES).contains(&meta.len()) {
+            return Err(StorageError::Other(format!(
+                "invalid size of Raft metadata: expected 1 to {MAX_META_BYTES} bytes, got {}",
+                meta.len()
+            )));
+        }
+        let header = Header::new(Kind::Meta, self.group, 0);
+        self.writer.lock().write_control(&header, meta, Priority::Normal)
+    }
+}
+
 impl LogStorage for GroupWriter {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.writer.lock().append(self.group, entries)
@@ -436,17 +454,6 @@ impl LogStorage for GroupWriter {
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         self.writer.lock().truncate(self.group, Kind::Reset, next.0)
-    }
-
-    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError> {
-        if !(1..=MAX_META_BYTES).contains(&meta.len()) {
-            return Err(StorageError::Other(format!(
-                "invalid size of Raft metadata: expected 1 to {MAX_META_BYTES} bytes, got {}",
-                meta.len()
-            )));
-        }
-        let header = Header::new(Kind::Meta, self.group, 0);
-        self.writer.lock().write_control(&header, meta, Priority::Normal)
     }
 
     fn clear_data_loss(&mut self) -> Result<(), StorageError> {

@@ -546,8 +546,8 @@ pub(super) fn ignore_full(result: Result<(), StorageError>) -> Result<(), Storag
 /// disk filled up.
 fn with_appended_count(entries: usize, error: StorageError) -> StorageError {
     match error {
-        StorageError::Full { dir, source, .. } => {
-            StorageError::Full { dir, source, appended: entries }
+        StorageError::Full { dir, error: source, .. } => {
+            StorageError::Full { dir, error: source, appended: entries }
         }
         other => other,
     }

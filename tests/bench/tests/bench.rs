@@ -106,9 +106,9 @@ fn measure(extra_args: &[&str]) -> Option<([Process; 3], tempfile::TempDir)> {
 }
 
 /// Runs a three-node benchmark and checks its output. The arguments are the values of the options
-/// `--sync`, `--apply` and `--payload` (a size in bytes).
-fn check_benchmark(sync: &str, apply: &str, payload: &str) {
-    let load = ["--sync", sync, "--apply", apply, "--payload", payload, "--seconds", "1"];
+/// `--sync` and `--payload` (a size in bytes).
+fn check_benchmark(sync: &str, payload: &str) {
+    let load = ["--sync", sync, "--payload", payload, "--seconds", "1"];
     let extra_args = [&load[..], &["--inflight", "16"]].concat();
     let measured = (0..20).find_map(|_| measure(&extra_args));
     let (mut processes, _dir) = measured.expect("leadership must be stable in some run");
@@ -203,11 +203,11 @@ fn expected_digest(count: u64, length: usize) -> String {
 #[test]
 #[ignore = "takes several seconds"]
 fn reports_load_with_fsync() {
-    check_benchmark("true", "thread", "16");
+    check_benchmark("true", "16");
 }
 
 #[test]
 #[ignore = "takes several seconds"]
-fn reports_load_in_memory_with_inline_apply() {
-    check_benchmark("memory", "inline", "3");
+fn reports_load_in_memory() {
+    check_benchmark("memory", "3");
 }

@@ -21,7 +21,7 @@ fuzz_target!(|message: &[u8]| {
     open_from_disk(/* index */ 1, message);
 
     let Ok(table) = SnapshotTable::decode(message) else { return };
-    assert_eq!(SnapshotTable::decode(&table.encode()).as_ref(), Ok(&table));
+    assert_eq!(SnapshotTable::decode(&table.encode()).as_ref().unwrap(), &table);
     for file in &table.files {
         let mut components = Path::new(&file.name).components();
         assert!(components.all(|part| matches!(part, Component::Normal(_))), "{:?}", file.name);
@@ -46,7 +46,7 @@ fn open_from_disk(index: u64, table_file: &[u8]) -> Option<SnapshotTable> {
     disk.put_file(&dir.join(TABLE_NAME), table_file);
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let opened =
-        FileSnapshotStorage::new(Arc::new(disk), "/snapshot", /* max_snapshots */ 1, logger)
+        FileSnapshotStorage::new(Arc::new(disk), "/snapshot", logger)
             .open()
             .ok()?;
     Some(opened.newest?.table().clone())

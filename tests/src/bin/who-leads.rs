@@ -9,8 +9,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use jraft_core::admin::CliService;
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::{PeerId, block_on};
+use jraft_core::{Configuration, GroupId, PeerId, block_on};
 use jraft_example::certificates::Certificates;
 
 #[derive(Parser)]

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse,
 };
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, Term};
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

@@ -69,8 +69,8 @@ fn check_limits(view: &dyn NodeView, options: &NodeOptions, max_payload: usize) 
 fn max_bytes(options: &NodeOptions, max_payload: usize) -> usize {
     let raft = &options.raft;
     let Ok(budget) = usize::try_from(raft.max_logs_in_memory_bytes) else { return usize::MAX };
-    let count = raft.max_entries_size.max(raft.apply_batch) as usize;
-    let payload = (raft.max_body_size as usize).max(raft.apply_batch as usize * max_payload);
+    let count = raft.max_entries_size as usize;
+    let payload = (raft.max_body_size as usize).max(max_payload);
     budget + payload + max_payload + count * ENTRY_OVERHEAD
 }
 

@@ -96,12 +96,9 @@ fn is_readmission(new: &ConfigurationEntry, old: &ConfigurationEntry) -> bool {
         && new.incarnation(readmitted) != old.incarnation(readmitted)
 }
 
-fn has_same_voters(
-    a: &jraft_core::members::Configuration,
-    b: &jraft_core::members::Configuration,
-) -> bool {
-    let voters = |conf: &jraft_core::members::Configuration| {
-        jraft_core::members::Configuration::new(conf.peers().to_vec(), Vec::new())
+fn has_same_voters(a: &jraft_core::Configuration, b: &jraft_core::Configuration) -> bool {
+    let voters = |conf: &jraft_core::Configuration| {
+        jraft_core::Configuration::new(conf.peers().to_vec(), Vec::new())
     };
     has_same_members(&voters(a), &voters(b))
 }
@@ -133,8 +130,7 @@ mod tests {
         world.inspect(0, &leader(conf(3, 3, &[0, 1], &[0, 1, 2]), &[1, 3, 3], 2)).unwrap();
         world.inspect(0, &leader(conf(4, 3, &[0, 1], &[]), &[1, 3, 3, 3], 3)).unwrap();
         let mut with_learner = conf(5, 3, &[0, 1], &[]);
-        with_learner.conf =
-            jraft_core::members::Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
+        with_learner.conf = jraft_core::Configuration::new(vec![peer(0), peer(1)], vec![peer(2)]);
         world.inspect(0, &leader(with_learner, &[1, 3, 3, 3, 3], 4)).unwrap();
     }
 

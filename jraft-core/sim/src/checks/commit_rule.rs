@@ -2,8 +2,7 @@
 //! is durable on a quorum of the configuration in effect at that entry. Other nodes commit only
 //! what a leader has committed.
 
-use jraft_core::PeerId;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;

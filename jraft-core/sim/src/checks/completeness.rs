@@ -3,7 +3,7 @@
 //! A leader may lack entries that were committed in a later term than its own, because delayed
 //! votes can elect it after the later term has begun.
 
-use jraft_core::storage::Term;
+use jraft_core::Term;
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::PeerId;
-use jraft_core::members::{Configuration, ConfigurationEntry};
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::members::ConfigurationEntry;
+use jraft_core::{Configuration, LogId, LogIndex, PeerId, Term};
 
 /// All configurations known to be in some log.
 pub struct Confs {

@@ -4,7 +4,7 @@
 use jraft_core::rpc::message::{
     RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
 };
-use jraft_core::storage::{LogId, Term};
+use jraft_core::{LogId, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_core::status::Role;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, Term};
 
 use super::Observation;
 use super::changes::{appended_conf, is_first_in_term};
@@ -525,7 +525,7 @@ mod tests {
             |term, conf, log: &[u64]| FakeNode { conf, ..FakeNode::new(Role::Leader, term, log) };
         // The arguments of `conf` are the entry's index and term, the voters and the old voters.
         let mut with_learner = conf(1, 1, &[0, 1], &[]);
-        with_learner.conf = jraft_core::members::Configuration::new(
+        with_learner.conf = jraft_core::Configuration::new(
             with_learner.conf.peers().to_vec(),
             vec![super::super::support::peer(2)],
         );

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use jraft_core::rpc::message::RaftRequest;
-use jraft_core::storage::{LogId, LogIndex};
+use jraft_core::{LogId, LogIndex};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

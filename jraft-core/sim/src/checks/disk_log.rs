@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use jraft_core::storage::LogIndex;
+use jraft_core::LogIndex;
 
 use super::record::{DurableChange, Fingerprint};
 

@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::PeerId;
-use jraft_core::storage::Term;
+use jraft_core::{PeerId, Term};
 
 use super::confs::find_voter_set_without_quorum;
 use super::facts::Facts;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use jraft_core::members::{Configuration, ConfigurationEntry};
+use jraft_core::members::ConfigurationEntry;
 use jraft_core::status::Role;
-use jraft_core::storage::{LogId, LogIndex, RaftMeta, Term};
-use jraft_core::{NodeOptions, PeerId};
+use jraft_core::storage::RaftMeta;
+use jraft_core::{Configuration, LogId, LogIndex, NodeOptions, PeerId, Term};
 use parking_lot::Mutex;
 
 use super::Observation;

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::GroupTime;
-use jraft_core::storage::LogIndex;
+use jraft_core::{GroupTime, LogIndex};
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

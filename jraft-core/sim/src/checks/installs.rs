@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use jraft_core::rpc::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
-use jraft_core::storage::{LogId, Term};
+use jraft_core::{LogId, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

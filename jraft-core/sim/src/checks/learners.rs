@@ -60,8 +60,8 @@ impl Check for Learners {
 
 #[cfg(test)]
 mod tests {
-    use jraft_core::members::{Configuration, ConfigurationEntry};
-    use jraft_core::storage::LogId;
+    use jraft_core::members::ConfigurationEntry;
+    use jraft_core::{Configuration, LogId};
 
     use super::super::support::{FakeNode, World, assert_violates, peer, vote};
     use super::*;

@@ -1,8 +1,9 @@
 //! Invariant `log_matching`: entries with the same index and term are identical, and
 //! so are all entries before them.
 
+use jraft_core::Term;
 use jraft_core::rpc::message::RaftRequest;
-use jraft_core::storage::{LogEntry, Term};
+use jraft_core::storage::LogEntry;
 
 use super::facts::Facts;
 use super::record::Fingerprint;

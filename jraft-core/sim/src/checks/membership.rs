@@ -1,8 +1,8 @@
 //! Invariant `latest_configuration`: a node uses the newest configuration in its log, committed or
 //! not. If the log contains no configuration, the node uses the initial one.
 
+use jraft_core::LogId;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::storage::LogId;
 
 use super::confs::has_same_members;
 use super::facts::Facts;

@@ -42,10 +42,10 @@ pub mod truncation;
 pub mod votes;
 pub mod write_order;
 
-use jraft_core::GroupTime;
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
+use jraft_core::storage::LogEntry;
+use jraft_core::{GroupTime, LogId, LogIndex, Term};
 
 use self::coverage::CoverageTracker;
 use self::facts::Facts;

@@ -5,9 +5,9 @@
 //! sent entries that it lost in the crash. If it were elected in the same term again, it could
 //! create different entries with the same index and term.
 
+use jraft_core::Term;
 use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
-use jraft_core::storage::Term;
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

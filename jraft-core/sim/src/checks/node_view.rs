@@ -1,11 +1,10 @@
 //! The view of a node that the invariant checks receive between two simulation steps. It is a trait
 //! so that the unit tests of the checks can supply fake nodes.
 
-use jraft_core::PeerId;
 use jraft_core::members::ConfigurationEntry;
 use jraft_core::sim::{Inspector, PeerProgress};
 use jraft_core::status::Role;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 /// Read access to a node's in-memory state.
 pub trait NodeView {

@@ -5,7 +5,7 @@
 //! not yet durable and the node neither voted nor acknowledged entries in it.
 
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::storage::{LogIndex, Term};
+use jraft_core::{LogIndex, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

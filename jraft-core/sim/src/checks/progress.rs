@@ -15,8 +15,7 @@
 //! ones on its connection, so a node may miss the leader's heartbeats and start legitimate
 //! elections.
 
-use jraft_core::PeerId;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 use super::confs::is_quorum;
 use super::facts::{Facts, NodeFacts};

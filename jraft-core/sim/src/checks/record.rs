@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use jraft_core::PeerId;
-use jraft_core::storage::{LogEntry, LogId, LogIndex, RaftMeta, StorageError, Term};
+use jraft_core::storage::{LogEntry, RaftMeta, StorageError};
+use jraft_core::{LogId, LogIndex, PeerId, Term};
 use jraft_storage::sim_disk::SimDisk;
 
 use super::disk_log::{Change, DiskLog, LogSlice};

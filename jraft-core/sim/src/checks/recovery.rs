@@ -40,8 +40,8 @@ impl Check for Recovery {
 
 #[cfg(test)]
 mod tests {
+    use jraft_core::LogIndex;
     use jraft_core::status::Role;
-    use jraft_core::storage::LogIndex;
 
     use super::super::disk_log::DiskLog;
     use super::super::support::{FakeNode, World, assert_violates, fingerprint};

@@ -1,9 +1,8 @@
 //! Invariant `match_index`: a leader's match index and next index for each peer are consistent with
 //! each other, and with the log on that peer's disk.
 
-use jraft_core::PeerId;
 use jraft_core::sim::PeerProgress;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, PeerId, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -6,7 +6,7 @@
 //! from the leader.
 
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::storage::{LogId, LogIndex};
+use jraft_core::{LogId, LogIndex};
 
 use super::confs::has_same_members;
 use super::facts::Facts;
@@ -121,7 +121,7 @@ fn check_index_order(node: usize, view: &dyn NodeView) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use jraft_core::members::Configuration;
+    use jraft_core::Configuration;
     use jraft_core::status::Role;
 
     use super::super::support::{FakeNode, World, assert_violates, fingerprint, id, peer};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use jraft_core::members::{Configuration, ConfigurationEntry, GroupId};
+use jraft_core::members::ConfigurationEntry;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, InstallSnapshotRequest,
     InstallSnapshotResponse, RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
@@ -14,8 +14,8 @@ use jraft_core::rpc::message::{
 use jraft_core::sim::PeerProgress;
 use jraft_core::snapshot::SnapshotUri;
 use jraft_core::status::Role;
-use jraft_core::storage::{LogEntry, LogId, LogIndex, RaftMeta, Term};
-use jraft_core::{NodeOptions, PeerId};
+use jraft_core::storage::{LogEntry, RaftMeta};
+use jraft_core::{Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, Term};
 use parking_lot::Mutex;
 
 use super::facts::Facts;

@@ -8,9 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::GroupTime;
 use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::storage::{LogId, Term};
+use jraft_core::{GroupTime, LogId, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -47,8 +47,8 @@ impl Check for Transfer {
 
 #[cfg(test)]
 mod tests {
+    use jraft_core::Term;
     use jraft_core::rpc::message::TimeoutNowRequest;
-    use jraft_core::storage::Term;
 
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;

@@ -8,7 +8,7 @@
 //! term is older than the term in which the entry was committed. Such a node was not part of the
 //! quorum that committed the entry, and will receive it again.
 
-use jraft_core::storage::{LogIndex, Term};
+use jraft_core::{LogIndex, Term};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, Position, StateMachine, SyncState};
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, StateMachine, SyncState,
+};
 use jraft_sim::SimFile;
 
 /// The sum of all commands. The file holds the position, followed by the sum.

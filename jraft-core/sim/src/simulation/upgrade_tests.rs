@@ -18,8 +18,8 @@ enum OldCommand {
 }
 
 impl App for OldAccount {
-    type Cmd = OldCommand;
-    type Out = i64;
+    type Command = OldCommand;
+    type Reply = i64;
 
     fn apply(&mut self, OldCommand::Add { amount }: OldCommand) -> i64 {
         self.balance += amount;
@@ -70,8 +70,8 @@ enum Command {
 }
 
 impl<const MISTAKE: u8> App for Account<MISTAKE> {
-    type Cmd = Command;
-    type Out = i64;
+    type Command = Command;
+    type Reply = i64;
     const VERSION: u32 = if MISTAKE == SAME_VERSION { 1 } else { 2 };
 
     fn required_version(command: &Command) -> u32 {
@@ -160,8 +160,8 @@ fn detects_divergence_if_old_version_ignores_new_field() {
     }
 
     impl App for LenientAccount {
-        type Cmd = LenientCommand;
-        type Out = i64;
+        type Command = LenientCommand;
+        type Reply = i64;
 
         fn apply(&mut self, LenientCommand::Add { fields }: LenientCommand) -> i64 {
             self.account.apply(OldCommand::Add { amount: fields.amount })
@@ -217,8 +217,8 @@ fn allows_new_field_in_reply() {
     }
 
     impl App for Tally<false> {
-        type Cmd = u64;
-        type Out = OldReply;
+        type Command = u64;
+        type Reply = OldReply;
 
         fn apply(&mut self, key: u64) -> OldReply {
             OldReply { count: *self.0.entry(key).and_modify(|count| *count += 1).or_insert(1) }
@@ -226,8 +226,8 @@ fn allows_new_field_in_reply() {
     }
 
     impl App for Tally<true> {
-        type Cmd = u64;
-        type Out = Reply;
+        type Command = u64;
+        type Reply = Reply;
 
         fn apply(&mut self, key: u64) -> Reply {
             let count = *self.0.entry(key).and_modify(|count| *count += 1).or_insert(1);

@@ -238,7 +238,7 @@ mod tests {
         let log_entry = LogEntry::configuration(joint.id, joint.to_peers());
         assert_eq!(ConfigurationEntry::from_entry(&log_entry).as_ref(), Some(&joint));
         let meta = crate::snapshot::snapshot_meta(&joint);
-        assert_eq!(crate::snapshot::read_snapshot_meta(&meta).as_ref(), Ok(&joint));
+        assert_eq!(crate::snapshot::read_snapshot_meta(&meta).as_ref().unwrap(), &joint);
     }
 
     #[test]

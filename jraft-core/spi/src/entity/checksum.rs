@@ -1,24 +1,8 @@
 //! Log entry checksums, compatible with SOFAJRaft's.
 
 use super::crc64::crc64;
-use super::{LogEntry, LogIndex, Term};
-
-/// The error for an entry whose stored checksum does not match its content.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "The log entry is corrupted, index={index}, term={term}, expectedChecksum={}, realChecksum={}",
-    .expected.cast_signed(), .actual.cast_signed()
-)]
-pub struct ChecksumMismatch {
-    /// The index of the entry.
-    pub index: LogIndex,
-    /// The term of the entry.
-    pub term: Term,
-    /// The checksum stored in the entry.
-    pub expected: u64,
-    /// The checksum computed from the content.
-    pub actual: u64,
-}
+use super::{LogEntry, LogId};
+use crate::storage::StorageError;
 
 impl LogEntry {
     /// Computes the checksum of the entry's type, ID, peers and data.
@@ -54,28 +38,18 @@ impl LogEntry {
     ///
     /// # Errors
     ///
-    /// Returns [`ChecksumMismatch`] if the stored checksum differs from the computed one.
-    pub fn verify_checksum(&self) -> Result<(), ChecksumMismatch> {
+    /// Returns [`StorageError::Malformed`] if the stored checksum differs from the computed one.
+    pub fn verify_checksum(&self) -> Result<(), StorageError> {
         let Some(expected) = self.checksum else { return Ok(()) };
         let actual = self.compute_checksum();
         if actual == expected {
             return Ok(());
         }
-        Err(ChecksumMismatch { index: self.id.index, term: self.id.term, expected, actual })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mismatch_message_matches_sofajraft() {
-        let mismatch =
-            ChecksumMismatch { index: LogIndex(5), term: Term(1), expected: u64::MAX, actual: 7 };
-        assert_eq!(
-            mismatch.to_string(),
-            "The log entry is corrupted, index=5, term=1, expectedChecksum=-1, realChecksum=7"
-        );
+        let LogId { index, term } = self.id;
+        let (expected, actual) = (expected.cast_signed(), actual.cast_signed());
+        Err(StorageError::Malformed(format!(
+            "The log entry is corrupted, index={index}, term={term}, expectedChecksum={expected}, \
+             realChecksum={actual}"
+        )))
     }
 }

@@ -5,40 +5,9 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, ParseError, PeerId, Term};
+use super::{EntryPeers, EntryType, LogEntry, LogId, LogIndex, PeerId, Term};
 use crate::pb;
-
-/// The error for bytes that are not a valid log entry.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum DecodeEntryError {
-    /// The input is truncated. Holds its length in bytes.
-    #[error("log entry: truncated at {0} bytes")]
-    TooShort(usize),
-    /// The input does not start with the magic bytes of the V2 format.
-    #[error("log entry: unknown magic bytes {0:02x?}")]
-    BadMagic([u8; 2]),
-    /// The header has the V2 magic bytes but an unknown version.
-    #[error("log entry: unknown version {0}")]
-    UnknownVersion(u8),
-    /// The protobuf message is malformed.
-    #[error("log entry: {0}")]
-    BadMessage(String),
-    /// The message lacks a required field.
-    #[error("log entry: missing required field {0}")]
-    MissingField(&'static str),
-    /// The entry type or a peer ID is invalid.
-    #[error("log entry: {0}")]
-    BadValue(#[from] ParseError),
-    /// An index or a term is negative.
-    #[error("log entry: {field} must not be negative, got {value}")]
-    Negative {
-        /// The name of the field.
-        field: &'static str,
-        /// The decoded value.
-        value: i64,
-    },
-}
+use crate::storage::StorageError;
 
 impl LogEntry {
     /// Encodes the entry in SOFAJRaft's V2 format.
@@ -49,7 +18,8 @@ impl LogEntry {
     /// use jraft_spi::{LogEntry, LogId, LogIndex, Term};
     ///
     /// let entry = LogEntry::data(LogId::new(LogIndex(7), Term(2)), "command".into());
-    /// assert_eq!(LogEntry::decode(&entry.encode()), Ok(entry));
+    /// assert_eq!(LogEntry::decode(&entry.encode())?, entry);
+    /// # Ok::<(), jraft_spi::storage::StorageError>(())
     /// ```
     pub fn encode(&self) -> Bytes {
         let message = self.to_pb();
@@ -73,9 +43,10 @@ impl LogEntry {
     ///
     /// # Errors
     ///
-    /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
-    /// invalid field. The checksum is not verified; see [`verify_checksum`](Self::verify_checksum).
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeEntryError> {
+    /// Returns [`StorageError::Malformed`] if `bytes` is truncated, has an unknown header or
+    /// contains an invalid field. The checksum is not verified; see
+    /// [`verify_checksum`](Self::verify_checksum).
+    pub fn decode(bytes: &[u8]) -> Result<Self, StorageError> {
         from_pb(parse(strip_header(bytes)?)?)
     }
 
@@ -83,9 +54,9 @@ impl LogEntry {
     ///
     /// # Errors
     ///
-    /// Returns [`DecodeEntryError`] if `bytes` is truncated, has an unknown header or contains an
-    /// invalid field.
-    pub fn decode_bytes(bytes: &Bytes) -> Result<Self, DecodeEntryError> {
+    /// Returns [`StorageError::Malformed`] if `bytes` is truncated, has an unknown header or
+    /// contains an invalid field.
+    pub fn decode_bytes(bytes: &Bytes) -> Result<Self, StorageError> {
         from_pb(parse(bytes.slice_ref(strip_header(bytes)?))?)
     }
 
@@ -117,27 +88,27 @@ impl LogEntry {
 const HEADER: [u8; 6] = [0xBB, 0xD2, 1, 0, 0, 0];
 
 /// Validates the header and returns the protobuf message after it.
-fn strip_header(bytes: &[u8]) -> Result<&[u8], DecodeEntryError> {
+fn strip_header(bytes: &[u8]) -> Result<&[u8], StorageError> {
     let Some(([magic0, magic1, version, ..], message)) = bytes.split_first_chunk::<6>() else {
-        return Err(DecodeEntryError::TooShort(bytes.len()));
+        return Err(malformed(format!("truncated at {} bytes", bytes.len())));
     };
     if [*magic0, *magic1] != HEADER[..2] {
-        return Err(DecodeEntryError::BadMagic([*magic0, *magic1]));
+        return Err(malformed(format!("unknown magic bytes {:02x?}", [magic0, magic1])));
     }
     if *version != HEADER[2] {
-        return Err(DecodeEntryError::UnknownVersion(*version));
+        return Err(malformed(format!("unknown version {version}")));
     }
     Ok(message)
 }
 
-fn parse(message: impl Buf) -> Result<pb::PbLogEntry, DecodeEntryError> {
-    let to_error = |error: prost::DecodeError| DecodeEntryError::BadMessage(error.to_string());
-    pb::PbLogEntry::decode(message).map_err(to_error)
+fn parse(message: impl Buf) -> Result<pb::PbLogEntry, StorageError> {
+    pb::PbLogEntry::decode(message).map_err(malformed)
 }
 
-fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
+fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, StorageError> {
     let decode_peers = |texts: &[Bytes]| {
-        texts.iter().map(|text| PeerId::from_bytes(text)).collect::<Result<Vec<_>, _>>()
+        let peers = texts.iter().map(|text| PeerId::from_bytes(text).map_err(malformed));
+        peers.collect::<Result<Vec<_>, _>>()
     };
     let peers = EntryPeers {
         peers: decode_peers(&message.peers)?,
@@ -146,12 +117,12 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
         old_learners: decode_peers(&message.old_learners)?,
         incarnations: message.incarnations,
     };
-    let missing = DecodeEntryError::MissingField;
+    let missing = |field| malformed(format!("missing required field {field}"));
     let kind = message.r#type.ok_or_else(|| missing("type"))?;
     let index = message.index.ok_or_else(|| missing("index"))?;
     let term = message.term.ok_or_else(|| missing("term"))?;
     let id = LogId::new(LogIndex(non_negative("index", index)?), Term(non_negative("term", term)?));
-    let kind = EntryType::try_from(kind)?;
+    let kind = EntryType::try_from(kind).map_err(malformed)?;
     let has_conf = kind == EntryType::Configuration || peers.iter().next().is_some();
     Ok(LogEntry {
         id,
@@ -162,6 +133,11 @@ fn from_pb(message: pb::PbLogEntry) -> Result<LogEntry, DecodeEntryError> {
     })
 }
 
-fn non_negative(field: &'static str, value: i64) -> Result<u64, DecodeEntryError> {
-    u64::try_from(value).map_err(|_| DecodeEntryError::Negative { field, value })
+fn non_negative(field: &'static str, value: i64) -> Result<u64, StorageError> {
+    u64::try_from(value)
+        .map_err(|_| malformed(format!("{field} must not be negative, got {value}")))
+}
+
+fn malformed(reason: impl std::fmt::Display) -> StorageError {
+    StorageError::Malformed(format!("log entry: {reason}"))
 }

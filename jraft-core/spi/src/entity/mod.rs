@@ -15,8 +15,6 @@ mod parse;
 mod peer_id;
 
 pub use ballot::Ballot;
-pub use checksum::ChecksumMismatch;
-pub use codec::DecodeEntryError;
 pub use crc64::crc64;
 pub use endpoint::Endpoint;
 pub use entry::{EntryPeers, EntryType, LogEntry};

@@ -81,15 +81,3 @@ choice! {
         Blocking = "blocking" | "Blocking",
     }
 }
-
-choice! {
-    /// Where the state machine runs.
-    pub enum ApplyMode {
-        /// On a dedicated worker thread, where it may block.
-        #[default]
-        Thread = "thread" | "Thread",
-        /// On the node's event loop. Avoids a thread handoff, but a state machine that blocks
-        /// stalls the node.
-        Inline = "inline" | "Inline",
-    }
-}

@@ -18,6 +18,15 @@ pub(super) const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "disruptor_publish_event_wait_timeout_secs",
         "has no effect: a full queue rejects tasks as busy instead of waiting",
     ),
+    ("apply_batch", "has no effect: all queued tasks are processed in one batch"),
+    ("max_append_buffer_size", "has no effect: each write takes all queued entries, up to 4 MiB"),
+    ("sync_meta", "has no effect: the term and vote are always fsynced"),
+    ("enable_metrics", "has no effect: metrics are always collected"),
+    (
+        "enable_rpc_checksum",
+        "has no effect: outgoing frames use bolt version 1, which has no checksum",
+    ),
+    ("decay_priority_gap", "has no effect: the target priority drops to the next lower priority"),
     ("startup_old_storage", "has no effect: there is no older log format"),
     ("enable_bolt_reconnect", "has no effect: lost connections are always reopened on demand"),
 ];
@@ -33,7 +42,7 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("snapshot_temp_uri", DATA_DIR),
     (
         "service_factory",
-        "pass storages to the builder: `.log_engine(..)`, `.meta_storage(..)`, \
+        "pass storages to the builder: `.log_engine(..)`, \
          `.snapshot_storage(..)`",
     ),
     ("snapshot_throttle", "use the option `snapshot_bytes_per_sec`"),

@@ -157,7 +157,7 @@ impl NodeOptions {
             Section::Rpc => self.rpc.assign(&name, text),
         };
         if let Some(result) = result {
-            return result;
+            return result.map(|()| None);
         }
         // The name may be that of a SOFAJRaft option that is ignored or unsupported here.
         if let Some((name, reason)) = java::find_message(java::WITHOUT_EFFECT, &name) {

@@ -18,7 +18,7 @@ mod rpc;
 mod table;
 mod value;
 
-pub use choice::{ApplyMode, ApplyTaskMode, ReadOnlyOption};
+pub use choice::{ApplyTaskMode, ReadOnlyOption};
 pub use error::{OptionError, OptionRow, OptionWarning};
 pub use node::NodeOptions;
 pub use raft::RaftOptions;

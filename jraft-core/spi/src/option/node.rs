@@ -1,7 +1,7 @@
 //! The top-level options of a node. Corresponds to SOFAJRaft's `NodeOptions`.
 
 use super::{
-    choice::{ApplyMode, ApplyTaskMode, ReadOnlyOption},
+    choice::{ApplyTaskMode, ReadOnlyOption},
     error::{OptionError, OptionRow, OptionWarning},
     raft::RaftOptions,
     rpc::RpcOptions,
@@ -10,8 +10,7 @@ use super::{
 };
 
 // Each option is written as `name: type = default, valid values`. A `because` clause gives the
-// reason for the valid range, `no_effect` gives the reason why an option is ignored, and `parts`
-// lists the nested sections.
+// reason for the valid range, and `parts` lists the nested sections.
 options! {
     /// All options of a node, including the [`raft`](Self::raft) and [`rpc`](Self::rpc) sections.
     ///
@@ -37,9 +36,6 @@ options! {
         /// use the priority in the configuration, such as the 100 in `host:port::100` (SOFAJRaft:
         /// -1).
         election_priority: i32 = -1, OrMinusOne(0..=JAVA_INT_MAX);
-        /// Ignored. In SOFAJRaft, a node campaigns only if its priority reaches a target priority.
-        /// Each failed election lowers that target by at least this amount (SOFAJRaft: 10).
-        decay_priority_gap: u32 = 10, 0..=JAVA_INT_MAX, no_effect "the target priority always drops to the next lower priority among the members";
         /// The duration of the leader lease, relative to the election timeout (percent; SOFAJRaft:
         /// 90).
         leader_lease_time_ratio: u32 = 90, 1..=100,
@@ -67,16 +63,14 @@ options! {
         /// Rejects admin requests, such as membership changes and leadership transfers (SOFAJRaft:
         /// false).
         disable_cli: bool = false, Any;
-        /// Enables metrics collection (SOFAJRaft: false).
-        enable_metrics: bool = false, Any, no_effect "metrics are always collected";
         /// How backpressure works when the proposal queue is full: `non_blocking` rejects the task,
         /// and `blocking` waits for capacity. In a forwarding group, this applies to each member's
         /// pending commands, and `blocking` makes the future wait, not the thread (SOFAJRaft:
         /// NonBlocking).
         apply_task_mode: ApplyTaskMode = ApplyTaskMode::NonBlocking, Any;
-        /// Where the state machine runs: `thread` for a pool of worker threads, where it may block,
-        /// or `inline` for the node's event loop (not in SOFAJRaft).
-        apply_mode: ApplyMode = ApplyMode::Thread, Any;
+        /// How long a member retries a command or a read while there is no leader, and waits for
+        /// its outcome or for a busy state machine (milliseconds; not in SOFAJRaft).
+        request_timeout_ms: u64 = 5000, 1..=JAVA_INT_MAX;
         /// How long a node keeps applying accepted tasks (proposals) during shutdown. The remaining
         /// tasks get an unknown outcome, and are applied after the next start if they commit. A
         /// leader first transfers leadership, which may take up to 2 more seconds (milliseconds;
@@ -119,17 +113,6 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Returns a warning for each valid option that weakens a guarantee, conflicts with another
-    /// option, or was changed from its default although it has no effect.
-    pub fn warnings(&self) -> Vec<OptionWarning> {
-        let mut warnings = Vec::new();
-        self.warn_about_risks(&mut warnings);
-        self.warn_if_ineffective(&mut warnings);
-        self.raft.warn_if_ineffective(&mut warnings);
-        self.rpc.warn_if_ineffective(&mut warnings);
-        warnings
-    }
-
     /// Lists all options in a stable order: top-level, then Raft, then RPC.
     pub fn rows(&self) -> Vec<OptionRow> {
         let mut rows = Vec::new();
@@ -139,7 +122,9 @@ impl NodeOptions {
         rows
     }
 
-    fn warn_about_risks(&self, warnings: &mut Vec<OptionWarning>) {
+    /// Returns a warning for each valid option that weakens a guarantee or conflicts with another.
+    pub fn warnings(&self) -> Vec<OptionWarning> {
+        let mut warnings = Vec::new();
         let mut warn = |name, is_risky: bool, reason: &str| {
             if is_risky {
                 warnings.push(OptionWarning::new(name, reason));
@@ -175,11 +160,7 @@ impl NodeOptions {
                 && self.leader_lease_time_ratio == 100,
             "lease-based reads have no margin for clock drift and can be stale",
         );
-        warn(
-            "apply_mode",
-            self.apply_mode == ApplyMode::Inline && self.apply_task_mode == ApplyTaskMode::Blocking,
-            "an inline state machine that waits for queue capacity deadlocks the node",
-        );
+        warnings
     }
 
     /// Returns the heartbeat interval, which has the same lower bound as in SOFAJRaft.

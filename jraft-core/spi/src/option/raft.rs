@@ -3,7 +3,7 @@
 use super::{
     choice::ReadOnlyOption,
     table::options,
-    value::{AlwaysTrue, Any, JAVA_INT_MAX, OrMinusOne},
+    value::{Any, JAVA_INT_MAX, OrMinusOne},
 };
 
 options! {
@@ -25,10 +25,6 @@ options! {
         /// The maximum payload of an AppendEntries request. A larger entry is sent on its own
         /// (bytes; SOFAJRaft: 524288).
         max_body_size: u32 = 524_288, 1..=JAVA_INT_MAX;
-        /// Ignored. In SOFAJRaft, the maximum size of a batched log write (bytes; SOFAJRaft:
-        /// 262144).
-        max_append_buffer_size: u32 = 262_144, 1..=JAVA_INT_MAX,
-            no_effect "each write takes all queued entries, up to 4 MiB";
         /// The maximum random delay added to each election timeout, to avoid split votes. A short
         /// delay is enough, because a member grants its pre-vote to only one candidate at a time,
         /// which makes split votes rare (milliseconds; SOFAJRaft: 1000).
@@ -40,15 +36,9 @@ options! {
         /// The number of heartbeats per election timeout. An event loop with 200 groups or more
         /// sends fewer, but at least three per leader lease (SOFAJRaft: 10).
         election_heartbeat_factor: u32 = 10, 1..=JAVA_INT_MAX;
-        /// Ignored. In SOFAJRaft, the maximum number of tasks or reads dequeued at a time (tasks;
-        /// SOFAJRaft: 32).
-        apply_batch: u32 = 32, 1..=JAVA_INT_MAX, no_effect "all queued tasks are processed in one batch";
         /// Fsyncs the log before an entry counts as persisted. If disabled, a power failure can
         /// lose acknowledged entries. A state machine on disk requires it (SOFAJRaft: true).
         sync: bool = true, Any;
-        /// Fsyncs the term and vote before they take effect. Cannot be disabled (SOFAJRaft: false).
-        sync_meta: bool = true, AlwaysTrue,
-            because "a node that loses its vote may vote twice in one term";
         /// Pipelines replication: sends more entries before earlier ones are acknowledged
         /// (SOFAJRaft: true).
         replicator_pipeline: bool = true, Any;
@@ -81,29 +71,16 @@ options! {
         /// instead; 0 disables the trigger. For a state machine on disk, it triggers a checkpoint,
         /// and values above 32 MiB count as 32 MiB (bytes; not in SOFAJRaft).
         snapshot_log_bytes: u64 = 256 * 1024 * 1024, 0..=i64::MAX;
-        /// Takes a snapshot during graceful shutdown, so that the next start replays fewer entries.
-        /// It is cancelled after `shutdown_timeout_ms` plus 30 s. Ignored for a state machine on
-        /// disk, which always saves a checkpoint (not in SOFAJRaft).
-        snapshot_at_shutdown: bool = false, Any;
-        /// Lets the leader restore a voter that lost its data directory: the leader replicates the
-        /// data to the voter, and readmits it to the quorum once it has caught up. If disabled, the
-        /// voter must be removed and added again (not in SOFAJRaft).
-        readmit_after_data_loss: bool = true, Any;
         /// Makes the leader transfer leadership to a higher-priority member once that member has
         /// caught up (not in SOFAJRaft).
         prefer_higher_priority: bool = false, Any;
         /// The maximum rate at which a snapshot is fetched; 0 means unlimited (bytes per second;
         /// not in SOFAJRaft).
         snapshot_bytes_per_sec: u64 = 0, 0..=i64::MAX;
-        /// The number of snapshots to retain on disk. Ignored for a state machine on disk, which
-        /// keeps one checkpoint, and a full snapshot only while it is needed (not in SOFAJRaft).
-        max_snapshots: u32 = 1, 1..=1000;
         /// The amount of log to retain before the snapshot index, so that a lagging follower can
-        /// catch up without a snapshot (bytes; not in SOFAJRaft).
+        /// catch up without a snapshot. Entries are retained for at most an hour (bytes; not in
+        /// SOFAJRaft).
         log_retention_bytes: u64 = 64 * 1024 * 1024, 0..=i64::MAX;
-        /// The maximum time for which the log before the snapshot index is retained (seconds; not
-        /// in SOFAJRaft).
-        log_retention_secs: u64 = 3600, 0..=JAVA_INT_MAX;
         /// The maximum amount of log retained for a follower that is fetching a snapshot or
         /// catching up, counted from the start of the transfer. The size of the snapshot applies if
         /// it is larger. A follower that needs more receives another snapshot (bytes; not in

@@ -3,17 +3,14 @@
 //! Each option is declared as `name: type = default, valid values`. Bolt is SOFAJRaft's RPC
 //! protocol.
 
-use super::{
-    table::options,
-    value::{Any, JAVA_INT_MAX},
-};
+use super::{table::options, value::JAVA_INT_MAX};
 
 options! {
     /// Transport options: the `rpc` section of [`NodeOptions`](super::NodeOptions).
     pub struct RpcOptions {
         /// The timeout for connecting to a peer (milliseconds; SOFAJRaft: 1000).
         rpc_connect_timeout_ms: u64 = 1000, 1..=JAVA_INT_MAX;
-        /// The timeout for requests that have no timeout option of their own (milliseconds;
+        /// The timeout for RPCs that have no timeout option of their own (milliseconds;
         /// SOFAJRaft: 5000).
         rpc_default_timeout: u64 = 5000, 1..=JAVA_INT_MAX;
         /// How long a leader waits for the next chunk request from a follower that is downloading a
@@ -21,10 +18,6 @@ options! {
         /// snapshots are large, increase it on members that run SOFAJRaft (milliseconds; SOFAJRaft:
         /// 300000).
         rpc_install_snapshot_timeout: u64 = 300_000, 1..=JAVA_INT_MAX;
-        /// In SOFAJRaft, adds a checksum to each outgoing frame. This library ignores the option,
-        /// and always verifies the checksums of incoming frames (SOFAJRaft: false).
-        enable_rpc_checksum: bool = false, Any,
-            no_effect "outgoing frames use bolt version 1, which has no checksum field";
         /// The maximum size of a frame, sent or received. Receiving a larger one closes the
         /// connection (bytes; not in SOFAJRaft).
         max_frame_bytes: u32 = 64 * 1024 * 1024, 1024..=JAVA_INT_MAX;

@@ -2,7 +2,7 @@
 //! documentation from one definition.
 
 use super::{
-    error::{OptionError, OptionRow, OptionWarning},
+    error::{OptionError, OptionRow},
     value::{Limit, OptionValue},
 };
 
@@ -13,21 +13,14 @@ pub(super) trait Table: Default {
     const NAMES: &'static [&'static str];
 
     /// Parses `text` and assigns it to the option `name`. Returns `None` if there is no such
-    /// option. A successful assignment returns a warning if the option has no effect.
-    fn assign(
-        &mut self,
-        name: &str,
-        text: &str,
-    ) -> Option<Result<Option<OptionWarning>, OptionError>>;
+    /// option.
+    fn assign(&mut self, name: &str, text: &str) -> Option<Result<(), OptionError>>;
 
     /// Returns an error for the first option that is out of range.
     fn check(&self) -> Result<(), OptionError>;
 
     /// Appends a row for each option, in definition order.
     fn list(&self, rows: &mut Vec<OptionRow>);
-
-    /// Appends a warning for each option that differs from its default but has no effect.
-    fn warn_if_ineffective(&self, warnings: &mut Vec<OptionWarning>);
 }
 
 /// The validation rule of one option.
@@ -37,8 +30,6 @@ pub(super) struct Rule<L> {
     pub(super) limit: L,
     /// The reason for the limit, which is appended to the error message. May be empty.
     pub(super) because: &'static str,
-    /// The reason why the option has no effect. Empty for an option that does have an effect.
-    pub(super) no_effect: &'static str,
 }
 
 impl<L> Rule<L> {
@@ -64,11 +55,6 @@ impl<L> Rule<L> {
         }
     }
 
-    pub(super) fn no_effect_warning(&self) -> Option<OptionWarning> {
-        let reason = || format!("has no effect: {}", self.no_effect);
-        (!self.no_effect.is_empty()).then(|| OptionWarning::new(self.name, reason()))
-    }
-
     fn bad_value_error<T: OptionValue>(&self, value: &str) -> OptionError
     where
         L: Limit<T>,
@@ -87,11 +73,10 @@ impl<L> Rule<L> {
 ///
 /// ```text
 /// /// Description (unit; SOFAJRaft: the default in SOFAJRaft).
-/// name: type = default, limit [, because "reason for the limit"] [, no_effect "reason"];
+/// name: type = default, limit [, because "reason for the limit"];
 /// ```
 ///
-/// The default and the `no_effect` reason are appended to the field's documentation. `parts` lists
-/// nested option structs.
+/// The default is appended to the field's documentation. `parts` lists nested option structs.
 macro_rules! options {
     (
         $(#[$attribute:meta])*
@@ -99,7 +84,7 @@ macro_rules! options {
             $(
                 $(#[doc = $doc:literal])+
                 $name:ident: $type:ty = $default:expr, $limit:expr
-                $(, because $because:literal)? $(, no_effect $no_effect:literal)?;
+                $(, because $because:literal)?;
             )+
             $(parts { $($(#[doc = $part_doc:literal])+ $part:ident: $part_type:ty,)+ })?
         }
@@ -110,10 +95,6 @@ macro_rules! options {
         pub struct $table {
             $(
                 $(#[doc = $doc])+
-                $(
-                    #[doc = ""]
-                    #[doc = concat!("**Has no effect:** ", $no_effect, ".")]
-                )?
                 #[doc = ""]
                 #[doc = concat!("Default: `", stringify!($default), "`.")]
                 pub $name: $type,
@@ -137,21 +118,18 @@ macro_rules! options {
                 &mut self,
                 name: &str,
                 text: &str,
-            ) -> Option<Result<Option<$crate::option::OptionWarning>, $crate::option::OptionError>> {
+            ) -> Option<Result<(), $crate::option::OptionError>> {
                 match name {
                     $(stringify!($name) => {
-                        let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
-                        Some(rule.parse::<$type>(text).map(|value| {
-                            self.$name = value;
-                            rule.no_effect_warning()
-                        }))
+                        let rule = options!(@rule $name, $limit, [$($because)?]);
+                        Some(rule.parse::<$type>(text).map(|value| self.$name = value))
                     })+
                     _ => None,
                 }
             }
 
             fn check(&self) -> Result<(), $crate::option::OptionError> {
-                $(options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]).check(&self.$name)?;)+
+                $(options!(@rule $name, $limit, [$($because)?]).check(&self.$name)?;)+
                 Ok(())
             }
 
@@ -164,22 +142,13 @@ macro_rules! options {
                     doc: concat!($($doc),+).trim_start(),
                 });)+
             }
-
-            fn warn_if_ineffective(&self, warnings: &mut Vec<$crate::option::OptionWarning>) {
-                let default = Self::default();
-                $(if self.$name != default.$name {
-                    let rule = options!(@rule $name, $limit, [$($because)?], [$($no_effect)?]);
-                    warnings.extend(rule.no_effect_warning());
-                })+
-            }
         }
     };
-    (@rule $name:ident, $limit:expr, [$($because:literal)?], [$($no_effect:literal)?]) => {
+    (@rule $name:ident, $limit:expr, [$($because:literal)?]) => {
         $crate::option::table::Rule {
             name: stringify!($name),
             limit: $limit,
             because: concat!($($because)?),
-            no_effect: concat!($($no_effect)?),
         }
     };
 }

@@ -24,9 +24,6 @@ pub(super) trait Limit<T> {
 /// Allows every value of the type.
 pub(super) struct Any;
 
-/// Allows only `true`, for an option that cannot be disabled.
-pub(super) struct AlwaysTrue;
-
 /// Allows a range, and -1 for "disabled" or "unlimited", as in SOFAJRaft.
 pub(super) struct OrMinusOne(pub(super) RangeInclusive<i64>);
 
@@ -37,16 +34,6 @@ impl<T: OptionValue> Limit<T> for Any {
 
     fn expected(&self) -> String {
         T::expected()
-    }
-}
-
-impl Limit<bool> for AlwaysTrue {
-    fn allows(&self, value: &bool) -> bool {
-        *value
-    }
-
-    fn expected(&self) -> String {
-        "`true`".to_owned()
     }
 }
 

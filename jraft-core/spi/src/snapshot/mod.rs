@@ -4,7 +4,6 @@
 //! published atomically as [`SnapshotFiles`]. These correspond to SOFAJRaft's `SnapshotStorage`,
 //! `SnapshotWriter` and `SnapshotReader`.
 
-mod error;
 mod names;
 mod table;
 mod uri;
@@ -13,7 +12,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use error::InvalidSnapshot;
 pub use names::{CHECKPOINT_FILE, MAX_FILES, MAX_NAME_BYTES, TABLE_NAME, check_names};
 pub use table::{
     FileChecksum, MAX_META_BYTES, SnapshotFile, SnapshotTable, read_snapshot_meta, sha256,
@@ -21,7 +19,6 @@ pub use table::{
 };
 pub use uri::SnapshotUri;
 
-use crate::entity::LogIndex;
 use crate::storage::StorageError;
 
 /// Stores the snapshots of one node.
@@ -90,8 +87,7 @@ pub trait SnapshotStorage: Send + 'static {
     /// Returns [`StorageError::Io`] if the change cannot be persisted.
     fn finish_install(&mut self) -> Result<(), StorageError>;
 
-    /// Saves a dump of the node's flight recorder (its recent protocol events) as a small text
-    /// file.
+    /// Saves a dump of the node's flight recorder as a small text file.
     ///
     /// The storage may delete older dumps. The default implementation discards the text.
     ///
@@ -123,15 +119,20 @@ pub struct OpenedSnapshot {
     /// Whether the snapshot came from the leader and [`SnapshotStorage::finish_install`] has not
     /// been called since. If so, the log may still end before the snapshot or conflict with it.
     pub is_install_pending: bool,
-    /// The last index of each older snapshot that is retained. The node keeps the log entries after
-    /// these indexes, so that it can fall back to an older snapshot.
-    pub older: Vec<LogIndex>,
+}
+
+impl std::fmt::Debug for OpenedSnapshot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("OpenedSnapshot")
+            .field("is_install_pending", &self.is_install_pending)
+            .finish_non_exhaustive()
+    }
 }
 
 impl OpenedSnapshot {
-    /// Creates a result without older snapshots.
+    /// Creates a result from its parts.
     pub fn new(newest: Option<Arc<dyn SnapshotFiles>>, is_install_pending: bool) -> Self {
-        Self { newest, is_install_pending, older: Vec::new() }
+        Self { newest, is_install_pending }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::InvalidSnapshot;
+use crate::storage::StorageError;
 
 /// The file name of the snapshot table, on disk and in GetFile requests. The table holds the
 /// snapshot's metadata and the list of its files.
@@ -24,10 +24,10 @@ pub const MAX_NAME_BYTES: usize = 1024;
 ///
 /// # Errors
 ///
-/// - [`InvalidSnapshot::FileName`] if a name is too long, reserved or repeated, could escape the
-///   snapshot directory, or is also a parent directory in another name, as with `a` and `a/b`.
-/// - [`InvalidSnapshot::TooManyFiles`] if there are more than [`MAX_FILES`].
-pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), InvalidSnapshot> {
+/// Returns [`StorageError::Malformed`] if there are more than [`MAX_FILES`], or if a name is too
+/// long, reserved or repeated, could escape the snapshot directory, or is also a parent directory
+/// in another name, as with `a` and `a/b`.
+pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), StorageError> {
     let mut unique_names = BTreeSet::new();
     for name in names {
         check_name(name).map_err(|reason| invalid_name(name, reason))?;
@@ -35,7 +35,7 @@ pub fn check_names<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Inval
             return Err(invalid_name(name, "listed twice"));
         }
         if unique_names.len() > MAX_FILES {
-            return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
+            return Err(StorageError::Malformed(format!("more than {MAX_FILES} files")));
         }
     }
     for name in &unique_names {
@@ -70,8 +70,9 @@ fn check_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn invalid_name(name: &str, reason: &'static str) -> InvalidSnapshot {
-    InvalidSnapshot::FileName { name: name.chars().take(80).collect(), reason }
+fn invalid_name(name: &str, reason: &'static str) -> StorageError {
+    let name: String = name.chars().take(80).collect();
+    StorageError::Malformed(format!("file name {name:?}: {reason}"))
 }
 
 #[cfg(test)]

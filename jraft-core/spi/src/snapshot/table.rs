@@ -10,11 +10,11 @@ use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
-use super::InvalidSnapshot;
 use super::names::{CHECKPOINT_FILE, MAX_FILES, check_names};
 use crate::conf::{Configuration, ConfigurationEntry};
 use crate::entity::{GroupId, LogId, LogIndex, PeerId, Term};
 use crate::pb;
+use crate::storage::StorageError;
 
 /// Describes a snapshot: its last entry, its configuration and its files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,12 +59,9 @@ impl SnapshotTable {
     ///
     /// # Errors
     ///
-    /// - [`InvalidSnapshot::Malformed`] if the message is invalid, lacks a required field, or
-    ///   does not match its checksum. SOFAJRaft writes no checksum.
-    /// - [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
-    /// - [`InvalidSnapshot::FileName`] or [`InvalidSnapshot::TooManyFiles`] if [`check_names`]
-    ///   rejects the files.
-    pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
+    /// Returns [`StorageError::Malformed`] if the message, its checksum, the last entry or the
+    /// configuration is invalid, or if [`check_names`] rejects the file names.
+    pub fn decode(bytes: &[u8]) -> Result<Self, StorageError> {
         check_size(bytes)?;
         let table = pb::LocalSnapshotPbMeta::decode(bytes).map_err(malformed)?;
         if let Some(checksum) = table.checksum
@@ -119,7 +116,7 @@ impl SnapshotFile {
         pb::local_snapshot_pb_meta::File { name: Some(self.name.clone()), meta: Some(meta) }
     }
 
-    fn from_message(file: pb::local_snapshot_pb_meta::File) -> Result<Self, InvalidSnapshot> {
+    fn from_message(file: pb::local_snapshot_pb_meta::File) -> Result<Self, StorageError> {
         let name = file.name.ok_or_else(|| malformed("a file has no name"))?;
         let meta = file.meta.unwrap_or_default();
         let size_and_crc = match meta.size.zip(meta.crc32) {
@@ -146,13 +143,13 @@ fn crc32(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32IsoHdlc, bytes) as u32
 }
 
-fn malformed(reason: impl std::fmt::Display) -> InvalidSnapshot {
-    InvalidSnapshot::Malformed(reason.to_string())
+fn malformed(reason: impl std::fmt::Display) -> StorageError {
+    StorageError::Malformed(reason.to_string())
 }
 
 /// Checks the size limits before decoding, to bound memory use: an empty file entry takes two bytes
 /// in the message, but about a hundred in memory.
-fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
+fn check_size(mut rest: &[u8]) -> Result<(), StorageError> {
     let varint = |rest: &mut &[u8]| prost::decode_length_delimiter(rest).map_err(malformed);
     let mut file_count = 0;
     let mut meta_bytes = 0;
@@ -170,10 +167,10 @@ fn check_size(mut rest: &[u8]) -> Result<(), InvalidSnapshot> {
         rest = rest.get(len..).ok_or_else(|| malformed("a field is truncated"))?;
     }
     if file_count > MAX_FILES {
-        return Err(InvalidSnapshot::TooManyFiles(MAX_FILES));
+        return Err(StorageError::Malformed(format!("more than {MAX_FILES} files")));
     }
     if meta_bytes > MAX_META_BYTES {
-        Err(InvalidSnapshot::Meta(format!(
+        Err(StorageError::Malformed(format!(
             "meta of {meta_bytes} bytes exceeds the limit of {MAX_META_BYTES}"
         )))
     } else {
@@ -201,33 +198,33 @@ pub fn snapshot_meta(last: &ConfigurationEntry) -> pb::SnapshotMeta {
 ///
 /// # Errors
 ///
-/// Returns [`InvalidSnapshot::Meta`] if the last entry or the configuration is invalid.
+/// Returns [`StorageError::Malformed`] if the last entry or the configuration is invalid.
 #[doc(hidden)]
-pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry, InvalidSnapshot> {
+pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry, StorageError> {
     let number = |value: Option<i64>, field: &str| {
-        let value =
-            value.ok_or_else(|| InvalidSnapshot::Meta(format!("missing last included {field}")))?;
+        let value = value
+            .ok_or_else(|| StorageError::Malformed(format!("missing last included {field}")))?;
         u64::try_from(value)
-            .map_err(|_| InvalidSnapshot::Meta(format!("negative last included {field} {value}")))
+            .map_err(|_| StorageError::Malformed(format!("negative last included {field} {value}")))
     };
     let index = LogIndex(number(meta.last_included_index, "index")?);
     let term = Term(number(meta.last_included_term, "term")?);
     if index == LogIndex::ZERO || index.0 >= i64::MAX as u64 || term > Term::MAX {
         let reason = format!("last included index {index} or term {term} is out of range");
-        return Err(InvalidSnapshot::Meta(reason));
+        return Err(StorageError::Malformed(reason));
     }
     let lists = [&meta.peers, &meta.old_peers, &meta.learners, &meta.old_learners];
     if lists.into_iter().map(Vec::len).sum::<usize>() > MAX_MEMBERS {
-        return Err(InvalidSnapshot::Meta(format!("more than {MAX_MEMBERS} members")));
+        return Err(StorageError::Malformed(format!("more than {MAX_MEMBERS} members")));
     }
     let conf = |voters: &[String], learners: &[String]| {
         let peers = |texts: &[String]| {
             let peers = texts.iter().map(|text| text.parse::<PeerId>());
             peers
                 .collect::<Result<Vec<_>, _>>()
-                .map_err(|error| InvalidSnapshot::Meta(format!("invalid member: {error}")))
+                .map_err(|error| StorageError::Malformed(format!("invalid member: {error}")))
         };
-        Ok::<_, InvalidSnapshot>(Configuration::new(peers(voters)?, peers(learners)?))
+        Ok::<_, StorageError>(Configuration::new(peers(voters)?, peers(learners)?))
     };
     let mut last = ConfigurationEntry::new(
         LogId::new(index, term),
@@ -238,7 +235,7 @@ pub fn read_snapshot_meta(meta: &pb::SnapshotMeta) -> Result<ConfigurationEntry,
     if last.is_valid() {
         Ok(last)
     } else {
-        Err(InvalidSnapshot::Meta("invalid configuration".to_owned()))
+        Err(StorageError::Malformed("invalid configuration".to_owned()))
     }
 }
 
@@ -331,7 +328,7 @@ mod tests {
         table.files[0].size_and_crc = Some(FileChecksum::from_reader(&b"123456789"[..]).unwrap());
         assert_eq!(table.files[0].size_and_crc, Some((9, 0xcbf4_3926)));
         assert_eq!((table.bytes(), table.find("data").is_some()), (9, true));
-        assert_eq!(SnapshotTable::decode(&table.encode()), Ok(table));
+        assert_eq!(SnapshotTable::decode(&table.encode()).unwrap(), table);
     }
 
     #[test]
@@ -353,7 +350,7 @@ mod tests {
         // A table written by SOFAJRaft: index 11, term 1, one peer, and the file "data" with the
         // checksum "1f".
         let java = b"\x0a\x14\x08\x0b\x10\x01\x1a\x0e127.0.0.1:8081\x12\x0e\x0a\x04data\x12\x06\x10\x00\x1a\x021f";
-        assert_eq!(SnapshotTable::decode(java), Ok(table()));
+        assert_eq!(SnapshotTable::decode(java).unwrap(), table());
     }
 
     #[test]
@@ -397,8 +394,8 @@ mod tests {
         // Unknown fields: number 3 is a varint, and number 4 is length-delimited.
         extended_table.extend([0x18, 0x96, 0x01, 0x22, 1, 0]);
         assert_eq!(
-            SnapshotTable::decode(&extended_table),
-            Ok(table()),
+            SnapshotTable::decode(&extended_table).unwrap(),
+            table(),
             "unknown fields must be ignored"
         );
     }

@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::StorageError;
 use crate::conf::{ClusterId, Configuration};
 use crate::entity::{LogIndex, ParseError, PeerId, Term};
 use crate::message::StartMethod;
@@ -10,8 +11,7 @@ use crate::pb;
 /// The state that a node persists outside its log: its term and vote, and the other values that
 /// Raft's safety depends on after a restart.
 ///
-/// A [`RaftMetaStorage`](super::RaftMetaStorage) must preserve every field, including those that
-/// later versions add. Store the bytes of [`encode`](Self::encode) instead of individual fields.
+/// A [`RaftMetaStorage`](super::RaftMetaStorage) stores it in the form of [`Self::encode`].
 ///
 /// # Examples
 ///
@@ -74,21 +74,6 @@ pub struct ForcedConfiguration {
     pub up_to_term: Term,
 }
 
-/// The error for bytes that are not a usable [`RaftMeta`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum DecodeMetaError {
-    /// The protobuf message is malformed, or one of its fields is missing or invalid.
-    #[error("{0}")]
-    Malformed(String),
-    /// The stored checksum does not match the content.
-    #[error("checksum mismatch")]
-    ChecksumMismatch,
-    /// The term exceeds [`Term::MAX`], so peers would reject this node's requests.
-    #[error("term {0} exceeds the maximum term {max}", max = Term::MAX)]
-    TermTooLarge(Term),
-}
-
 impl RaftMeta {
     /// Creates metadata with a term and a vote. All other fields have their default values.
     pub fn new(term: Term, voted_for: Option<PeerId>) -> Self {
@@ -127,21 +112,18 @@ impl RaftMeta {
     ///
     /// # Errors
     ///
-    /// Returns [`DecodeMetaError::Malformed`], [`DecodeMetaError::ChecksumMismatch`] or
-    /// [`DecodeMetaError::TermTooLarge`] for corrupt input.
-    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeMetaError> {
-        use DecodeMetaError::Malformed;
-        let message =
-            pb::StablePbMeta::decode(bytes).map_err(|error| Malformed(error.to_string()))?;
+    /// Returns [`StorageError::Malformed`] for corrupt input, or a term above [`Term::MAX`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, StorageError> {
+        let message = pb::StablePbMeta::decode(bytes).map_err(malformed)?;
         if let Some(checksum) = message.checksum
             && bytes.strip_suffix(&checksum_field(checksum)[..]).map(crc32) != Some(checksum)
         {
-            return Err(DecodeMetaError::ChecksumMismatch);
+            return Err(malformed("checksum mismatch"));
         }
         let (Some(term), Some(vote)) = (message.term, message.votedfor) else {
-            return Err(Malformed("missing term or vote".to_owned()));
+            return Err(malformed("missing term or vote"));
         };
-        let term = u64::try_from(term).map_err(|_| Malformed(format!("negative term {term}")))?;
+        let term = u64::try_from(term).map_err(|_| malformed(format!("negative term {term}")))?;
         let vote: PeerId = parse_field("vote", &vote)?;
         let mut meta = Self::new(Term(term), Some(vote).filter(|vote| !vote.is_empty()));
         meta.longest_lease_ms = message.longest_lease_ms.unwrap_or_default();
@@ -149,7 +131,7 @@ impl RaftMeta {
         meta.incarnation = message.incarnation.unwrap_or_default();
         meta.lost_data = message.lost_data.unwrap_or_default();
         if let Some(number) = message.start_method {
-            let unknown = || Malformed(format!("unknown start method {number}"));
+            let unknown = || malformed(format!("unknown start method {number}"));
             meta.start_method = Some(StartMethod::from_number(number).ok_or_else(unknown)?);
         }
         if let Some((members, term)) = message.forced_conf.zip(message.forced_conf_term) {
@@ -161,17 +143,21 @@ impl RaftMeta {
             meta.divergence = Some(LogDivergence { leader, index: LogIndex(index) });
         }
         if meta.term > Term::MAX {
-            return Err(DecodeMetaError::TermTooLarge(meta.term));
+            return Err(malformed(format!("term {term} exceeds the maximum term {}", Term::MAX)));
         }
         Ok(meta)
     }
 }
 
-fn parse_field<T>(field: &str, text: &str) -> Result<T, DecodeMetaError>
+fn parse_field<T>(field: &str, text: &str) -> Result<T, StorageError>
 where
     T: std::str::FromStr<Err = ParseError>,
 {
-    text.parse().map_err(|error| DecodeMetaError::Malformed(format!("invalid {field}: {error}")))
+    text.parse().map_err(|error| malformed(format!("invalid {field}: {error}")))
+}
+
+fn malformed(reason: impl std::fmt::Display) -> StorageError {
+    StorageError::Malformed(format!("cannot decode the Raft metadata: {reason}"))
 }
 
 /// Encodes the checksum field, which is appended after all other fields.
@@ -208,7 +194,7 @@ mod tests {
 
     #[test]
     fn round_trips_every_field() {
-        assert_eq!(RaftMeta::decode(&all_fields().encode()), Ok(all_fields()));
+        assert_eq!(RaftMeta::decode(&all_fields().encode()).unwrap(), all_fields());
     }
 
     #[test]
@@ -228,10 +214,11 @@ mod tests {
     fn rejects_corrupt_or_unusable_metadata() {
         let mut bytes = all_fields().encode();
         bytes[1] ^= 1;
-        assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::ChecksumMismatch));
+        let decode_error = |bytes: &[u8]| RaftMeta::decode(bytes).unwrap_err().to_string();
+        assert!(decode_error(&bytes).ends_with("checksum mismatch"));
         let term = Term::MAX.next();
         let bytes = RaftMeta::new(term, None).encode();
-        assert_eq!(RaftMeta::decode(&bytes), Err(DecodeMetaError::TermTooLarge(term)));
-        assert!(matches!(RaftMeta::decode(b"\x08\x03"), Err(DecodeMetaError::Malformed(_))));
+        assert!(decode_error(&bytes).contains("exceeds the maximum term"));
+        assert!(decode_error(b"\x08\x03").ends_with("missing term or vote"));
     }
 }

@@ -1,7 +1,7 @@
 //! Storage traits for the Raft log and the node's persistent metadata.
 //!
 //! A custom log implements [`LogEngine`], [`LogStorage`] and [`LogReader`], which together
-//! correspond to SOFAJRaft's `LogStorage`. A custom metadata store implements [`RaftMetaStorage`].
+//! correspond to SOFAJRaft's `LogStorage`, and [`RaftMetaStorage`] for the term and the vote.
 //! The methods may block. Durability is reported separately, through a [`SyncCallback`], so
 //! that one fsync can cover many writes.
 
@@ -15,9 +15,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::conf::ConfigurationEntry;
-use crate::entity::{DecodeEntryError, EntryType, GroupId, LogEntry, LogId, LogIndex, Term};
+use crate::entity::{EntryType, GroupId, LogEntry, LogId, LogIndex, Term};
 
-pub use meta::{DecodeMetaError, ForcedConfiguration, LogDivergence, RaftMeta};
+pub use meta::{ForcedConfiguration, LogDivergence, RaftMeta};
 
 /// Recovery instructions for a member that lost entries or votes. Appended to error messages.
 pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it with an empty one: the leader \
@@ -34,31 +34,28 @@ pub const DATA_LOSS_REMEDY: &str = "move its data directory away, and start it w
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// An I/O operation failed.
-    #[error("cannot {operation}: {source}")]
+    #[error("cannot {operation}: {error}")]
     Io {
         /// The operation, including its path.
         operation: String,
         /// The underlying error.
-        #[source]
-        source: Arc<io::Error>,
+        error: Arc<io::Error>,
     },
     /// The operation can be retried: the disk is full, or the operating system has failed in
     /// another way that leaves the stored data known, for example for lack of file descriptors.
     ///
-    /// The log and the metadata are unchanged, with two exceptions: a failed append may have added
-    /// some of its entries, which `appended` counts, and [`RaftMetaStorage::save`] may have stored
-    /// the new value. That method and those of [`LogStorage`] may return this error only if they
-    /// can guarantee that nothing else changed. Otherwise they must return another error.
+    /// The log and the metadata are unchanged, except that a failed append may have added some of
+    /// its entries, which `appended` counts. The methods of [`LogStorage`] and [`RaftMetaStorage`]
+    /// may return this error only if they can guarantee that. Otherwise they must return another.
     ///
     /// The only other methods that may return `Full` are [`LogReader::read`], and those that create
     /// a snapshot. The existing snapshots are then unchanged, and the incomplete one is discarded.
-    #[error("{}", describe_full(dir, source))]
+    #[error("{}", describe_full(dir, error))]
     Full {
         /// The directory on the full disk.
         dir: PathBuf,
         /// The underlying error.
-        #[source]
-        source: Arc<io::Error>,
+        error: Arc<io::Error>,
         /// The number of entries that were appended before the disk filled up.
         appended: usize,
     },
@@ -84,6 +81,9 @@ pub enum StorageError {
         /// A description of the lock holder, if known.
         holder: String,
     },
+    /// An encoded entry, snapshot table or metadata value, or a file name, is not valid.
+    #[error("{0}")]
+    Malformed(String),
     /// Any other failure.
     #[error("{0}")]
     Other(String),
@@ -114,25 +114,13 @@ impl StorageError {
 
     /// Creates an [`Io`](Self::Io) error, displayed as "cannot `operation`: `source`".
     pub fn io(operation: impl Into<String>, source: io::Error) -> Self {
-        Self::Io { operation: operation.into(), source: Arc::new(source) }
+        Self::Io { operation: operation.into(), error: Arc::new(source) }
     }
 }
 
 impl From<io::Error> for StorageError {
     fn from(source: io::Error) -> Self {
         Self::io("access the storage", source)
-    }
-}
-
-impl From<DecodeMetaError> for StorageError {
-    fn from(error: DecodeMetaError) -> Self {
-        Self::Other(format!("cannot decode the Raft metadata: {error}"))
-    }
-}
-
-impl From<DecodeEntryError> for StorageError {
-    fn from(error: DecodeEntryError) -> Self {
-        Self::Other(error.to_string())
     }
 }
 
@@ -325,8 +313,8 @@ pub struct LogUsage {
     pub disk_bytes: u64,
 }
 
-/// The writer for one group's log. Operations must take effect in call order.
-pub trait LogStorage: Send + 'static {
+/// The writer for one group's log and metadata. Operations must take effect in call order.
+pub trait LogStorage: RaftMetaStorage {
     /// Appends `entries` to the log. They are not durable until the next [`LogEngine::sync`]
     /// completes.
     ///
@@ -361,23 +349,9 @@ pub trait LogStorage: Send + 'static {
     /// stops the node.
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError>;
 
-    /// Replaces the group's metadata with `meta`, the output of [`RaftMeta::encode`]. Called only
-    /// if [`OpenedLog::meta`] is [`StoredMeta::Here`].
-    ///
-    /// The write is ordered with the group's other writes: after a crash, none survives unless all
-    /// earlier ones do. It is durable when the next [`LogEngine::sync`] completes.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`StorageError::Full`] if the disk is full and the metadata is unchanged. Any other
-    /// error stops the node. The default implementation returns [`StorageError::Other`].
-    fn save_meta(&mut self, _meta: &[u8]) -> Result<(), StorageError> {
-        Err(StorageError::Other("the log engine does not store Raft metadata".into()))
-    }
-
     /// Makes later calls to [`LogEngine::open`] stop reporting [`Recovered::data_loss`]. The node
     /// calls this after it has saved the loss in its metadata, and before it appends to the log.
-    /// The write is ordered and made durable like [`save_meta`](Self::save_meta).
+    /// The write is ordered and made durable like [`RaftMetaStorage::save_meta`].
     ///
     /// # Errors
     ///
@@ -415,28 +389,22 @@ pub struct OpenedLog {
     pub reader: Arc<dyn LogReader>,
     /// A summary of the recovered entries.
     pub recovered: Recovered,
-    /// The group's metadata, if the engine stores it.
-    pub meta: StoredMeta,
 }
 
-/// Where a group's [`RaftMeta`] is stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum StoredMeta {
-    /// In a separate [`RaftMetaStorage`].
-    #[default]
-    Elsewhere,
-    /// In the log. Holds the bytes last passed to [`LogStorage::save_meta`], if any.
-    Here(Option<Bytes>),
+impl fmt::Debug for OpenedLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenedLog").field("recovered", &self.recovered).finish_non_exhaustive()
+    }
 }
 
 impl OpenedLog {
-    /// Creates an opened log from its parts, with [`StoredMeta::Elsewhere`].
+    /// Creates an opened log from its parts.
     pub fn new(
         storage: Box<dyn LogStorage>,
         reader: Arc<dyn LogReader>,
         recovered: Recovered,
     ) -> Self {
-        Self { storage, reader, recovered, meta: StoredMeta::Elsewhere }
+        Self { storage, reader, recovered }
     }
 }
 
@@ -558,22 +526,28 @@ impl Recovered {
     }
 }
 
-/// Persistent storage for a node's [`RaftMeta`]. The log worker calls its methods, which may block.
+/// The storage of one group's term, vote and other metadata, as a single value beside its log.
 ///
-/// An implementation should store the bytes returned by [`RaftMeta::encode`], so that no field is
-/// lost.
+/// The value is the output of [`RaftMeta::encode`], which an implementation need not interpret.
+/// Corresponds to SOFAJRaft's `RaftMetaStorage`, but shares the fsyncs of the [`LogStorage`].
 pub trait RaftMetaStorage: Send + 'static {
-    /// Returns the last saved metadata, or `None` if none was ever saved. The returned value must
-    /// be durable.
+    /// Returns the value that was last saved, or `None` if there is none.
+    ///
+    /// If the value is lost or corrupt, report that in [`Recovered::data_loss`] and return `None`.
     ///
     /// # Errors
     ///
-    /// Returns [`StorageError::Corrupt`] if it is corrupt. The node then counts as having lost
-    /// data, and calls [`save`](Self::save). Any other error, such as [`StorageError::Io`], makes
-    /// the start fail.
-    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError>;
+    /// Any error, such as [`StorageError::Io`], makes the start fail.
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError>;
 
-    /// Atomically replaces the metadata. Completes `done` once the new value is durable, or the
-    /// write has failed.
-    fn save(&mut self, meta: &RaftMeta, done: SyncCallback);
+    /// Replaces the value.
+    ///
+    /// The write is ordered with the group's other writes: after a crash, none survives unless all
+    /// earlier ones do. It is durable when the next [`LogEngine::sync`] completes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StorageError::Full`] if the disk is full and the value is unchanged. Any other
+    /// error stops the node.
+    fn save_meta(&mut self, meta: &[u8]) -> Result<(), StorageError>;
 }

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Counter, TestHost, in_virtual_time, rejection_status};
 use crate::app::App;
+use crate::error::Error;
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, StateMachine};
 use crate::harness::{sleep_ms, wait_until};
-use crate::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
-use crate::node::{Node, ProposeError};
+use crate::memory::{MemoryLogEngine, MemorySnapshotStorage};
+use crate::node::Node;
 use crate::service::{RaftGroupBuilder, SharedLogEngine};
 
 /// A group in which `a:1` has the highest election priority, and becomes the leader.
@@ -23,7 +24,7 @@ const THREE: &str = "a:1::100,b:1::10,c:1::1";
 /// Builds nodes whose storage survives a restart. A snapshot compacts all entries that it covers.
 struct Host {
     inner: TestHost,
-    disks: Mutex<BTreeMap<String, (SharedLogEngine, MemoryMetaStorage, MemorySnapshotStorage)>>,
+    disks: Mutex<BTreeMap<String, (SharedLogEngine, MemorySnapshotStorage)>>,
 }
 
 impl Host {
@@ -33,11 +34,11 @@ impl Host {
 
     fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let mut disks = self.disks.lock();
-        let (log, meta, snapshots) = disks.entry(address.to_owned()).or_insert_with(|| {
+        let (log, snapshots) = disks.entry(address.to_owned()).or_insert_with(|| {
             let log = SharedLogEngine::new(MemoryLogEngine::new());
-            (log, MemoryMetaStorage::new(), MemorySnapshotStorage::new())
+            (log, MemorySnapshotStorage::new())
         });
-        let builder = self.inner.builder(address, conf).log_engine(log).meta_storage(meta.clone());
+        let builder = self.inner.builder(address, conf).log_engine(log);
         let builder = builder.snapshot_storage(snapshots.clone());
         builder.configure(|options| options.raft.log_retention_bytes = 0)
     }
@@ -62,8 +63,8 @@ struct OldDeposit {
 }
 
 impl App for OldAccount {
-    type Cmd = OldDeposit;
-    type Out = ();
+    type Command = OldDeposit;
+    type Reply = ();
 
     fn apply(&mut self, deposit: OldDeposit) {
         self.balance += deposit.amount;
@@ -86,8 +87,8 @@ struct NewDeposit {
 }
 
 impl App for NewAccount {
-    type Cmd = NewDeposit;
-    type Out = ();
+    type Command = NewDeposit;
+    type Reply = ();
 
     fn apply(&mut self, deposit: NewDeposit) {
         self.balance += deposit.amount;
@@ -154,8 +155,8 @@ fn rejects_command_that_requires_more_than_own_version() {
     struct VersionNotRaised;
 
     impl App for VersionNotRaised {
-        type Cmd = ();
-        type Out = ();
+        type Command = ();
+        type Reply = ();
 
         fn apply(&mut self, (): ()) {}
 
@@ -178,8 +179,8 @@ fn rejects_command_that_requires_more_than_own_version() {
 struct Items<T>(Vec<T>);
 
 impl<T: From<u8> + Serialize + DeserializeOwned + Send + 'static> App for Items<T> {
-    type Cmd = u8;
-    type Out = ();
+    type Command = u8;
+    type Reply = ();
 
     fn apply(&mut self, number: u8) {
         self.0.push(number.into());
@@ -275,7 +276,7 @@ async fn assert_halts_after(limit: usize) {
     for (number, proposal) in proposals.into_iter().enumerate() {
         match proposal.await {
             Ok(_) => assert!(number < limit, "command {number} was not applied"),
-            Err(ProposeError::Unknown { .. }) => assert!(number >= limit),
+            Err(Error::Unknown(_)) => assert!(number >= limit),
             Err(error) => panic!("command {number}: {error}"),
         }
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Counter, TestHost, in_virtual_time};
 use crate::app::{App, AppHandle};
 use crate::cli::CliService;
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::fsm::{ApplyContext, GroupTime};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
@@ -38,8 +38,8 @@ struct Locks {
 struct Acquire(String, u64);
 
 impl App for Locks {
-    type Cmd = Acquire;
-    type Out = Option<u64>;
+    type Command = Acquire;
+    type Reply = Option<u64>;
 
     fn apply(&mut self, Acquire(name, ms): Acquire) -> Option<u64> {
         if self.held.contains_key(&name) {
@@ -95,8 +95,8 @@ struct SumV1 {
 }
 
 impl App for SumV1 {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         self.sum += amount;
@@ -111,8 +111,8 @@ struct SumV2 {
 }
 
 impl App for SumV2 {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
     const VERSION: u32 = 2;
 
     fn apply(&mut self, amount: i64) -> i64 {
@@ -291,8 +291,8 @@ type HashMap = std::collections::HashMap<u64, u64>;
 struct Unordered(HashMap);
 
 impl App for Unordered {
-    type Cmd = u64;
-    type Out = ();
+    type Command = u64;
+    type Reply = ();
 
     fn apply(&mut self, key: u64) {
         self.0.insert(key, key);

@@ -16,12 +16,12 @@ use tokio::sync::oneshot;
 
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::tests::send_forward_request;
 pub(crate) use crate::harness::in_virtual_time;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;
-use crate::node::{Node, ProposeError};
+use crate::node::Node;
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 
@@ -49,7 +49,7 @@ impl TestHost {
             // prevents that.
             options.election_priority = PeerId::PRIORITY_NEVER;
             options.election_timeout_ms = 600_000;
-            options.rpc.rpc_default_timeout = 300;
+            options.request_timeout_ms = 300;
         })
     }
 
@@ -79,8 +79,8 @@ async fn wait_for_leadership<H>(service: &RaftGroupService<H>) {
     service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
 }
 
-fn rejection_status(error: &ProposeError) -> &Status {
-    let ProposeError::Rejected(error) = error else { panic!("{error}") };
+fn rejection_status(error: &Error) -> &Status {
+    let Error::Rejected(error) = error else { panic!("{error}") };
     error.status()
 }
 
@@ -88,8 +88,8 @@ fn rejection_status(error: &ProposeError) -> &Status {
 pub(crate) struct Counter(pub(crate) i64);
 
 impl App for Counter {
-    type Cmd = i64;
-    type Out = i64;
+    type Command = i64;
+    type Reply = i64;
 
     fn apply(&mut self, amount: i64) -> i64 {
         self.0 += amount;
@@ -135,8 +135,8 @@ impl Nested {
 struct NestedCounter(usize);
 
 impl App for NestedCounter {
-    type Cmd = Vec<Nested>;
-    type Out = usize;
+    type Command = Vec<Nested>;
+    type Reply = usize;
 
     fn apply(&mut self, values: Vec<Nested>) -> usize {
         self.0 += values.len();
@@ -170,8 +170,8 @@ fn rejects_too_deeply_nested_command() {
 struct Text(String);
 
 impl App for Text {
-    type Cmd = String;
-    type Out = usize;
+    type Command = String;
+    type Reply = usize;
 
     fn apply(&mut self, text: String) -> usize {
         self.0.push_str(&text);
@@ -186,7 +186,7 @@ fn rejects_invalid_command_without_retry() {
         let leader = host.builder("a:1", "a:1,b:1").start_app(Counter::default()).await.unwrap();
         let follower = host.follower_builder("b:1", "a:1,b:1").configure(|options| {
             // If the follower retried, it would keep doing so for ten minutes.
-            options.rpc.rpc_default_timeout = 600_000;
+            options.request_timeout_ms = 600_000;
             options.raft.max_body_size = 1024;
             options.raft.max_byte_count_per_rpc = 1024;
             options.rpc.max_frame_bytes = 4096;
@@ -215,7 +215,7 @@ fn rejects_unsent_commands_on_shutdown() {
     in_real_time(async {
         let host = TestHost::new();
         let builder = host.follower_builder("b:1", "a:1,b:1");
-        let builder = builder.configure(|options| options.rpc.rpc_default_timeout = 600_000);
+        let builder = builder.configure(|options| options.request_timeout_ms = 600_000);
         let service = builder.start_app(Counter::default()).await.unwrap();
         let handle = service.handle().clone();
         let pending_proposal = handle.propose(1);
@@ -261,8 +261,8 @@ impl Serialize for FailingField {
 }
 
 impl App for LossyReplies {
-    type Cmd = bool;
-    type Out = Reply;
+    type Command = bool;
+    type Reply = Reply;
 
     fn apply(&mut self, should_fail: bool) -> Reply {
         Reply {
@@ -290,7 +290,7 @@ fn reply_is_identical_on_every_member() {
         for service in [&leader, &follower] {
             assert_eq!(service.handle().propose(false).await.unwrap(), expected, "{service:?}");
             let error = service.handle().propose(true).await.unwrap_err();
-            let ProposeError::InvalidReply { status, .. } = error else { panic!("{error}") };
+            let Error::ReplyUnavailable { reason: status, .. } = error else { panic!("{error}") };
             assert!(status.is(RaftError::EINTERNAL), "{status}");
             assert!(status.message().ends_with("injected failure"), "{status}");
         }
@@ -309,8 +309,8 @@ static HANDLE: Mutex<Option<AppHandle<Pair>>> = Mutex::new(None);
 static RESUME: Mutex<Option<oneshot::Receiver<()>>> = Mutex::new(None);
 
 impl App for Pair {
-    type Cmd = i64;
-    type Out = String;
+    type Command = i64;
+    type Reply = String;
 
     fn apply(&mut self, number: i64) -> String {
         self.0 += number;

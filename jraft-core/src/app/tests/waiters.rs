@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use super::faults::{Fault, FaultyHost, address_of};
 use super::{Counter, TestHost, in_virtual_time};
 use crate::app::{App, AppHandle};
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::harness::{block, blocking_runtime, sleep_ms, wait_until};
 use crate::memory::Network;
 use crate::service::RaftGroupService;
@@ -23,7 +23,7 @@ type Service = RaftGroupService<AppHandle<Counter>>;
 type Watch = Pin<Box<dyn Future<Output = Result<i64, Rejection>>>>;
 
 const VOTERS: &str = "a:1,b:1,c:1";
-/// One election timeout, `rpc_default_timeout`, and one more attempt to read.
+/// One election timeout, `request_timeout_ms`, and one more attempt to read.
 const MAX_FAILURE_DELAY_MS: u64 = 1000 + 5000 + 3000;
 
 /// Starts the members of `conf` with the counter at 5. Returns the leader first, and learners last.
@@ -186,8 +186,8 @@ struct Blocking {
 }
 
 impl App for Blocking {
-    type Cmd = ();
-    type Out = ();
+    type Command = ();
+    type Reply = ();
 
     fn apply(&mut self, (): ()) {
         block(self.resume.notified());

@@ -10,8 +10,9 @@ use jraft_spi::ApplyTaskMode;
 use jraft_spi::env::MonoTime;
 use tokio::sync::oneshot;
 
+use crate::error::Error;
 use crate::forwarding::command_result::AppliedReply;
-use crate::node::{Charge, NodeImpl, ProposeError};
+use crate::node::{Charge, NodeImpl};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 
@@ -22,7 +23,7 @@ pub(in crate::forwarding) const MAX_PENDING_BYTES: usize = 64 << 20;
 /// for its result, and the unused capacity of a short envelope.
 const COMMAND_OVERHEAD_BYTES: usize = 256;
 
-pub(in crate::forwarding) type ProposeResult = Result<AppliedReply, ProposeError>;
+pub(in crate::forwarding) type ProposeResult = Result<AppliedReply, Error>;
 
 /// A command whose caller has no result yet.
 pub(in crate::forwarding) struct Command {

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::request::{REQUEST_TIMEOUT, Route};
 use super::stream::{Sent, Stream};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::backoff::Backoff;
 use crate::forwarding::batch::BatchResponse;
 use crate::forwarding::envelope;
@@ -25,7 +25,7 @@ use crate::forwarding::member::Member;
 use crate::forwarding::pending::queue::Command;
 use crate::forwarding::pending::tracker::Progress;
 use crate::forwarding::wake_timer::WakeTimer;
-use crate::node::{Batching, ProposeError};
+use crate::node::Batching;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
@@ -283,7 +283,7 @@ impl Sender {
             self.abandon(self.member.forwarding.tracker.take(..), error);
         }
         let status = &self.status;
-        let rejection = if matches!(status.role, Role::Shutting | Role::Shutdown) {
+        let rejection = if matches!(status.role, Role::ShuttingDown | Role::Shutdown) {
             Some(Rejection::shutting_down())
         } else {
             let error = status.error.as_ref().or(self.progress.error.as_ref());
@@ -297,7 +297,7 @@ impl Sender {
 
     /// Fails the commands that have timed out, and returns the next deadline.
     fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
-        let timeout = Duration::from_millis(self.member.node.options().rpc.rpc_default_timeout);
+        let timeout = Duration::from_millis(self.member.node.options().request_timeout_ms);
         // Send no command in the last tenth of its timeout. It would probably time out, and the
         // caller would get an unknown outcome instead of a definite rejection.
         let send_deadline = |command: &Command| command.queued_at + timeout / 10 * 9;
@@ -398,17 +398,17 @@ impl Sender {
     /// Fails commands that are not in flight.
     fn reject(&self, commands: Vec<Command>, rejection: &Rejection) {
         self.fail(commands, |command| match command.may_be_applied {
-            true => ProposeError::Unknown { status: replaced_by_snapshot_status() },
-            false => ProposeError::Rejected(rejection.clone()),
+            true => Error::Unknown(replaced_by_snapshot_status()),
+            false => Error::Rejected(rejection.clone()),
         });
     }
 
     /// Completes commands with an unknown outcome.
     fn abandon(&self, commands: Vec<Command>, status: &Status) {
-        self.fail(commands, |_| ProposeError::Unknown { status: status.clone() });
+        self.fail(commands, |_| Error::Unknown(status.clone()));
     }
 
-    fn fail(&self, commands: Vec<Command>, to_error: impl Fn(&Command) -> ProposeError) {
+    fn fail(&self, commands: Vec<Command>, to_error: impl Fn(&Command) -> Error) {
         let node = self.member.node.inner();
         let with_error = |command| {
             let error = to_error(&command);

@@ -10,15 +10,14 @@ use jraft_spi::{ApplyTaskMode, RaftError};
 use super::faults::{Fault, Group, Link, lossy};
 use super::{Journal, start_three};
 use crate::app::tests::{TestHost, in_virtual_time};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::forwarding::RequestId;
 use crate::forwarding::batch::{self, BatchCommand, BatchResponse};
 use crate::harness::sleep_ms;
-use crate::node::ProposeError;
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 
-fn is_busy<T>(result: &Result<T, ProposeError>) -> bool {
-    matches!(result, Err(ProposeError::Rejected(Rejection::Busy(_))))
+fn is_busy<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Rejected(Rejection::Busy(_))))
 }
 
 #[test]
@@ -195,8 +194,7 @@ fn invalid_commands_do_not_fail_or_delay_their_batch() {
                 _ => member.propose_once(future_id, number),
             };
             for (number, result) in join_all((0..6).map(propose)).await.iter().enumerate() {
-                let is_invalid =
-                    matches!(result, Err(ProposeError::Rejected(Rejection::Invalid(_))));
+                let is_invalid = matches!(result, Err(Error::Rejected(Rejection::Invalid(_))));
                 assert_eq!((result.is_ok(), is_invalid), (number % 2 == 0, number % 2 == 1));
             }
         }
@@ -215,7 +213,7 @@ fn timeout_distinguishes_unsent_commands_from_those_in_flight() {
         let in_flight = group.follower().propose(2);
         sleep_ms(100).await;
         assert!(group.follower().propose(3).await.unwrap_err().is_rejected());
-        assert!(matches!(in_flight.await, Err(ProposeError::Unknown { .. })));
+        assert!(matches!(in_flight.await, Err(Error::Unknown(_))));
         let report = group.follower().node().report().proposals;
         assert_eq!((report.rejected.values().sum::<u64>(), report.unknown), (2, 1));
         group.inject(|_| Fault::None);
@@ -237,7 +235,7 @@ fn graceful_shutdown_completes_pending_commands() {
             member.shutdown().await.unwrap();
             assert!(join_all(proposals).await.into_iter().map(Result::unwrap).eq(1..=50));
             let late = handle.propose(50).await;
-            assert!(matches!(late, Err(ProposeError::Rejected(Rejection::ShuttingDown(_)))));
+            assert!(matches!(late, Err(Error::Rejected(Rejection::ShuttingDown(_)))));
         });
     }
 }
@@ -246,7 +244,7 @@ fn graceful_shutdown_completes_pending_commands() {
 fn only_idempotent_commands_are_resent_after_snapshot() {
     in_virtual_time(async {
         let group = Group::start(|options| {
-            (options.raft.log_retention_bytes, options.rpc.rpc_default_timeout) = (0, 20_000);
+            (options.raft.log_retention_bytes, options.request_timeout_ms) = (0, 20_000);
         })
         .await;
         group.set_follower_link(Link::Down);
@@ -255,7 +253,7 @@ fn only_idempotent_commands_are_resent_after_snapshot() {
             (follower.propose(1), follower.propose_once(follower.new_request_id(), 2));
         group.compact_leader_log().await;
         group.set_follower_link(Link::Up);
-        assert!(matches!(plain.await, Err(ProposeError::Unknown { .. })));
+        assert!(matches!(plain.await, Err(Error::Unknown(_))));
         assert_eq!(once.await.unwrap(), 2);
         assert_eq!(group.applied().await, [1, 2]);
     });

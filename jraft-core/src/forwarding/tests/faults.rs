@@ -23,8 +23,8 @@ use crate::service::RaftGroupService;
 pub(super) struct List(Vec<u64>);
 
 impl App for List {
-    type Cmd = u64;
-    type Out = usize;
+    type Command = u64;
+    type Reply = usize;
 
     fn apply(&mut self, number: u64) -> usize {
         self.0.push(number);

@@ -19,10 +19,11 @@ use super::batch::{self, BatchCommand, BatchResponse};
 use super::{RawHandle, RequestId};
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::cli::CliService;
+use crate::error::Error;
 use crate::fsm::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
 };
-use crate::node::{Node, ProposeError};
+use crate::node::Node;
 use crate::node_status::Role;
 use crate::raft::state::replication::batch::{BatchHeader, BatchOutcome};
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
@@ -103,7 +104,7 @@ fn retried_request_is_applied_once_on_any_member() {
             let error = member.handle().propose_once(id, "sell").await.unwrap_err();
             let first_index = replies[0].1;
             assert!(
-                matches!(error, ProposeError::RequestIdReused { at } if at == first_index),
+                matches!(error, Error::Rejected(crate::Rejection::RequestIdReused { index, .. }) if index == first_index),
                 "{error}"
             );
         }

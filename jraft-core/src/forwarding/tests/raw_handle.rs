@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use super::{Journal, start_three_members_with_third_running};
 use crate::app::tests::{TestHost, in_virtual_time};
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::fsm::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
-use crate::node::ProposeError;
 
 #[test]
-fn read_barrier_awaits_leader_and_acknowledged_writes() {
+fn read_index_awaits_leader_and_acknowledged_writes() {
     in_virtual_time(async {
         let host = TestHost::new();
         let journal = Journal::default();
@@ -19,14 +18,14 @@ fn read_barrier_awaits_leader_and_acknowledged_writes() {
         let members = start_three_members_with_third_running(&host, journal).await;
         let reader = members[2].handle();
         // No leader has been elected yet, so this barrier must wait for one.
-        reader.read_barrier().await.unwrap();
+        reader.read_index().await.unwrap();
         for count in 1..=20 {
             let (_, index) = members[0].handle().propose("x").with_index().await.unwrap();
-            assert!(reader.read_barrier().await.unwrap() >= index);
+            assert!(reader.read_index().await.unwrap() >= index);
             assert_eq!(applied_on_reader.lock().len(), count);
         }
         members[2].node().shutdown().await.unwrap();
-        assert!(matches!(reader.read_barrier().await, Err(Rejection::ShuttingDown(_))));
+        assert!(matches!(reader.read_index().await, Err(Rejection::ShuttingDown(_))));
         host.runtime.shutdown().await.unwrap();
     });
 }
@@ -54,7 +53,7 @@ fn non_bytes_reply_is_invalid_on_every_member() {
         }
         for member in &members {
             let error = member.handle().propose("x").await.unwrap_err();
-            assert!(matches!(error, ProposeError::InvalidReply { .. }), "{error}");
+            assert!(matches!(error, Error::ReplyUnavailable { .. }), "{error}");
         }
         host.runtime.shutdown().await.unwrap();
     });

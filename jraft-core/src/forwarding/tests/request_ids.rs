@@ -8,10 +8,10 @@ use jraft_spi::RaftError;
 use super::Journal;
 use crate::app::tests::faults::FaultyHost;
 use crate::app::tests::in_virtual_time;
+use crate::error::Error;
 use crate::forwarding::{RawHandle, RequestId};
 use crate::fsm::GroupTime;
 use crate::harness::sleep_ms;
-use crate::node::ProposeError;
 use crate::service::RaftGroupService;
 
 type Service = RaftGroupService<RawHandle>;
@@ -60,8 +60,8 @@ async fn assert_serves_new_request(member: &Service) {
     assert!(member.handle().propose_once(id, "x".repeat(65_000)).await.unwrap() == reply);
 }
 
-fn is_stale<T>(result: &Result<T, ProposeError>) -> bool {
-    matches!(result, Err(ProposeError::Unknown { status }) if status.is(RaftError::ESTALE))
+fn is_stale<T>(result: &Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Unknown(status)) if status.is(RaftError::ESTALE))
 }
 
 #[test]
@@ -131,7 +131,13 @@ fn reused_id_is_detected_also_after_snapshot() {
             assert_eq!(member.handle().propose_once(id, "seat12").await.unwrap(), "1 seat12");
             for command in ["seat21", "seat13"] {
                 let result = member.handle().propose_once(id, command).await;
-                assert!(matches!(result, Err(ProposeError::RequestIdReused { .. })), "{result:?}");
+                assert!(
+                    matches!(
+                        result,
+                        Err(Error::Rejected(crate::Rejection::RequestIdReused { .. }))
+                    ),
+                    "{result:?}"
+                );
             }
             member.node().snapshot().await.unwrap();
             member.shutdown().await.unwrap();

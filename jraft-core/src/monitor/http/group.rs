@@ -100,7 +100,7 @@ impl Groups {
 
     /// Returns the IDs of all groups that have a local node or are watched.
     fn group_ids(&self) -> BTreeSet<GroupId> {
-        let nodes = self.runtime.node_manager().all();
+        let nodes = self.runtime.nodes();
         let mut ids: BTreeSet<_> = nodes.iter().map(|node| node.group().clone()).collect();
         ids.extend(self.watched.lock().keys().cloned());
         ids
@@ -154,7 +154,7 @@ impl Groups {
             watched.iter().flat_map(Configuration::peers).map(|peer| peer.endpoint().clone()),
         );
         let mut local = Inventory::default();
-        local.add_nodes(self.runtime.node_manager().all().iter().map(Node::summary));
+        local.add_nodes(self.runtime.nodes().iter().map(Node::summary));
         let inventory = self.cli.complete_inventory(local, &seeds, LIST_TIMEOUT).await;
         let members = inventory.best_views().map(|view| (view.group.clone(), view.conf.clone()));
         let members = members.collect();
@@ -183,7 +183,7 @@ impl Groups {
     /// Returns the status of each member. Local nodes are read directly instead of by RPC, because
     /// a node with an in-memory transport cannot be reached over the network.
     async fn member_statuses(&self, group: &GroupId) -> Vec<MemberStatus> {
-        let nodes = self.runtime.node_manager().nodes_of(group);
+        let nodes = self.runtime.nodes_of(group);
         if let Some(members) = self.remote_members(group).filter(|_| nodes.is_empty()) {
             return self.cli.get_member_statuses(group, &members).await;
         }
@@ -221,7 +221,7 @@ impl Groups {
     }
 
     async fn refresh_diagnoses(&self, group: GroupId) {
-        let local_nodes = self.runtime.node_manager().nodes_of(&group);
+        let local_nodes = self.runtime.nodes_of(&group);
         let local_conf = local_nodes.first().map(|node| node.status().conf);
         let conf = local_conf.or_else(|| self.remote_members(&group)).unwrap_or_default();
         let members = self.cli.get_records(&group, &conf).await;
@@ -237,7 +237,7 @@ impl Groups {
 
     /// Returns the recent events in the flight recorders of the group's local nodes.
     fn local_records(&self, group: &GroupId) -> Vec<Record> {
-        let nodes = self.runtime.node_manager().nodes_of(group);
+        let nodes = self.runtime.nodes_of(group);
         nodes.iter().flat_map(Node::recorder).collect()
     }
 
@@ -263,7 +263,7 @@ impl Groups {
         self.diagnoses.lock().retain(|group, _| ids.contains(group));
         self.overviews.lock().await.retain(|group, _| ids.contains(group));
         for group in ids {
-            let nodes = self.runtime.node_manager().nodes_of(&group);
+            let nodes = self.runtime.nodes_of(&group);
             let is_leader = |node: &&Node| node.is_leader();
             let report = match nodes.iter().find(is_leader).or_else(|| nodes.first()) {
                 Some(node) => Some(Box::new(node.report())),

@@ -41,7 +41,7 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
         let problem = (!is_responsive).then(|| "not responding".to_owned());
         checks.push((format!("event loop {number}"), problem));
     }
-    let nodes = runtime.node_manager().all();
+    let nodes = runtime.nodes();
     let has_failed = |node: &&Node| node.status().role == Role::Error;
     let have_all_failed = nodes.iter().all(|node| has_failed(&node) || node.group_report().removed);
     let reason = |node: &Node| {
@@ -54,14 +54,14 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
 
 /// Checks whether the local nodes of `group` are ready to serve clients.
 pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Health {
-    let nodes = runtime.node_manager().nodes_of(group);
+    let nodes = runtime.nodes_of(group);
     summarize(check_nodes(nodes.iter().map(Node::group_report).collect()))
 }
 
 /// Checks whether the process is ready in all of its groups. A rolling restart waits for this
 /// before it moves on to the next process.
 pub(super) fn check_readiness(runtime: &Runtime) -> Health {
-    let nodes = runtime.node_manager().all();
+    let nodes = runtime.nodes();
     let (removed, members): (Vec<_>, Vec<_>) =
         nodes.iter().map(Node::group_report).partition(|report| report.removed);
     let mut checks = Vec::new();

@@ -139,7 +139,7 @@ impl Routes {
         };
         let name = name.trim_start_matches('[').trim_end_matches(']');
         let is_host_of_local_node = || {
-            let nodes = self.groups.runtime.node_manager().all();
+            let nodes = self.groups.runtime.nodes();
             nodes.iter().any(|node| node.id().endpoint().host().eq_ignore_ascii_case(name))
         };
         name.parse::<IpAddr>().is_ok()
@@ -170,7 +170,7 @@ impl Routes {
 
     /// Returns the group that the query selects, if any. Fails unless this process runs it.
     fn local_group(&self, query: &Query) -> Result<Option<GroupId>, Reply> {
-        let is_local = |group: &_| !self.groups.runtime.node_manager().nodes_of(group).is_empty();
+        let is_local = |group: &_| !self.groups.runtime.nodes_of(group).is_empty();
         let find = |name: &str| name.parse().ok().filter(is_local).ok_or_else(no_such_group);
         query.group().map(find).transpose()
     }
@@ -226,7 +226,7 @@ impl Routes {
                 let overview = self.groups.overview(&group).await;
                 let details =
                     json!({ "now": overview, "leader_changes": self.groups.diagnoses(&group) });
-                let nodes = self.groups.runtime.node_manager().nodes_of(&group);
+                let nodes = self.groups.runtime.nodes_of(&group);
                 let reports: Vec<_> = nodes.iter().map(|node| node.report()).collect();
                 json!({ "groups": [details], "nodes": reports })
             }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use jraft_spi::message::{CliCommand, CliResponse, PeerListChange};
 use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, Status};
 
-use super::admin_error::AdminError;
 use super::handle::Node;
+use crate::error::Error;
 use crate::raft::state::log_event::LogEvent;
 
 impl Node {
@@ -47,11 +47,7 @@ impl Node {
             CliCommand::ResetLearners(learners) => {
                 self.change_learners(learners, Change::set_learners).await
             }
-            CliCommand::TransferLeader(to) => {
-                let timeout = Duration::from_millis(self.inner().options.election_timeout_ms);
-                self.inner().transfer_leadership(to, timeout, Cause::Transfer).await?;
-                Ok(CliResponse::Done)
-            }
+            CliCommand::TransferLeader(target) => self.transfer_for_cli(target).await,
             CliCommand::ResetPeer(peers) => {
                 self.reset_peers(Configuration::new(peers, Vec::new())).await?;
                 Ok(CliResponse::Done)
@@ -63,14 +59,14 @@ impl Node {
         }
     }
 
-    /// Logs which caller requested `action`. Also adds the event to the flight recorder (the node's
-    /// history of recent events), for diagnosing a later leader change.
+    /// Logs which caller requested `action`. Also adds the event to the flight recorder, for
+    /// diagnosing a later leader change.
     fn record_command(&self, caller: String, action: String, step_down: Option<Cause>) {
         let node = self.inner();
         let caller = if caller.is_empty() { "an admin client".to_owned() } else { caller };
         let event =
             LogEvent::AdminRequest { by: caller, request: action, step_down_cause: step_down };
-        slog::info!(node.env.log, "{}", event);
+        slog::info!(node.env.log, "{}", event; &event);
         node.recorder.add(node.env.clock.now(), event);
     }
 
@@ -97,6 +93,20 @@ impl Node {
         }
         let text = format!("Cli service is not allowed to access node {}", self.inner().id);
         Err(Status::new(RaftError::EACCES, text))
+    }
+
+    /// The response cannot name the new leader, so it is an error if that is not `target`.
+    async fn transfer_for_cli(&self, target: Option<PeerId>) -> Result<CliResponse, Status> {
+        let node = self.inner();
+        let timeout = Duration::from_millis(node.options.election_timeout_ms);
+        let leader = node.transfer_leadership(target.clone(), timeout, Cause::Transfer).await?;
+        match target {
+            Some(target) if target != leader => {
+                let message = format!("{leader} became the leader instead of {target}");
+                Err(Status::new(RaftError::ECANCELED, message))
+            }
+            _ => Ok(CliResponse::Done),
+        }
     }
 
     async fn change_voters(&self, change: ConfigurationChange) -> Result<PeerListChange, Status> {
@@ -129,7 +139,7 @@ impl Node {
             // The outcome is unknown, because the change may still commit. Report that as
             // `ETIMEDOUT`. SOFAJRaft returns `EPERM`, which a client cannot distinguish from a
             // rejection.
-            Err(AdminError::Unknown { status }) => {
+            Err(Error::Unknown(status)) => {
                 let text = format!("the membership change may still commit: {}", status.message());
                 Err(Status::new(RaftError::ETIMEDOUT, text))
             }

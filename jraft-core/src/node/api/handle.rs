@@ -12,10 +12,10 @@ use jraft_spi::{
 };
 use tokio::sync::oneshot;
 
-use super::admin_error::AdminError;
 use super::proposal::{OutcomeFuture, Proposal};
 use super::reads::ReadIndex;
-use crate::closure::{Done, RejectedTask, Rejection, Task};
+use crate::closure::{Done, RejectedTask, Task};
+use crate::error::{Error, Rejection};
 use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
@@ -48,14 +48,16 @@ impl Node {
         &self.inner
     }
 
-    /// Queues a task for replication. The task's callback receives the [`Outcome`](crate::Outcome).
+    /// Queues a task for replication. The task's callback receives the
+    /// [`Outcome`](crate::task::Outcome).
     ///
     /// Does not block, unless the queue is full and `apply_task_mode` is `Blocking`. To await the
     /// result instead, use [`propose`](Self::propose).
     ///
     /// # Examples
     /// ```
-    /// # use jraft_core::{Node, Outcome, Task};
+    /// # use jraft_core::task::{Outcome, Task};
+    /// # use jraft_core::Node;
     /// # fn example(node: &Node) -> Result<(), Box<dyn std::error::Error>> {
     /// let task = Task::new("increment").done(|outcome| match outcome {
     ///     Outcome::Committed(committed) => println!("committed at {}", committed.id),
@@ -80,7 +82,7 @@ impl Node {
         // In a group started with `start_app` or `start_forwarding`, every command must have a
         // header. A task passed to this method is "raw": it has no such header.
         if let Err(reason) = self.inner.check_raw_proposal_allowed() {
-            return Err(RejectedTask { task: Box::new(task), reason });
+            return Err(RejectedTask::new(task, reason));
         }
         let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
         // Blocking the event loop or the FSM worker could deadlock.
@@ -97,23 +99,19 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// # use jraft_core::{Node, ProposeError};
-    /// # async fn example(node: &Node) -> Result<(), ProposeError> {
+    /// # use jraft_core::{Node, Error};
+    /// # async fn example(node: &Node) -> Result<(), Error> {
     /// let total: i64 = node.propose(5_i64.to_be_bytes().to_vec()).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// - [`ProposeError::Rejected`] if the command did not commit, for example on a follower. In a
+    /// - [`Error::Rejected`] if the command did not commit, for example on a follower. In a
     ///   group started with `start_app` or `start_forwarding`, this method always fails with
     ///   [`Rejection::Invalid`]; propose through `RaftGroupService::handle` instead.
-    /// - [`ProposeError::Unknown`] if the command may have committed.
-    /// - [`ProposeError::NoReply`] if it was applied, but the reply is missing or not an `R`.
-    ///
-    /// [`ProposeError::Rejected`]: crate::ProposeError::Rejected
-    /// [`ProposeError::Unknown`]: crate::ProposeError::Unknown
-    /// [`ProposeError::NoReply`]: crate::ProposeError::NoReply
+    /// - [`Error::Unknown`] if the command may have committed.
+    /// - [`Error::ReplyUnavailable`] if it was applied, but the reply is missing or not an `R`.
     ///
     /// # Cancel safety
     /// The command is queued when this method returns, so dropping the future discards only the
@@ -134,16 +132,17 @@ impl Node {
         let task = Task::new(data).with_done(Done::from_sender(sender));
         match self.inner.enqueue_task(task, &WhenFull::Reject) {
             Ok(()) => OutcomeFuture::queued(Arc::clone(&self.inner), receiver),
-            Err(RejectedTask { task, reason }) => {
-                let is_blocking = self.inner.options.apply_task_mode == ApplyTaskMode::Blocking;
-                if is_blocking && matches!(reason, Rejection::Busy(_)) {
+            Err(rejected) => {
+                let node = Arc::clone(&self.inner);
+                let is_blocking = node.options.apply_task_mode == ApplyTaskMode::Blocking;
+                if is_blocking && matches!(rejected.reason, Rejection::Busy(_)) {
                     return OutcomeFuture::waiting_for_capacity(
-                        Arc::clone(&self.inner),
-                        *task,
+                        node,
+                        rejected.into_task(),
                         receiver,
                     );
                 }
-                OutcomeFuture::rejected(Arc::clone(&self.inner), reason)
+                OutcomeFuture::rejected(node, rejected.reason)
             }
         }
     }
@@ -234,7 +233,7 @@ impl Node {
     ///
     /// # Examples
     /// ```
-    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::AdminError> {
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::Error> {
     /// let last = node.snapshot().await?;
     /// println!("the snapshot includes index {}", last.index);
     /// # Ok(())
@@ -242,17 +241,17 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`AdminError::Rejected`] with [`Rejection::Invalid`] if the node does not support
+    /// - [`Error::Rejected`] with [`Rejection::Invalid`] if the node does not support
     ///   snapshots, with [`Rejection::Busy`] while it installs one from the leader, or with
     ///   [`Rejection::Failed`] if the snapshot cannot be written.
-    /// - [`AdminError::Unknown`] if the node shuts down during the call.
+    /// - [`Error::Unknown`] if the node shuts down during the call.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a snapshot that has been requested.
-    pub async fn snapshot(&self) -> Result<LogId, AdminError> {
+    pub async fn snapshot(&self) -> Result<LogId, Error> {
         self.check_running()?;
         let result = self.inner.snapshot(SnapshotPurpose::Backup).await;
-        result.map_err(|status| AdminError::from_submitted_request(self.inner.rejection(status)))
+        result.map_err(|status| Error::from_submitted_request(self.inner.rejection(status)))
     }
 
     /// Returns this member's estimate of the current [group time](crate::guide::time), or `None`
@@ -322,7 +321,7 @@ impl Node {
     ///
     /// # Errors
     /// Returns the same [`Rejection`]s as `read_index`, including [`Rejection::Timeout`] if the
-    /// state machine is busy for 2 s.
+    /// state machine is busy for `request_timeout_ms`.
     ///
     /// # Panics
     /// A panic in `f` is propagated to the caller.
@@ -350,8 +349,10 @@ impl Node {
         ReadIndex::new(&self.inner, option)
     }
 
-    /// Transfers leadership to `to`, and returns the new leader. If `to` is `None`, the target is
-    /// the most up-to-date follower.
+    /// Transfers leadership to `to`, and returns the node that was elected.
+    ///
+    /// If `to` is `None`, the target is the most up-to-date follower. Another node can win the
+    /// election if the target fails.
     ///
     /// The transfer has two phases. First, this node keeps serving while the target catches up.
     /// Second, it rejects proposals with [`Rejection::Busy`] while the target receives the
@@ -362,19 +363,17 @@ impl Node {
     /// # Examples
     /// ```
     /// # use std::time::Duration;
-    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::AdminError> {
+    /// # async fn example(node: &jraft_core::Node) -> Result<(), jraft_core::Error> {
     /// let leader = node.transfer_leadership(None, Duration::from_secs(5)).await?;
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// - [`AdminError::Rejected`] if this node is not the leader, `to` is not a voter, another
+    /// - [`Error::Rejected`] if this node is not the leader, `to` is not a voter, another
     ///   transfer or a membership change is in progress, or the target did not catch up or declined
     ///   to campaign.
-    /// - [`AdminError::OtherLeader`] if this node stepped down and a node other than `to` was
-    ///   elected.
-    /// - [`AdminError::Unknown`] if the target was asked to campaign, or this node stepped down,
+    /// - [`Error::Unknown`] if the target was asked to campaign, or this node stepped down,
     ///   but no new leader was seen in time.
     ///
     /// # Cancel safety
@@ -383,12 +382,12 @@ impl Node {
         &self,
         to: Option<PeerId>,
         timeout: Duration,
-    ) -> Result<PeerId, AdminError> {
+    ) -> Result<PeerId, Error> {
         self.check_running()?;
         let node = Arc::clone(&self.inner);
         let transfer =
             async move { Ok(node.transfer_leadership(to, timeout, Cause::Transfer).await) };
-        self.inner.run_on_event_loop(transfer).await.map_err(AdminError::from_submitted_request)?
+        self.inner.run_on_event_loop(transfer).await.map_err(Error::from_submitted_request)?
     }
 
     /// Returns a rejection if the node has shut down. Without this check, the caller of an
@@ -434,7 +433,6 @@ impl Node {
     }
 
     /// Returns the applied index.
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
     pub(crate) fn applied(&self) -> LogIndex {
         self.inner.view.applied()
     }

@@ -6,9 +6,8 @@ use std::time::Duration;
 use jraft_spi::{Configuration, ConfigurationChange, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::admin_error::AdminError;
 use super::handle::Node;
-use crate::closure::{NODE_SHUT_DOWN, Rejection};
+use crate::error::{Error, NODE_SHUT_DOWN, Rejection};
 use crate::raft::state::effect::{ChangeError, ChangeResponder};
 use crate::raft::state::event::Event;
 use crate::raft::state::node_state::NodeState;
@@ -18,12 +17,23 @@ use crate::raft::state::reason::Reason;
 const CONF_COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Node {
-    /// Returns the current configuration. With `only_alive`, omits members that have not responded
-    /// to this leader recently.
+    /// Returns the voters and learners in this leader's configuration.
     ///
     /// # Errors
     /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
-    pub fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
+    pub fn members(&self) -> Result<Configuration, Rejection> {
+        self.list_members(/* only_alive */ false)
+    }
+
+    /// Returns this leader, and the voters and learners that have responded to it recently.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::NotLeader`] or [`Rejection::NotMember`] if this node is not the leader.
+    pub fn alive_members(&self) -> Result<Configuration, Rejection> {
+        self.list_members(/* only_alive */ true)
+    }
+
+    pub(super) fn list_members(&self, only_alive: bool) -> Result<Configuration, Rejection> {
         let now = self.inner().env.clock.now();
         let members = self.inner().with_state(|state| state.list_members(only_alive, now));
         members.map_err(|reason| self.rejection(&reason))
@@ -45,11 +55,11 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`AdminError::Rejected`] if the change was not made, because this node is not the leader,
+    /// - [`Error::Rejected`] if the change was not made, because this node is not the leader,
     ///   another change is in progress, the change is invalid, or a new voter did not catch up. The
     ///   change is also rejected if a new voter's state machine halts, or if only halted voters
     ///   would remain. The error then includes the reason for the halt.
-    /// - [`AdminError::Unknown`] if this node lost leadership or shut down. The next leader
+    /// - [`Error::Unknown`] if this node lost leadership or shut down. The next leader
     ///   completes the change if its log contains the change.
     ///
     /// # Cancel safety
@@ -58,22 +68,18 @@ impl Node {
     pub async fn change_members(
         &self,
         change: ConfigurationChange,
-    ) -> Result<Configuration, AdminError> {
+    ) -> Result<Configuration, Error> {
         self.check_running()?;
         self.wait_until_conf_committed().await;
         let (sender, receiver) = oneshot::channel();
         self.inner().inbox.send(Event::ChangeMembers(change, ChangeResponder(sender)));
         match receiver.await {
             Ok(Ok(conf)) => Ok(conf),
-            Ok(Err(ChangeError::Rejected(reason))) => {
-                Err(AdminError::Rejected(self.rejection(&reason)))
-            }
-            Ok(Err(ChangeError::Unknown(reason))) => {
-                Err(AdminError::Unknown { status: reason.status() })
-            }
+            Ok(Err(ChangeError::Rejected(reason))) => Err(Error::Rejected(self.rejection(&reason))),
+            Ok(Err(ChangeError::Unknown(reason))) => Err(Error::Unknown(reason.status())),
             Err(_) => {
                 let status = Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN);
-                Err(AdminError::Unknown { status })
+                Err(Error::Unknown(status))
             }
         }
     }
@@ -113,12 +119,12 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
-    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    /// Returns [`Error::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`Error::Unknown`] if leadership was lost; the change may still commit.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has started.
-    pub async fn add_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
+    pub async fn add_peer(&self, peer: PeerId) -> Result<Configuration, Error> {
         self.change_members(ConfigurationChange::add_peers([peer])).await
     }
 
@@ -134,12 +140,12 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
-    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    /// Returns [`Error::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`Error::Unknown`] if leadership was lost; the change may still commit.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has started.
-    pub async fn remove_peer(&self, peer: PeerId) -> Result<Configuration, AdminError> {
+    pub async fn remove_peer(&self, peer: PeerId) -> Result<Configuration, Error> {
         self.change_members(ConfigurationChange::remove_peers([peer])).await
     }
 
@@ -147,29 +153,29 @@ impl Node {
     /// configuration. The learners are kept.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if the change was not made, for example on a follower.
-    /// Returns [`AdminError::Unknown`] if leadership was lost; the change may still commit.
+    /// Returns [`Error::Rejected`] if the change was not made, for example on a follower.
+    /// Returns [`Error::Unknown`] if leadership was lost; the change may still commit.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel a change that has started.
-    pub async fn change_peers(&self, peers: Vec<PeerId>) -> Result<Configuration, AdminError> {
+    pub async fn change_peers(&self, peers: Vec<PeerId>) -> Result<Configuration, Error> {
         self.change_members(ConfigurationChange::set_peers(peers)).await
     }
 
     /// Cancels a membership change that is still waiting for new voters to catch up.
     ///
     /// # Errors
-    /// Returns [`AdminError::Rejected`] if this node is not the leader, or the change is already in
-    /// the log. Returns [`AdminError::Unknown`] if the node shuts down during the call.
+    /// Returns [`Error::Rejected`] if this node is not the leader, or the change is already in
+    /// the log. Returns [`Error::Unknown`] if the node shuts down during the call.
     ///
     /// # Cancel safety
     /// The request is submitted on the first poll. Dropping the future does not withdraw it.
-    pub async fn cancel_change(&self) -> Result<(), AdminError> {
+    pub async fn cancel_change(&self) -> Result<(), Error> {
         self.check_running()?;
         self.inner()
             .request_from_driver(Event::CancelChange)
             .await
-            .map_err(AdminError::from_submitted_request)
+            .map_err(Error::from_submitted_request)
     }
 
     /// Forces a new configuration on this node, without consensus.
@@ -187,14 +193,14 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// - [`AdminError::Rejected`] if the group has a live leader (use
+    /// - [`Error::Rejected`] if the group has a live leader (use
     ///   [`change_members`](Self::change_members) instead), `conf` is invalid or does not contain
     ///   this node, or the node has failed.
-    /// - [`AdminError::Unknown`] if the node shuts down during the call.
+    /// - [`Error::Unknown`] if the node shuts down during the call.
     ///
     /// # Cancel safety
     /// The request is submitted on the first poll. Dropping the future does not withdraw it.
-    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), AdminError> {
+    pub async fn reset_peers(&self, conf: Configuration) -> Result<(), Error> {
         self.check_running()?;
         let conf = conf
             .validate_ports()
@@ -202,7 +208,7 @@ impl Node {
         self.inner()
             .request_from_driver(|responder| Event::ResetPeers(conf, responder))
             .await
-            .map_err(AdminError::from_submitted_request)
+            .map_err(Error::from_submitted_request)
     }
 
     fn rejection(&self, reason: &Reason) -> Rejection {

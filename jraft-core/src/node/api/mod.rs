@@ -4,7 +4,6 @@
 //! read the Raft state or the status that the event loop publishes. The others queue work for the
 //! event loop and wait for the result.
 
-pub(crate) mod admin_error;
 pub(crate) mod cli;
 pub(crate) mod handle;
 pub(crate) mod manager;

@@ -6,7 +6,6 @@
 
 use std::fmt;
 use std::future::Future;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,7 +15,8 @@ use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{NODE_SHUT_DOWN, ReadResult, Reader, Rejection};
+use crate::closure::{ReadResult, Reader};
+use crate::error::{NODE_SHUT_DOWN, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::raft::state::effect::ReadResponder;
 use crate::raft::state::event::Event;
@@ -144,24 +144,6 @@ impl NodeImpl {
             }
             result => complete_all(local_readers, &result),
         }
-    }
-
-    /// Runs `f` on the FSM worker once `index` is applied. A panic in `f` continues in the caller.
-    pub(crate) async fn read_at<R: Send + 'static>(
-        self: &Arc<Self>,
-        index: LogIndex,
-        f: impl FnOnce() -> R + Send + 'static,
-    ) -> Result<R, Rejection> {
-        let (sender, receiver) = oneshot::channel();
-        let on_applied = move |result: Result<(), Status>| {
-            if !sender.is_closed() {
-                drop(sender.send(result.map(|()| catch_unwind(AssertUnwindSafe(f)))));
-            }
-        };
-        self.when_applied(index, self.apply_deadline(), Box::new(on_applied));
-        let shutdown_error = |_| Err(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN));
-        let result = receiver.await.unwrap_or_else(shutdown_error);
-        Ok(result.map_err(|status| self.rejection(status))?.unwrap_or_else(|e| resume_unwind(e)))
     }
 
     fn apply_deadline(&self) -> Limit {

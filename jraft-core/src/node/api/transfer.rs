@@ -7,8 +7,7 @@ use std::time::Duration;
 use jraft_spi::{Cause, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::admin_error::AdminError;
-use crate::closure::Rejection;
+use crate::error::{Error, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::state::event::Event;
@@ -41,29 +40,17 @@ impl NodeImpl {
     /// Implements `Node::transfer_leadership`.
     pub(super) async fn transfer_leadership(
         &self,
-        to: Option<PeerId>,
+        target: Option<PeerId>,
         timeout: Duration,
         cause: Cause,
-    ) -> Result<PeerId, AdminError> {
-        let target = to.clone();
+    ) -> Result<PeerId, Error> {
         self.request_from_driver(|responder| Event::Transfer { target, timeout, cause, responder })
             .await
-            .map_err(AdminError::from_submitted_request)?;
-        // This node has now stepped down, unless it is the target itself. `AdminError::Rejected`
+            .map_err(Error::from_submitted_request)?;
+        // This node has now stepped down, unless it is the target itself. `Error::Rejected`
         // would imply that nothing changed, so an error from here on is reported as an unknown
         // outcome.
-        let leader = self.wait_for_leader(timeout).await;
-        let leader = leader.map_err(|error| AdminError::Unknown { status: error.into() })?;
-        match to.filter(|to| *to != leader) {
-            None => Ok(leader),
-            Some(to) => {
-                let text = format!("{leader} became the leader instead of {to}");
-                Err(AdminError::OtherLeader {
-                    leader,
-                    status: Status::new(RaftError::ECANCELED, text),
-                })
-            }
-        }
+        self.wait_for_leader(timeout).await.map_err(|error| Error::Unknown(error.into()))
     }
 
     /// Implements `Node::wait_for_leader`.
@@ -97,7 +84,7 @@ impl NodeImpl {
         }
     }
 
-    /// Starts a graceful shutdown: saves a final snapshot if configured, transfers leadership, and
+    /// Starts a graceful shutdown: saves a final checkpoint, transfers leadership, and
     /// waits for the pending commands of a forwarding group.
     ///
     /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
@@ -107,7 +94,7 @@ impl NodeImpl {
         if std::mem::replace(&mut *is_prepared, true) {
             return;
         }
-        self.save_final_snapshot().await;
+        self.save_final_checkpoint().await;
         let status = self.view.status();
         let has_other_voters = status.conf.peers().len() > 1;
         let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);

@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use jraft_spi::storage::ReadLimit;
 use jraft_spi::{EntryType, LogEntry, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::handle::Node;
-use crate::closure::NODE_SHUT_DOWN;
+use crate::error::Rejection;
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
 use crate::worker::log::reader::{AppReadJob, Job};
@@ -24,48 +25,30 @@ pub struct UserLog {
     pub data: Bytes,
 }
 
-/// An error of [`Node::read_committed_user_log`]. The messages are those of SOFAJRaft.
-#[non_exhaustive]
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum UserLogError {
-    /// The requested index is 0. The log starts at index 1.
-    #[error("Request index is invalid: 0")]
-    InvalidIndex,
-    /// This node has not applied the requested index yet.
-    #[error("Request index {index} is greater than lastAppliedIndex: {applied}")]
-    NotApplied {
-        /// The requested index.
-        index: LogIndex,
-        /// The last applied index.
-        applied: LogIndex,
-    },
-    /// The entry was removed by log compaction, or replaced by a snapshot from the leader.
-    #[error("User log is deleted at index: {index}")]
-    Compacted {
-        /// The index of the missing entry.
-        index: LogIndex,
-    },
-    /// There is no command from the requested index to the last applied index, only internal
-    /// entries such as configuration changes.
-    #[error("No user log between index:{index} and last_applied_index:{applied}")]
-    NoUserLog {
-        /// The requested index.
-        index: LogIndex,
-        /// The last applied index.
-        applied: LogIndex,
-    },
-    /// The node has shut down (`ENODESHUTDOWN`), or the entry cannot be read or decoded (`EIO`).
-    #[error("{0}")]
-    Failed(Status),
-}
-
 impl Node {
-    /// Returns the first command in this node's log at or after `index`.
+    /// Returns the first applied command at or after `index`, or `None` if there is none yet.
     ///
-    /// Internal entries, such as configuration changes, are skipped. The search ends at the last
-    /// entry that this node had applied when the call started, so the result is always committed.
-    /// To iterate, start at `report().log.first` and call again with the returned index plus one,
-    /// until the error is `NotApplied` or `NoUserLog`.
+    /// Follows SOFAJRaft's `Node.readCommittedUserLog`. See
+    /// [`read_committed_user_logs`](Self::read_committed_user_logs), which reads a range.
+    ///
+    /// # Errors
+    /// Returns the same [`Rejection`]s as `read_committed_user_logs`.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: a read has no side effects.
+    pub async fn read_committed_user_log(
+        &self,
+        index: LogIndex,
+    ) -> Result<Option<UserLog>, Rejection> {
+        Ok(self.read_committed_user_logs(index, 1).await?.pop())
+    }
+
+    /// Returns up to `max_count` applied commands from this node's log, starting at `from`.
+    ///
+    /// The result has at most about 1 MiB beyond its first command, and is empty only if no command
+    /// at or after `from` has been applied. Internal entries, such as configuration changes, are
+    /// skipped. For a change feed, call again with the last index plus one. Compaction does not
+    /// wait for a reader, so set `log_retention_bytes` to cover its lag.
     ///
     /// The read is local and works on any member; await [`read_index`](Self::read_index) first to
     /// include everything that the group has committed. Entries that are no longer in memory are
@@ -77,103 +60,108 @@ impl Node {
     /// request that was retried with `propose_once` is applied once, but each attempt that reached
     /// the log is returned.
     ///
-    /// Follows SOFAJRaft's `Node.readCommittedUserLog`.
-    ///
     /// # Errors
-    /// - [`UserLogError::InvalidIndex`] or [`UserLogError::NotApplied`] if `index` is 0 or greater
-    ///   than the applied index.
-    /// - [`UserLogError::Compacted`] if the entry is no longer in the log.
-    /// - [`UserLogError::NoUserLog`] if only internal entries follow.
-    /// - [`UserLogError::Failed`] if the node has shut down or the entry cannot be read. A failed
-    ///   read does not affect the node.
+    /// - [`Rejection::Invalid`] if `from` is 0 (`EINVAL`), or is compacted (`ELOGDELETED`).
+    /// - [`Rejection::ShuttingDown`] if the node has shut down.
+    /// - [`Rejection::Failed`] if an entry cannot be read (`EIO`). This does not affect the node.
     ///
     /// # Cancel safety
     /// Cancel safe: a read has no side effects.
     ///
     /// [`start_forwarding`]: crate::RaftGroupBuilder::start_forwarding
-    pub async fn read_committed_user_log(&self, index: LogIndex) -> Result<UserLog, UserLogError> {
+    pub async fn read_committed_user_logs(
+        &self,
+        from: LogIndex,
+        max_count: usize,
+    ) -> Result<Vec<UserLog>, Rejection> {
+        if from == LogIndex::ZERO {
+            let status = Status::new(RaftError::EINVAL, "Request index is invalid: 0");
+            return Err(Rejection::Invalid(status));
+        }
         let node = self.inner();
         let applied = node.view.applied();
-        if index == LogIndex::ZERO {
-            return Err(UserLogError::InvalidIndex);
-        }
-        if index > applied {
-            return Err(UserLogError::NotApplied { index, applied });
-        }
-        for index in (index.0..=applied.0).map(LogIndex) {
-            let entry = node.applied_entry(index).await?;
-            if entry.kind != EntryType::Data {
-                continue;
+        let (mut next, mut commands, mut bytes) = (from, Vec::new(), 0);
+        while next <= applied && commands.len() < max_count && bytes < MAX_READ_BYTES {
+            let entries = (max_count - commands.len()).min((applied.0 - next.0) as usize + 1);
+            let limit = ReadLimit { entries, bytes: MAX_READ_BYTES - bytes };
+            for entry in node.applied_entries(next, limit).await? {
+                next = entry.id.index.next();
+                bytes += entry.data.len();
+                commands.extend(node.command_of(entry)?);
             }
-            // `extract_command` is set only in groups that add a header to each command.
-            let command = match node.extract_command {
-                Some(extract_command) => {
-                    extract_command(entry.data).map_err(|reason| read_error(index, &reason))?
-                }
-                None => Some(entry.data),
-            };
-            if let Some(data) = command {
-                return Ok(UserLog { index, data });
-            }
+            // The bytes of internal entries must not end a read that has found no command.
+            bytes = if commands.is_empty() { 0 } else { bytes };
         }
-        Err(UserLogError::NoUserLog { index, applied })
+        Ok(commands)
     }
 }
 
 impl NodeImpl {
-    /// Returns an applied entry. Checks memory first, because a leader can apply an entry before it
-    /// has persisted its own copy.
-    async fn applied_entry(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
-        self.check_readable(index)?;
-        if let Some(entry) = self.with_state(|state| state.entry_in_memory(index)) {
-            return Ok(entry);
+    /// Returns at least one applied entry. Checks memory first, because a leader can apply an entry
+    /// before it has persisted its own copy.
+    async fn applied_entries(
+        &self,
+        from: LogIndex,
+        limit: ReadLimit,
+    ) -> Result<Vec<LogEntry>, Rejection> {
+        self.check_readable(from)?;
+        if let Some(entry) = self.with_state(|state| state.entry_in_memory(from)) {
+            return Ok(vec![entry]);
         }
-        let result = self.read_from_disk(index).await;
+        let result = self.read_from_disk(from, limit).await;
         if result.is_err() {
             // Compaction or a shutdown may have raced with the read.
-            self.check_readable(index)?;
+            self.check_readable(from)?;
         }
         result
     }
 
-    fn check_readable(&self, index: LogIndex) -> Result<(), UserLogError> {
-        // In the order of `Role`, `Shutting` and all greater values mean that shutdown has begun.
-        if self.view.role() >= Role::Shutting {
-            return Err(shutdown_error());
+    /// Returns the application's command in `entry`, or `None` for an internal entry.
+    fn command_of(&self, entry: LogEntry) -> Result<Option<UserLog>, Rejection> {
+        let index = entry.id.index;
+        let data = match self.extract_command {
+            _ if entry.kind != EntryType::Data => None,
+            Some(extract) => extract(entry.data).map_err(|reason| read_error(index, &reason))?,
+            None => Some(entry.data),
+        };
+        Ok(data.map(|data| UserLog { index, data }))
+    }
+
+    fn check_readable(&self, index: LogIndex) -> Result<(), Rejection> {
+        if self.view.role() >= Role::ShuttingDown {
+            return Err(Rejection::shutting_down());
         }
         if index < self.with_state(|state| state.first_log_index()) {
-            return Err(UserLogError::Compacted { index });
+            let message = format!("User log is deleted at index: {index}");
+            return Err(Rejection::Invalid(Status::new(RaftError::ELOGDELETED, message)));
         }
         Ok(())
     }
 
-    async fn read_from_disk(&self, index: LogIndex) -> Result<LogEntry, UserLogError> {
+    async fn read_from_disk(
+        &self,
+        from: LogIndex,
+        limit: ReadLimit,
+    ) -> Result<Vec<LogEntry>, Rejection> {
         // The semaphore limits concurrent reads. The job holds the permit until it is dropped.
         let permit = Arc::clone(&self.entry_read_permits).acquire_owned().await;
-        let permit = Box::new(permit.map_err(|_| shutdown_error())?);
+        let _permit = Box::new(permit.map_err(|_| Rejection::shutting_down())?);
         let (reply, response) = oneshot::channel();
         let reader = Arc::clone(&self.storage.reader);
-        self.storage.read_thread.push(Job::App(AppReadJob {
-            reader,
-            index,
-            reply,
-            _permit: permit,
-        }));
-        let entries = response.await.map_err(|_| shutdown_error())?;
-        let entries =
-            entries.map_err(|error| read_error(index, storage_error_status(&error).message()))?;
-        let entry = entries.into_iter().find(|entry| entry.id.index == index);
-        entry.ok_or_else(|| read_error(index, "entry not found in the log storage"))
+        self.storage.read_thread.push(Job::App(AppReadJob { reader, from, limit, reply, _permit }));
+        match response.await.map_err(|_| Rejection::shutting_down())? {
+            Ok(entries) if entries.first().is_some_and(|entry| entry.id.index == from) => {
+                Ok(entries)
+            }
+            Ok(_) => Err(read_error(from, "entry not found in the log storage")),
+            Err(error) => Err(read_error(from, storage_error_status(&error).message())),
+        }
     }
 }
 
-fn shutdown_error() -> UserLogError {
-    UserLogError::Failed(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
+fn read_error(index: LogIndex, reason: &str) -> Rejection {
+    Rejection::Failed(Status::new(RaftError::EIO, format!("cannot read entry {index}: {reason}")))
 }
 
-fn read_error(index: LogIndex, reason: &str) -> UserLogError {
-    UserLogError::Failed(Status::new(
-        RaftError::EIO,
-        format!("cannot read entry {index}: {reason}"),
-    ))
-}
+/// The payload bytes after which a read ends.
+const MAX_READ_BYTES: usize = 1 << 20;

@@ -10,7 +10,7 @@ use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
 use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
-use crate::closure::Rejection;
+use crate::error::Rejection;
 use crate::node_status::Role;
 use crate::raft::state::log_event::LogEvent;
 use crate::raft::state::reason::Reason;

@@ -145,7 +145,7 @@ pub(super) fn event_text(event: &LogEvent) -> String {
             });
             format!("{event}: {reason}{}", silent_peers.collect::<String>())
         }
-        event => event.to_string(),
+        event => event.describe(),
     }
 }
 
@@ -199,7 +199,7 @@ pub(super) fn record_kind(event: &LogEvent) -> RecordKind {
         },
         LogEvent::NoLeader(_, code) => RecordKind::NoLeader { code: *code },
         // Unlike a `SlowCall`, this state machine call is still running, and blocks all applies.
-        LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.to_string() },
+        LogEvent::StuckCall(..) => RecordKind::StateMachineFailed { reason: event.describe() },
         LogEvent::AdminRequest { by, step_down_cause, .. } => RecordKind::AdminRequest {
             caller: truncate_text(by.clone()),
             step_down_cause: *step_down_cause,

@@ -1,5 +1,5 @@
-//! Converts the events in the flight recorder (a node's in-memory history of recent events) into
-//! [`Record`]s, and dumps them to a file after a failure or an unintended step-down.
+//! Converts the events in the flight recorder into [`Record`]s, and dumps them to a file after a
+//! failure or an unintended step-down.
 
 use std::sync::Arc;
 

@@ -10,6 +10,12 @@ use crate::raft::state::node_state::NodeState;
 /// This is not a stable API. Applications should use `Node::status`.
 pub struct Inspector<'a>(pub(crate) &'a NodeState);
 
+impl std::fmt::Debug for Inspector<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Inspector").finish_non_exhaustive()
+    }
+}
+
 /// A leader's replication progress for one peer.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerProgress<'a> {

@@ -238,9 +238,9 @@ impl NodeState {
         step.update_timer(TimerKind::Election, TimerAction::Stop);
         self.cancel_deferred_messages(step);
         self.abandon_snapshot_job(step);
-        // Roles are ordered, and the last two are `Shutting` (shutting down) and `Shutdown`.
-        if self.role < Role::Shutting {
-            self.change_role(Role::Shutting, self.term, Reason::Shutdown, step);
+        // Roles are ordered, and the last two are `ShuttingDown` and `Shutdown`.
+        if self.role < Role::ShuttingDown {
+            self.change_role(Role::ShuttingDown, self.term, Reason::Shutdown, step);
         }
     }
 

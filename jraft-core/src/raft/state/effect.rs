@@ -129,8 +129,8 @@ pub(crate) enum Effect {
     CampaignEarly { rank: u32 },
     /// Starts, stops or restarts a timer.
     Timer(TimerKind, TimerAction),
-    /// Adds an event to the flight recorder (a buffer of the node's recent events) and, depending
-    /// on the event's severity, to the diagnostic log.
+    /// Adds an event to the flight recorder and, depending on the event's severity, to the
+    /// diagnostic log.
     LogEvent(MonoTime, LogEvent),
 }
 

@@ -53,7 +53,7 @@ pub(crate) struct Leadership {
     pub(crate) transfer: Option<Transfer>,
     /// The membership change in progress.
     pub(crate) change: Option<Box<Change>>,
-    /// The incarnations (data directory IDs) that peers reported in this term.
+    /// The incarnations that peers reported in this term.
     pub(crate) incarnations: Incarnations,
     /// Voters that lost their data. Such a voter does not count toward a quorum until it is
     /// readmitted: the leader must first write the voter's new incarnation to a configuration

@@ -1,8 +1,9 @@
-//! Notable events, as structured values. The flight recorder (the node's in-memory history of
-//! recent events) receives all of them, and most are also logged.
+//! Notable events, as structured values. The flight recorder receives all of them, and most are
+//! also logged.
 //!
-//! They are formatted outside the node lock, as a message followed by `key=value` fields.
+//! They are formatted outside the node lock, as a message (`Display`) and its fields.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,15 +23,15 @@ use crate::node_status::{Halted, Role};
 pub(crate) enum LogEvent {
     /// An admin request from the caller `by`. If the request makes the leader step down,
     /// `step_down_cause` is reported as the cause.
-    #[error("admin request: {request}; from={by}")]
+    #[error("admin request: {request}")]
     AdminRequest { by: String, request: String, step_down_cause: Option<Cause> },
-    #[error("slow disk write; duration_ms={}", .0.as_millis())]
+    #[error("slow disk write")]
     SlowDisk(Duration),
     /// This node is the leader, and one of its disk writes is still incomplete after the given
     /// duration.
-    #[error("disk write stalled; elapsed_ms={}", .0.as_millis())]
+    #[error("disk write stalled")]
     DiskStalled(Duration),
-    #[error("slow state machine call; method={0} duration_ms={ms}", ms = .1.as_millis())]
+    #[error("slow state machine call")]
     SlowCall(&'static str, Duration),
     /// The role or the term changed. `peer_health` is set when a leader steps down.
     #[error("role changed from {} (term {}) to {} (term {})", .from.0, .from.1, .to.0, .to.1)]
@@ -43,17 +44,17 @@ pub(crate) enum LogEvent {
     #[error("following {leader} in term {term}")]
     StartFollowing { leader: PeerId, term: Term },
     /// `since_contact` is the time since the last leader contact.
-    #[error("stopped following leader; leader={leader} term={term} last_contact_ms={} reason={reason}", since_contact.as_millis())]
+    #[error("stopped following leader")]
     StopFollowing { leader: PeerId, term: Term, since_contact: Duration, reason: Reason },
-    #[error("granted vote; candidate={candidate} term={term}")]
+    #[error("granted vote")]
     VoteGranted { candidate: PeerId, term: Term },
     #[error("rejected vote request from {candidate} for term {term}{}", rejection_suffix(Some(*reason)))]
     VoteRejected { candidate: PeerId, term: Term, reason: VoteRejection },
-    #[error("received leadership transfer; leader={leader} cause={cause}")]
+    #[error("received leadership transfer")]
     TimeoutNowReceived { leader: PeerId, cause: Cause },
     #[error("peer {peer} has not responded for {} ms{}", since_contact.as_millis(), error_suffix(error))]
     PeerUnresponsive { peer: PeerId, since_contact: Duration, error: Option<RpcError> },
-    #[error("peer is responding again; peer={peer} last_contact_ms={}", since_contact.as_millis())]
+    #[error("peer is responding again")]
     PeerRecovered { peer: PeerId, since_contact: Duration },
     /// This node removed the entries from `first` to `last`, because they conflict with the
     /// leader's log.
@@ -63,20 +64,17 @@ pub(crate) enum LogEvent {
     )]
     LogTruncated { first: LogId, last: LogId, leader: PeerId },
     /// A follower lacks entries that it had acknowledged.
-    #[error("log mismatch, probing; peer={peer} last_index={peer_last}")]
+    #[error("log mismatch, probing")]
     FollowerLostEntries { peer: PeerId, peer_last: LogIndex },
     /// `failures` counts consecutive failures of the same kind.
-    #[error(
-        "replication failed; peer={peer} failures={failures} error={}",
-        error.as_ref().map_or_else(|| "unexpected response".to_owned(), ToString::to_string)
-    )]
+    #[error("replication failed")]
     ReplicationFailed { peer: PeerId, failures: u32, error: Option<RpcError> },
     /// The given member has lost its data. This node detected that from a vote or another response
     /// that the member sent.
     #[error(
         "voter lost its data or runs with another member's directory, and is excluded from \
          the quorum until a leader readmits it. If directories were swapped, stop those \
-         members and swap them back; peer={0}"
+         members and swap them back"
     )]
     DataLoss(PeerId),
     #[error(
@@ -87,21 +85,17 @@ pub(crate) enum LogEvent {
     #[error("this node is repaired after its data loss, and votes again")]
     Readmitted,
     /// The leader could not read the entries that `peer` needs next.
-    #[error(
-        "cannot read entries for a peer, sending a snapshot instead; peer={peer} error={}",
-        error.message()
-    )]
+    #[error("cannot read entries for a peer, sending a snapshot instead")]
     UnreadableEntries { peer: PeerId, error: Status },
-    #[error("log entry is corrupt, compacting past it after the next snapshot; index={0}")]
+    #[error("log entry is corrupt, compacting past it after the next snapshot")]
     LogCorrupt(LogIndex),
     /// This node rejected a request from a node with an incompatible log history.
     #[error(
         "cluster ID mismatch: rejected a request, because this node {1}. Keep both data \
-         directories until you have chosen one, and see \"Split brain\" in docs/operations.md; \
-         peer={0}"
+         directories until you have chosen one, and see \"Split brain\" in docs/operations.md"
     )]
     ClusterIdMismatch(PeerId, HistoryMismatch),
-    #[error("voter caught up after data loss, readmitting it to the quorum; peer={0}")]
+    #[error("voter caught up after data loss, readmitting it to the quorum")]
     VoterReadmitted(PeerId),
     /// A quorum follows this leader, but too few members grant it the lease that it needs to serve
     /// reads locally.
@@ -117,7 +111,7 @@ pub(crate) enum LogEvent {
     #[error("no configuration yet; waiting to be added to a group")]
     AwaitingMembership,
     /// The log's configuration differs from the initial one, and takes precedence.
-    #[error("ignoring the initial configuration in favor of the one in the log; conf={} initial_conf={}", .0.conf, .1)]
+    #[error("ignoring the initial configuration in favor of the one in the log")]
     InitialConfIgnored(Arc<ConfigurationEntry>, Configuration),
     /// This node's data directory belongs to another member.
     #[error(
@@ -130,32 +124,31 @@ pub(crate) enum LogEvent {
     DiskFull(Status),
     #[error("disk space is available again")]
     DiskSpaceAvailable,
-    #[error("saved snapshot; last={0}")]
+    #[error("saved snapshot")]
     SnapshotSaved(LogId),
-    #[error("saved checkpoint; last={0}")]
+    #[error("saved checkpoint")]
     CheckpointSaved(LogId),
-    #[error("fetching snapshot; last={last} from={from}")]
+    #[error("fetching snapshot")]
     SnapshotFetching { last: LogId, from: PeerId },
-    #[error("installed snapshot; last={0}")]
+    #[error("installed snapshot")]
     SnapshotInstalled(LogId),
     /// Saving or installing a snapshot failed.
-    #[error("snapshot failed; error={0}")]
+    #[error("snapshot failed")]
     SnapshotFailed(Status),
     /// A file of the latest snapshot could not be served to a peer.
-    #[error("snapshot is corrupt, saving another; reason={0}")]
+    #[error("snapshot is corrupt, saving another")]
     SnapshotCorrupt(String),
     #[error(
         "compacted entries that a lagging peer needs, so it must install a snapshot. If that \
-         repeats, the peer is too slow: raise log_retention_for_peer_bytes or log_dir_bytes; \
-         peer={peer} retained_bytes={max_bytes}"
+         repeats, the peer is too slow: raise log_retention_for_peer_bytes or log_dir_bytes"
     )]
     RetentionExceeded { peer: PeerId, max_bytes: u64 },
-    #[error("peer installed snapshot; peer={peer} last={last}")]
+    #[error("peer installed snapshot")]
     SnapshotSent { peer: PeerId, last: LogIndex },
     /// A call of the named state machine method is still running after the given duration.
     #[error(
         "state machine call is blocking all applies, and deadlocks if it waits for a \
-         command of its own group; method={0} elapsed_secs={secs}", secs = .1.as_secs()
+         command of its own group"
     )]
     StuckCall(&'static str, Duration),
     /// The state machine halted.
@@ -166,7 +159,7 @@ pub(crate) enum LogEvent {
     Halted(Halted),
     #[error("{0} {1}. See \"State divergence\" in docs/operations.md")]
     LogHashMismatch(PeerId, HashMismatch),
-    #[error("node failed and stopped participating; error={}", .0.message())]
+    #[error("node failed and stopped participating")]
     NodeFailed(Status),
 }
 
@@ -181,7 +174,100 @@ pub(crate) enum Level {
     Error,
 }
 
+/// The value of a field of a [`LogEvent`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Field {
+    #[error("{0}")]
+    Number(u64),
+    #[error("{0}")]
+    Text(String),
+}
+
+fn text(value: impl Display) -> Field {
+    Field::Text(value.to_string())
+}
+
+const fn millis(duration: &Duration) -> Field {
+    Field::Number(duration.as_millis() as u64)
+}
+
 impl LogEvent {
+    /// Returns the key-value pairs that complete the message.
+    pub(crate) fn fields(&self) -> Vec<(&'static str, Field)> {
+        use Field::Number;
+        match self {
+            Self::AdminRequest { by, .. } => vec![("from", text(by))],
+            Self::SlowDisk(time) | Self::DiskStalled(time) => vec![("duration_ms", millis(time))],
+            Self::SlowCall(method, time) | Self::StuckCall(method, time) => {
+                vec![("method", text(method)), ("duration_ms", millis(time))]
+            }
+            Self::Role { to: (_, term), reason, .. } => {
+                vec![("term", Number(term.0)), ("reason", text(reason))]
+            }
+            Self::StartFollowing { leader: peer, term }
+            | Self::VoteGranted { candidate: peer, term } => {
+                vec![("peer", text(peer)), ("term", Number(term.0))]
+            }
+            Self::StopFollowing { leader, term, since_contact, reason } => vec![
+                ("peer", text(leader)),
+                ("term", Number(term.0)),
+                ("last_contact_ms", millis(since_contact)),
+                ("reason", text(reason)),
+            ],
+            Self::TimeoutNowReceived { leader, cause } => {
+                vec![("peer", text(leader)), ("cause", text(cause))]
+            }
+            Self::PeerRecovered { peer, since_contact } => {
+                vec![("peer", text(peer)), ("last_contact_ms", millis(since_contact))]
+            }
+            Self::FollowerLostEntries { peer, peer_last: index }
+            | Self::SnapshotSent { peer, last: index } => {
+                vec![("peer", text(peer)), ("index", Number(index.0))]
+            }
+            Self::ReplicationFailed { peer, failures, error } => vec![
+                ("peer", text(peer)),
+                ("failures", Number((*failures).into())),
+                ("error", error.as_ref().map_or_else(|| text("unexpected response"), text)),
+            ],
+            Self::DataLoss(peer)
+            | Self::ClusterIdMismatch(peer, _)
+            | Self::VoterReadmitted(peer) => {
+                vec![("peer", text(peer))]
+            }
+            Self::UnreadableEntries { peer, error } => {
+                vec![("peer", text(peer)), ("error", text(error.message()))]
+            }
+            Self::LogCorrupt(index) => vec![("index", Number(index.0))],
+            Self::InitialConfIgnored(entry, initial) => {
+                vec![("conf", text(&entry.conf)), ("initial_conf", text(initial))]
+            }
+            Self::SnapshotSaved(last)
+            | Self::CheckpointSaved(last)
+            | Self::SnapshotInstalled(last) => {
+                vec![("index", Number(last.index.0)), ("term", Number(last.term.0))]
+            }
+            Self::SnapshotFetching { last, from } => {
+                vec![("peer", text(from)), ("index", Number(last.index.0))]
+            }
+            Self::SnapshotFailed(error) => vec![("error", text(error))],
+            Self::NodeFailed(error) => vec![("error", text(error.message()))],
+            Self::SnapshotCorrupt(reason) => vec![("reason", text(reason))],
+            Self::RetentionExceeded { peer, max_bytes } => {
+                vec![("peer", text(peer)), ("bytes", Number(*max_bytes))]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the message, followed by the fields as `; key=value key=value`.
+    pub(crate) fn describe(&self) -> String {
+        let mut line = self.to_string();
+        for (position, (key, value)) in self.fields().into_iter().enumerate() {
+            line += &format!("{} {key}={value}", if position == 0 { ";" } else { "" });
+        }
+        line
+    }
+
     pub(crate) const fn level(&self) -> Level {
         match self {
             Self::LogTruncated { first, last, .. } if !is_large_truncation(first, last) => {

@@ -110,8 +110,8 @@ impl NodeState {
         forced_conf: Option<&ForcedConfiguration>,
     ) -> ConfigurationEntry {
         let last_conf = log.last_conf();
-        // A forced configuration records no incarnations (data directory IDs), so every member
-        // counts toward the quorum even if its data directory was replaced.
+        // A forced configuration records no incarnations, so every member counts toward the quorum
+        // even if its data directory was replaced.
         if let Some(forced_conf) =
             forced_conf.filter(|forced_conf| is_forced_conf_active(forced_conf, log))
         {

@@ -25,8 +25,6 @@ pub(crate) struct OpenedSnapshot {
     pub(crate) last: ConfigurationEntry,
     /// The size of the latest snapshot.
     pub(crate) bytes: u64,
-    /// The last indexes of the older retained snapshots.
-    pub(crate) older_indexes: Vec<LogIndex>,
     /// Whether the latest snapshot is still marked as being installed, which means that a crash
     /// interrupted the install, possibly before the log was adjusted to the snapshot.
     pub(crate) is_install_interrupted: bool,
@@ -44,7 +42,6 @@ impl From<jraft_spi::snapshot::OpenedSnapshot> for OpenedSnapshot {
             // `is_install_pending` means that the snapshot came from the leader, and that the
             // storage's `finish_install` has not been called for it.
             is_install_interrupted: opened.is_install_pending,
-            older_indexes: opened.older,
             database: None,
         }
     }
@@ -69,8 +66,6 @@ pub(crate) struct Snapshots {
     pub(crate) bytes: u64,
     /// Whether that snapshot was found to be corrupt while it was sent to a peer.
     pub(crate) is_corrupt: bool,
-    /// The last indexes of the older retained snapshots, newest first.
-    older_indexes: Vec<LogIndex>,
     /// `false` if there is no snapshot storage, or the state machine does not support snapshots.
     pub(crate) supported: bool,
     /// `Some` if the state machine is on disk.
@@ -174,7 +169,6 @@ impl Snapshots {
             last: opened.last.id,
             bytes: opened.bytes,
             is_corrupt: false,
-            older_indexes: opened.older_indexes,
             supported: opened.supported,
             backup: None,
             job: None,
@@ -192,8 +186,8 @@ impl Snapshots {
         }
     }
 
-    /// Adds a new latest snapshot, and retains at most `max_snapshots` in total.
-    pub(crate) fn push(&mut self, last: LogId, bytes: u64, max_snapshots: usize) {
+    /// Adds a new latest snapshot.
+    pub(crate) fn push(&mut self, last: LogId, bytes: u64) {
         if let Some(checkpoints) = &mut self.checkpoints {
             assert!(last.index >= self.last.index, "a snapshot must not precede the previous one");
             let is_full = self.job.as_ref().is_some_and(|job| job.kind == SnapshotKind::Full);
@@ -205,20 +199,10 @@ impl Snapshots {
             if !is_full || last.index > self.last.index {
                 (self.last, self.bytes, checkpoints.is_due) = (last, bytes, is_full);
             }
-            return self.older_indexes.clear();
+            return;
         }
         assert!(last.index > self.last.index, "a snapshot must be newer than the previous one");
-        if self.last.index > LogIndex::ZERO {
-            self.older_indexes.insert(0, self.last.index);
-        }
-        self.older_indexes.truncate(max_snapshots - 1);
         (self.last, self.bytes, self.is_corrupt) = (last, bytes, false);
-    }
-
-    /// Returns the last index of the oldest retained snapshot. Compaction must keep the entries
-    /// after that index.
-    pub(crate) fn oldest_index(&self) -> LogIndex {
-        self.older_indexes.last().copied().unwrap_or(self.last.index)
     }
 
     pub(crate) const fn is_idle(&self) -> bool {

@@ -416,20 +416,18 @@ fn leader_readmits_member_after_data_loss() {
 }
 
 #[test]
-fn replacing_member_with_itself_readmits_it() {
-    let mut options = NodeOptions::default();
-    options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).with_assigned_directory_ids_and_leader();
+fn replacing_member_with_itself_waits_for_readmission() {
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.wipe(2);
+    group.run_heartbeat_round(0);
+    assert_eq!(group.incarnations(0), [1, 2, 3]);
+    let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
+    group.settle();
+    assert!(response.try_recv().is_err(), "the change must wait until the member is readmitted");
     for _ in 0..40 {
         group.advance_ms(100);
         group.run_heartbeat_round(0);
     }
-    assert_eq!(group.incarnations(0), [1, 2, 3], "the member must not be readmitted automatically");
-    let mut response = group.change(0, &ConfigurationChange::replace(peer(2), peer(2)));
-    group.settle();
-    assert!(response.try_recv().is_err(), "the change must wait until the member is readmitted");
-    group.run_heartbeat_round(0);
     assert_eq!(group.incarnations(0), [1, 2, 30]);
     response.try_recv().expect("the change must complete").expect("the change must succeed");
 }

@@ -9,7 +9,8 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::net::{Packet, Payload};
 use super::support::{Group, LogRead};
-use crate::closure::{AcceptedTask, Committed, Done, Outcome, Rejection, Reply};
+use crate::closure::{AcceptedTask, Committed, Done, Outcome, Reply};
+use crate::error::Rejection;
 use crate::raft::state::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
 use crate::raft::state::log::EntrySlice;
 use crate::raft::state::replication::batch::BatchOutcome;

@@ -181,7 +181,7 @@ fn vote_timeout_affects_only_candidates() {
     assert_role(&group, 0, Role::Leader, 1);
     group.act(1, |state, step| state.on_shutdown(step));
     group.fire(1, TimerKind::Vote);
-    assert_role(&group, 1, Role::Shutting, 1);
+    assert_role(&group, 1, Role::ShuttingDown, 1);
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn vote_timer_stops_when_candidacy_ends() {
     assert_role(&group, 0, Role::Follower, 1);
     let (mut group, _) = group_with_candidate(3);
     group.act(0, |state, step| state.on_shutdown(step));
-    assert_role(&group, 0, Role::Shutting, 1);
+    assert_role(&group, 0, Role::ShuttingDown, 1);
     let (mut group, requests) = group_with_candidate(3);
     grant_vote(&mut group, &requests[0], 1);
     assert_role(&group, 0, Role::Leader, 1);

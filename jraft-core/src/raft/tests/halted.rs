@@ -161,8 +161,8 @@ impl Group {
     /// leader sends as a result, if any.
     fn add_snapshot(&mut self, last_index: u64) -> Option<SentRequest> {
         self.step(0, |state, step| {
-            let (bytes, max_snapshots) = (5, 1);
-            state.snapshots.push(at(last_index, /* term */ 1), bytes, max_snapshots);
+            let bytes = 5;
+            state.snapshots.push(at(last_index, /* term */ 1), bytes);
             state.on_iteration_end(/* applied */ LogIndex::ZERO, step);
         });
         self.members[0].outbox.drain(..).find_map(|effect| match effect {

@@ -1,7 +1,7 @@
 //! Health reports: the readiness of a node and the failure tolerance of its group.
 
 use jraft_spi::message::{AppendKind, MemberReport, RaftRequest, RaftResponse};
-use jraft_spi::{ClusterId, ConfigurationChange, NodeOptions};
+use jraft_spi::{ClusterId, ConfigurationChange};
 
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
@@ -282,13 +282,15 @@ fn member_is_not_ready_while_its_readmission_is_uncommitted() {
 /// group would lose its quorum.
 #[test]
 fn wiped_member_is_not_ready_until_readmitted() {
-    let mut options = NodeOptions::default();
-    options.raft.readmit_after_data_loss = false;
-    let mut group = Group::bootstrapped(3, options).with_assigned_directory_ids_and_leader();
+    let mut group = Group::with_directory_ids_and_leader(3);
     group.tick_for_a_second();
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));
-    group.wipe(2);
+    // After repeated losses, the leader delays the readmission.
+    for _ in 0..3 {
+        (0..10).for_each(|_| group.tick_for_a_second());
+        group.wipe(2);
+    }
     group.tick_for_a_second();
     assert_eq!(
         group.state(2).last_log(),

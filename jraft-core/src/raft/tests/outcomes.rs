@@ -132,7 +132,7 @@ fn shutdown_completes_every_task_once() {
     for task in task..task + 3 {
         assert_eq!(group.outcome(task), "unknown");
     }
-    assert_eq!(group.state(0).role(), Role::Shutting);
+    assert_eq!(group.state(0).role(), Role::ShuttingDown);
     assert_timers_match_roles(&group);
 }
 

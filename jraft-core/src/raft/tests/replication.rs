@@ -167,7 +167,7 @@ fn stopping_leader_sends_timeout_now_and_ignores_failure() {
     group.lose(sent.remove(0));
     group.deliver(/* queue position */ 0);
     assert!(group.net.is_empty());
-    assert_eq!(group.state(0).role(), Role::Shutting);
+    assert_eq!(group.state(0).role(), Role::ShuttingDown);
 }
 
 // SOFAJRaft: ReplicatorGroupTest.testAddReplicatorAndFailed,

@@ -546,7 +546,7 @@ fn idle_leader_replaces_corrupt_snapshot() {
     node.step(NodeState::on_start);
     assert!(!saves(&mut node));
     assert_eq!((node.state.role, node.state.committed()), (Role::Leader, LogIndex(4)));
-    node.state.snapshots.push(at(4, 4), /* bytes */ 0, /* max_snapshots */ 1);
+    node.state.snapshots.push(at(4, 4), /* bytes */ 0);
     node.step(|state, step| state.on_snapshot_corrupt(LogIndex(3), "flipped".into(), step));
     assert!(!saves(&mut node), "a newer snapshot has already replaced this one");
     node.step(|state, step| state.on_snapshot_corrupt(LogIndex(4), "flipped".into(), step));

@@ -14,10 +14,6 @@ pub(in crate::service) fn default_logger() -> Logger {
     Logger::root(DefaultLogger, o!())
 }
 
-/// Whether this is a simulator build. It does not log to standard error, because simulations inject
-/// hundreds of failures.
-const IS_SIMULATED: bool = cfg!(feature = "sim");
-
 struct DefaultLogger;
 
 impl Drain for DefaultLogger {
@@ -29,11 +25,20 @@ impl Drain for DefaultLogger {
         // library, an application must therefore install a logger that discards everything.
         if log::max_level() != LevelFilter::Off {
             drop(StdLog.log(record, values));
-        } else if !IS_SIMULATED && record.level().is_at_least(Level::Warning) {
-            // A failed write to standard error cannot be reported anywhere.
-            drop(std::io::stderr().write_all(format_line(record, values).as_bytes()));
+        } else if record.level().is_at_least(Level::Warning) {
+            write_to_stderr(&format_line(record, values));
         }
         Ok(())
+    }
+}
+
+#[expect(clippy::print_stderr, reason = "the test harness captures only `eprint!`")]
+fn write_to_stderr(line: &str) {
+    if cfg!(feature = "sim") {
+        eprint!("{line}");
+    } else {
+        // Unlike `eprint!`, this does not panic. A failure cannot be reported anywhere.
+        drop(std::io::stderr().write_all(line.as_bytes()));
     }
 }
 

@@ -4,13 +4,14 @@
 //! first few groups log the line as usual. One further line gives the number of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Arguments;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_spi::GroupId;
 use jraft_spi::env::{Env, MonoTime};
-use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
+use slog::{Drain, KV as _, Key, Level, Logger, Never, OwnedKVList, Record, Serializer, o};
 
 use crate::sync::Mutex;
 
@@ -20,8 +21,22 @@ const MAX_LOGGING_GROUPS: usize = 5;
 /// The maximum number of lines that are tracked. Further lines are never suppressed.
 const MAX_LINES: usize = 256;
 
-/// Identifies a line: its source location, and its message without numbers and the group name.
-type LineKey = (&'static str, u32, String);
+/// Identifies a line: its source location, its message without numbers and the group name, and its
+/// field `peer`.
+type LineKey = (&'static str, u32, String, Option<String>);
+
+/// Collects the field `peer` of a line.
+#[derive(Default)]
+struct PeerField(Option<String>);
+
+impl Serializer for PeerField {
+    fn emit_arguments(&mut self, key: Key, value: &Arguments<'_>) -> slog::Result {
+        if key == "peer" {
+            self.0 = Some(value.to_string());
+        }
+        Ok(())
+    }
+}
 
 /// The warnings and errors that the groups of a runtime have logged recently.
 pub(in crate::service) struct Repeats {
@@ -57,7 +72,9 @@ impl Repeats {
     /// Returns whether `group` may log `record`, and otherwise counts it as suppressed.
     fn admit(self: &Arc<Self>, group: &GroupId, record: &Record<'_>) -> bool {
         let message = record.msg().to_string();
-        let key = (record.file(), record.line(), pattern(&message, group));
+        let mut peer = PeerField::default();
+        drop(record.kv().serialize(record, &mut peer));
+        let key = (record.file(), record.line(), pattern(&message, group), peer.0.clone());
         let now = self.env.clock.now();
         let mut windows = self.windows.lock();
         // A window with suppressed lines is removed by the task that reports them.
@@ -79,7 +96,8 @@ impl Repeats {
         }
         window.suppressed_groups.insert(group.clone());
         if window.example.is_none() {
-            window.example = Some((record.level(), message));
+            let suffix = peer.0.map(|peer| format!(", peer: {peer}")).unwrap_or_default();
+            window.example = Some((record.level(), message + &suffix));
             let window_end = self.env.clock.sleep_until(window.ends_at);
             drop(windows);
             let repeats = Arc::clone(self);
@@ -144,7 +162,7 @@ mod tests {
             let repeats = Repeats::new(&runtime.env());
             let warn = |number: usize, peer: &str| {
                 let log = repeats.group_logger(&format!("g{number}").parse().unwrap());
-                slog::warn!(log, "g{}: no response from {} for {} ms", number, peer, number);
+                slog::warn!(log, "g{}: no response for {} ms", number, number; "peer" => peer);
             };
             let take_lines = || std::mem::take(&mut *lines.lock());
             (0..100).for_each(|_| warn(0, "a:1"));
@@ -154,7 +172,7 @@ mod tests {
             assert_eq!(take_lines().len(), MAX_LOGGING_GROUPS);
             sleep_ms(10_001).await;
             let summary =
-                "995 more groups logged a line like this: g5: no response from a:1 for 5 ms";
+                "995 more groups logged a line like this: g5: no response for 5 ms, peer: a:1";
             assert_eq!(take_lines(), [summary]);
             (0..7).for_each(|number| warn(number, "a:1"));
             repeats.flush();

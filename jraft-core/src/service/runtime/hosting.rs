@@ -1,16 +1,19 @@
 //! The parts of a runtime that outlive its groups: ports, request handlers and rebalancing.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::identity::Access;
 use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserRequest};
-use jraft_spi::{Endpoint, ParseError, RaftError, RpcOptions, Status};
+use jraft_spi::{Endpoint, NodeId, ParseError, RaftError, RpcOptions, Status};
 use tokio::sync::oneshot;
 
 use super::listeners::Transport;
 use super::{Runtime, RuntimeBuilder};
 use crate::memory::Network;
+use crate::node::Node;
 use crate::service::error::StartError;
 use crate::service::processors::FnProcessor;
 
@@ -114,7 +117,7 @@ impl Runtime {
 
     /// Registers an async handler for the application request `name` on all ports of this runtime.
     ///
-    /// Unlike a handler of [`RaftGroupBuilder::on_request`](crate::RaftGroupBuilder::on_request),
+    /// Unlike a handler of [`RaftGroupService::on_request`](crate::RaftGroupService::on_request),
     /// it belongs to no group, and stays until [`shutdown`](Self::shutdown). Use it to create and
     /// destroy groups, or to route requests to them. `access` declares who may send the request
     /// when TLS is on. The future that `handler` returns is polled on an event loop and must not
@@ -130,7 +133,7 @@ impl Runtime {
     ///
     /// let runtime = jraft_core::Runtime::new()?;
     /// runtime.on_request("count-groups", Access::Anyone, |runtime, _request| async move {
-    ///     let count = runtime.node_manager().all().len();
+    ///     let count = runtime.nodes().len();
     ///     Ok(UserMessage::new("count", count.to_string()))
     /// })?;
     /// # Ok::<(), jraft_core::StartError>(())
@@ -156,6 +159,38 @@ impl Runtime {
         };
         let processor = FnProcessor::new(name.into(), access, self.env(), respond);
         self.inner.listeners.add_shared(Arc::new(processor))
+    }
+
+    /// Waits until a node of this runtime has failed, and returns its ID and its error.
+    ///
+    /// This is [`RaftGroupService::stopped`](crate::RaftGroupService::stopped) for all groups,
+    /// including those that start later. Nodes that shut down are ignored. A failed node is
+    /// returned again until it is shut down. This method is cancel safe.
+    ///
+    /// ```no_run
+    /// # async fn example(runtime: jraft_core::Runtime) -> Result<(), jraft_core::Status> {
+    /// tokio::select! {
+    ///     (node, error) = runtime.stopped() => eprintln!("{node} has failed: {error}"),
+    ///     _ = tokio::signal::ctrl_c() => {}
+    /// }
+    /// runtime.shutdown().await
+    /// # }
+    /// ```
+    pub async fn stopped(&self) -> (NodeId, Status) {
+        let mut started = self.inner.members.started.subscribe();
+        loop {
+            let wait = async |node: Node| (node.inner().id.clone(), node.inner().stopped().await);
+            let stops: FuturesUnordered<_> = self.nodes().into_iter().map(wait).collect();
+            let mut failures = stops.filter(|(_, status)| ready(!status.is_ok()));
+            tokio::select! {
+                biased;
+                Some(failure) = failures.next() => {
+                    self.flush_logger().await;
+                    return failure;
+                }
+                _ = started.changed() => {}
+            }
+        }
     }
 
     /// Shuts down all groups of this runtime concurrently, then closes the ports of

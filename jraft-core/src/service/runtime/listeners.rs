@@ -72,7 +72,6 @@ pub(in crate::service) struct ListenerRegistration {
 
 impl ListenerRegistration {
     /// Registers another processor of the node.
-    #[cfg_attr(not(feature = "app"), expect(dead_code, reason = "only `serve` calls this"))]
     pub(in crate::service) fn add(
         &mut self,
         processor: Arc<dyn UserProcessor>,

@@ -27,8 +27,7 @@ pub(super) fn start_loop_watchdog(
                 slog::warn!(
                     env.log,
                     "the event loop and all its nodes have been stalled for {:?}, possibly \
-                     by an `on_request` handler, a `UserProcessor`, or a state machine with \
-                     `apply_mode = inline`",
+                     by an `on_request` handler or a `UserProcessor`",
                     stall_time
                 );
                 (next_wait, stall_time) = (stall_time, stall_time * 2);

@@ -22,7 +22,11 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 type StopMember = Arc<dyn Fn() -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
 #[derive(Default)]
-pub(in crate::service) struct Members(Mutex<BTreeMap<NodeId, Entry>>);
+pub(in crate::service) struct Members {
+    entries: Mutex<BTreeMap<NodeId, Entry>>,
+    /// Signals that a member has started.
+    pub(super) started: watch::Sender<()>,
+}
 
 #[derive(Default)]
 struct Entry {
@@ -47,11 +51,11 @@ impl Members {
         id: &NodeId,
         env: &Env,
     ) -> Result<Claim, StartError> {
-        if self.0.lock().get(id).is_some_and(|entry| entry.is_running) {
+        if self.entries.lock().get(id).is_some_and(|entry| entry.is_running) {
             return Err(StartError::Duplicate(format!("the node {id}")));
         }
         self.wait_for_release(id, env).await;
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         if entries.contains_key(id) {
             return Err(StartError::NotStopped(id.clone()));
         }
@@ -61,7 +65,7 @@ impl Members {
 
     /// Waits until the current claim on `id` is released, or for [`RELEASE_TIMEOUT`].
     async fn wait_for_release(&self, id: &NodeId, env: &Env) {
-        let claimed = self.0.lock().get(id).map(|entry| entry.claimed.subscribe());
+        let claimed = self.entries.lock().get(id).map(|entry| entry.claimed.subscribe());
         let Some(mut claimed) = claimed else { return };
         tokio::select! {
             biased;
@@ -73,7 +77,7 @@ impl Members {
     /// Stops all groups concurrently. Members of the same group stop one after another, so that a
     /// leader does not transfer its leadership to a member that is stopping too.
     pub(super) async fn stop_all(&self, env: &Env) -> Result<(), Status> {
-        let ids: Vec<NodeId> = self.0.lock().keys().cloned().collect();
+        let ids: Vec<NodeId> = self.entries.lock().keys().cloned().collect();
         let groups = ids.chunk_by(|a, b| a.group == b.group);
         let stops: Vec<_> = groups.map(|ids| self.stop_group(ids, env)).collect();
         let errors = join_all(stops).await.concat();
@@ -87,7 +91,7 @@ impl Members {
     async fn stop_group(&self, ids: &[NodeId], env: &Env) -> Vec<String> {
         let mut errors = Vec::new();
         for id in ids {
-            let stop = self.0.lock().get(id).and_then(|entry| entry.stop.clone());
+            let stop = self.entries.lock().get(id).and_then(|entry| entry.stop.clone());
             if let Some(stop) = stop
                 && let Err(error) = stop().await
             {
@@ -95,7 +99,7 @@ impl Members {
                 continue;
             }
             self.wait_for_release(id, env).await;
-            if self.0.lock().contains_key(id) {
+            if self.entries.lock().contains_key(id) {
                 errors.push(format!(
                     "{id} has not stopped, because it is being started or destroyed"
                 ));
@@ -108,13 +112,14 @@ impl Members {
 impl Claim {
     /// Records that the member has started, and that `stop` stops it.
     pub(in crate::service) fn set_running(&self, stop: StopMember) {
-        if let Some(entry) = self.members.0.lock().get_mut(&self.id) {
+        if let Some(entry) = self.members.entries.lock().get_mut(&self.id) {
             (entry.stop, entry.is_running) = (Some(stop), true);
         }
+        self.members.started.send_replace(());
     }
 
     pub(in crate::service) fn set_stopping(&self) {
-        if let Some(entry) = self.members.0.lock().get_mut(&self.id) {
+        if let Some(entry) = self.members.entries.lock().get_mut(&self.id) {
             entry.is_running = false;
         }
     }
@@ -123,6 +128,6 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         // The entry owns the member, which must not be dropped under the lock.
-        let _entry = self.members.0.lock().remove(&self.id);
+        let _entry = self.members.entries.lock().remove(&self.id);
     }
 }

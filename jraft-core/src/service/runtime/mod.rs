@@ -16,14 +16,14 @@ use super::runtime::members::Members;
 use super::runtime::net::{NetSettings, SharedNet};
 use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
-use crate::node::{EventLoop, LimitSettings, NodeManager, ProcessLimits};
+use crate::node::{EventLoop, LimitSettings, Node, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
 use jraft_spi::env::{BoxFuture, Env, ready};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_spi::stats::PortStats;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, GroupId, RpcOptions};
 
 /// The threads that run nodes, and their shared listeners, log engines and clock.
 ///
@@ -264,7 +264,18 @@ impl Runtime {
         RuntimeBuilder { loops: 1, ..RuntimeBuilder::default() }
     }
 
-    /// Returns the registry of this runtime's nodes.
+    /// Returns the nodes that run in this runtime, sorted by group.
+    pub fn nodes(&self) -> Vec<Node> {
+        self.inner.manager.all()
+    }
+
+    /// Returns the nodes of `group` that run in this runtime. Usually there is at most one.
+    pub fn nodes_of(&self, group: &GroupId) -> Vec<Node> {
+        self.inner.manager.nodes_of(group)
+    }
+
+    /// Returns the registry that routes requests to the nodes. Public only for protocol tests.
+    #[doc(hidden)]
     pub fn node_manager(&self) -> &NodeManager {
         &self.inner.manager
     }
@@ -443,6 +454,7 @@ impl RaftClientService for NoTransport {
         ready(Err(Self::error(to)))
     }
 }
+
 #[cfg(feature = "wal")]
 pub(super) mod directories;
 mod hosting;

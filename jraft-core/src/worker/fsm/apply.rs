@@ -79,8 +79,7 @@ impl FsmWorker {
                 entries.retain(|entry| entry.id.index <= last);
                 self.apply_entries(&entries, tasks)?;
                 next = self.applied.next();
-                // With `ApplyMode::Inline` this code runs on the event loop, which a long replay
-                // must not starve.
+                // A long replay must not starve the other groups that share the worker pool.
                 tokio::task::yield_now().await;
             }
         }

@@ -155,7 +155,8 @@ mod tests {
     use jraft_spi::RaftError;
 
     use super::*;
-    use crate::closure::{Rejection, Task};
+    use crate::closure::Task;
+    use crate::error::Rejection;
     use crate::worker::thread::Worker;
 
     /// A worker that is never polled.

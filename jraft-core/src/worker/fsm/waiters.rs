@@ -25,7 +25,6 @@ pub(crate) enum Limit {
     /// Until this time.
     Deadline(MonoTime, TimeoutError),
     /// As long as the node keeps up with the committed log.
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
     WhileUpToDate,
 }
 
@@ -52,7 +51,6 @@ pub(crate) struct WaiterId(LogIndex, u64);
 
 /// The result of [`Waiters::insert`].
 pub(crate) struct Inserted {
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` removes waiters"))]
     pub(crate) id: WaiterId,
     /// Whether the caller must wake the FSM worker.
     pub(crate) needs_wakeup: bool,
@@ -97,7 +95,6 @@ impl Waiters {
     }
 
     /// Drops a waiter without running its callback.
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` calls this"))]
     pub(crate) fn remove(&self, id: WaiterId) {
         let waiter = self.0.lock().waiters.remove(&id);
         drop(waiter);
@@ -135,7 +132,6 @@ impl Waiters {
     }
 
     /// Fails the waiters whose limit is [`Limit::WhileUpToDate`].
-    #[cfg_attr(not(feature = "app"), allow(dead_code, reason = "only `App` has watches"))]
     pub(crate) fn fail_watches(&self, error: &Status) {
         for (_, (_, callback)) in self.take_if(|limit| matches!(limit, Limit::WhileUpToDate)) {
             fail(callback, error.clone());
@@ -154,7 +150,7 @@ impl Waiters {
         self.0.lock().waiters.extract_if(.., |_, (limit, _)| predicate(*limit)).collect()
     }
 
-    #[cfg(all(test, feature = "app"))]
+    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.0.lock().waiters.len()
     }

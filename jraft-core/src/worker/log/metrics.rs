@@ -69,12 +69,6 @@ impl LogMetrics {
         }
     }
 
-    /// Records that the metadata and all earlier writes are durable.
-    pub(super) fn end_meta_fsync(&self, start: MonoTime, clock: &dyn Clock) {
-        self.set_idle();
-        self.meta_fsync.record(clock.now().since(start), /* count */ 1);
-    }
-
     /// Returns whether a group may dump its flight recorder now, and if so records the dump. Each
     /// dump costs an fsync, and one fault can make all groups step down.
     pub(crate) fn try_start_dump(&self, now: MonoTime) -> bool {

@@ -7,9 +7,7 @@
 //!
 //! Appends, truncations and metadata saves (term and vote) are executed in the order in which the
 //! node issued them. A crash therefore leaves a prefix of the node's writes, and the log never has
-//! a higher term than the metadata. If the engine stores the metadata, a save is an ordinary log
-//! write. With a separate [`RaftMetaStorage`], a save starts after all earlier writes are durable,
-//! and finishes before any later write starts.
+//! a higher term than the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jraft_spi::env::Env;
-use jraft_spi::storage::{LogReader, RaftMeta, RaftMetaStorage, Recovered, StorageError};
+use jraft_spi::storage::{LogReader, RaftMeta, Recovered, StorageError};
 use jraft_spi::{GroupId, LogIndex};
 use tokio::sync::oneshot;
 
@@ -33,34 +31,9 @@ use crate::sync::Mutex;
 /// The parameters for opening a group's log.
 pub(crate) struct OpenGroup {
     pub(crate) group: GroupId,
-    pub(crate) meta: MetaLocation,
     /// The `sync` option. If `false`, entries are flushed to the operating system but not fsynced.
     pub(crate) sync: bool,
     pub(crate) budget: LogBudget,
-}
-
-/// Where to store a group's metadata.
-pub(crate) enum MetaLocation {
-    /// In the log. If the engine does not store metadata, in `fallback`.
-    Log { fallback: Option<Box<dyn RaftMetaStorage>> },
-    /// In a storage that the application has chosen.
-    Separate(Box<dyn RaftMetaStorage>),
-}
-
-impl Default for MetaLocation {
-    fn default() -> Self {
-        Self::Log { fallback: None }
-    }
-}
-
-impl MetaLocation {
-    /// Sets the storage for an engine that does not store metadata, unless there already is one.
-    pub(crate) fn or_fallback(self, storage: impl RaftMetaStorage) -> Self {
-        match self {
-            Self::Log { fallback: None } => Self::Log { fallback: Some(Box::new(storage)) },
-            location => location,
-        }
-    }
 }
 
 /// An opened group and its recovered state.
@@ -68,11 +41,9 @@ pub(crate) struct OpenedGroup {
     /// Identifies the group in later commands.
     pub(crate) slot: u64,
     pub(crate) reader: Arc<dyn LogReader>,
-    /// The log. Its `data_loss` also reports corrupt metadata.
     pub(crate) recovered: Recovered,
-    /// `None` if the metadata is missing or corrupt.
+    /// `None` if the metadata is missing or lost.
     pub(crate) meta: Option<RaftMeta>,
-    pub(crate) is_meta_in_log: bool,
 }
 
 /// Writes of one group, in order.
@@ -153,7 +124,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LogThread {
     pub(crate) thread: WorkerThread<Command>,
     pub(super) log_syncs: AtomicU64,
-    pub(super) meta_saves: AtomicU64,
     pub(crate) metrics: Arc<LogMetrics>,
     /// The groups that the engine stores, for callers that must not wait for the disk. `None` until
     /// the first group has been opened.
@@ -243,7 +213,7 @@ impl LogThread {
 
     /// Returns the number of log fsyncs, plus the saves to separate metadata storages.
     pub(crate) fn fsync_count(&self) -> u64 {
-        self.log_syncs.load(Ordering::Relaxed) + self.meta_saves.load(Ordering::Relaxed)
+        self.log_syncs.load(Ordering::Relaxed)
     }
 }
 

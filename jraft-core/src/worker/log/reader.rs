@@ -37,7 +37,8 @@ pub(crate) struct ReplicationReadJob {
 /// One entry to be read for the application.
 pub(crate) struct AppReadJob {
     pub(crate) reader: Arc<dyn LogReader>,
-    pub(crate) index: LogIndex,
+    pub(crate) from: LogIndex,
+    pub(crate) limit: ReadLimit,
     pub(crate) reply: oneshot::Sender<Result<Vec<LogEntry>, StorageError>>,
     /// A semaphore permit that limits the number of queued reads. The job owns the permit, so
     /// cancelling the read does not release it early.
@@ -186,9 +187,7 @@ impl ReplicationReadJob {
 impl AppReadJob {
     /// Executes the job and returns the number of bytes read.
     fn run(self) -> usize {
-        // A read returns its first entry regardless of the byte limit.
-        let (result, bytes) =
-            read_log(&*self.reader, self.index, ReadLimit { entries: 1, bytes: 0 });
+        let (result, bytes) = read_log(&*self.reader, self.from, self.limit);
         // The caller may have cancelled the read.
         drop(self.reply.send(result));
         bytes

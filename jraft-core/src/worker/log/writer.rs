@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use jraft_spi::env::{Clock, Env, SpawnTarget};
-use jraft_spi::storage::{
-    LogEngine, LogStorage, RaftMeta, RaftMetaStorage, StorageError, SyncCallback,
-};
+use jraft_spi::storage::{LogEngine, LogStorage, RaftMeta, StorageError, SyncCallback};
 use jraft_spi::{GroupId, LogIndex, sim_point};
 use tokio::sync::oneshot;
 
@@ -64,8 +62,6 @@ impl LogThread {
 struct Group {
     id: GroupId,
     storage: Box<dyn LogStorage>,
-    /// `None` if the metadata is stored in the log.
-    meta: Option<Box<dyn RaftMetaStorage>>,
     /// The event queue of the group's node, which is notified of durable writes and of errors.
     /// `None` until `Command::Attach` provides it.
     inbox: Option<Arc<Inbox>>,
@@ -82,17 +78,9 @@ struct Group {
 }
 
 impl Group {
-    /// Persists `meta` in a separate storage, or writes it to the log.
-    async fn save_meta(&mut self, meta: &RaftMeta) -> Result<(), StorageError> {
+    fn save_meta(&mut self, meta: &RaftMeta) -> Result<(), StorageError> {
         sim_point!("before meta save");
-        let result = match &mut self.meta {
-            None => self.storage.save_meta(&meta.encode()),
-            Some(storage) => {
-                let (sender, receiver) = oneshot::channel();
-                storage.save(meta, SyncCallback::new(|result| drop(sender.send(result))));
-                receiver.await.unwrap_or_else(|_| Err(closed_error()))
-            }
-        };
+        let result = self.storage.save_meta(&meta.encode());
         sim_point!("after meta save");
         result
     }
@@ -146,8 +134,6 @@ struct LogWorker {
     /// The message of the latest disk-full error.
     full_disk_message: String,
     maintenance_rounds: u64,
-    /// Resolves when the latest fsync completes.
-    sync_in_flight: Option<oneshot::Receiver<()>>,
     /// The number of fsyncs in flight that cover a metadata save.
     meta_syncs_in_flight: Arc<AtomicUsize>,
     /// The first fatal error. Once it is set, the worker calls no engine method except `close`.
@@ -169,20 +155,20 @@ impl Worker for LogWorker {
                 self.reply_when_durable(reply, result);
             }
             Command::RecordDataLoss { slot, meta, reply } => {
-                let result = self.record_data_loss(slot, &meta).await;
+                let result = self.record_data_loss(slot, &meta);
                 self.reply_when_durable(reply, result);
             }
             Command::Attach { slot, inbox } => self.attach(slot, inbox),
             Command::Write(batch) => {
                 for (slot, write, write_id) in batch.writes {
-                    self.write(slot, write, write_id).await;
+                    self.write(slot, write, write_id);
                 }
             }
             Command::Compact { slot, first_kept } => self.compact(slot, first_kept),
             Command::Maintain(sender) => {
                 self.retry_compactions();
                 self.maintain();
-                self.retry().await;
+                self.retry();
                 // Ignore a send error, which means that the event loop has stopped.
                 let _ = sender.send(());
             }
@@ -233,7 +219,6 @@ impl LogWorker {
             deferred_compactions: BTreeMap::new(),
             full_disk_message: String::new(),
             maintenance_rounds: 0,
-            sync_in_flight: None,
             meta_syncs_in_flight: Arc::default(),
             fatal_error: Arc::default(),
             failure_reported: false,
@@ -273,7 +258,7 @@ impl LogWorker {
     }
 
     /// Executes a write, or defers it if the disk is full.
-    async fn write(&mut self, slot: u64, write: Write, write_id: WriteId) {
+    fn write(&mut self, slot: u64, write: Write, write_id: WriteId) {
         // While one group waits, the others do not try to write. Each attempt could make the engine
         // create a segment file and fill it until the disk is full again.
         if !self.waiting_for_space.is_empty() {
@@ -296,17 +281,17 @@ impl LogWorker {
                 return;
             }
         }
-        if !self.try_write(slot, write, write_id).await {
+        if !self.try_write(slot, write, write_id) {
             self.waiting_for_space.push_back(slot);
         }
     }
 
     /// Retries the deferred writes, group by group, until one fails again.
-    async fn retry(&mut self) {
+    fn retry(&mut self) {
         while let Some(&slot) = self.waiting_for_space.front() {
             match self.groups.get_mut(&slot).and_then(|group| group.deferred_writes.pop_front()) {
                 Some((write, write_id)) => {
-                    if !self.try_write(slot, write, write_id).await {
+                    if !self.try_write(slot, write, write_id) {
                         return;
                     }
                 }
@@ -317,19 +302,12 @@ impl LogWorker {
 
     /// Executes a write. If the disk is full, makes the rest of the write the group's first
     /// deferred write, notifies the node, and returns `false`.
-    async fn try_write(&mut self, slot: u64, mut write: Write, write_id: WriteId) -> bool {
+    fn try_write(&mut self, slot: u64, mut write: Write, write_id: WriteId) -> bool {
         if self.report_if_failed() {
             return true;
         }
         self.handle.metrics.start_write(&*self.clock);
-        let has_separate_meta = |group: &Group| group.meta.is_some();
-        let result = match &write {
-            Write::Meta(meta) if self.groups.get(&slot).is_some_and(has_separate_meta) => {
-                self.save_separate_meta(slot, meta, write_id).await
-            }
-            write => self.write_log(slot, write, write_id).await,
-        };
-        let Err(error) = result else { return true };
+        let Err(error) = self.write_log(slot, &write, write_id) else { return true };
         let StorageError::Full { appended, .. } = error else {
             self.fail_all_groups(error);
             return true;
@@ -344,7 +322,7 @@ impl LogWorker {
         false
     }
 
-    async fn write_log(
+    fn write_log(
         &mut self,
         slot: u64,
         write: &Write,
@@ -354,7 +332,7 @@ impl LogWorker {
         sim_point!("before log write");
         match write {
             Write::Meta(meta) => {
-                group.save_meta(meta).await?;
+                group.save_meta(meta)?;
                 self.unsynced.has_meta = true;
             }
             Write::Log(LogChange::Append(slice)) => {
@@ -380,41 +358,6 @@ impl LogWorker {
         }
         if self.unsynced.bytes >= SYNC_BYTES {
             self.sync();
-        }
-        Ok(())
-    }
-
-    /// Persists the metadata after all earlier writes and before all later ones, so that a crash
-    /// leaves a prefix of the node's writes.
-    async fn save_separate_meta(
-        &mut self,
-        slot: u64,
-        meta: &RaftMeta,
-        write_id: WriteId,
-    ) -> Result<(), StorageError> {
-        self.sync();
-        if let Some(sync_in_flight) = self.sync_in_flight.take() {
-            // A receive error means that the engine dropped the fsync without completing it. The
-            // fsync's callback has already reported that as a failure.
-            drop(sync_in_flight.await);
-        }
-        if self.report_if_failed() {
-            return Ok(());
-        }
-        let Some(group) = self.groups.get_mut(&slot) else { return Ok(()) };
-        let start = self.clock.now();
-        let result = group.save_meta(meta).await;
-        self.handle.metrics.end_meta_fsync(start, &*self.clock);
-        self.handle.meta_saves.fetch_add(1, Ordering::Relaxed);
-        match result {
-            Err(error) if error.is_full() => return Err(error),
-            Err(error) => {
-                group.notify(Event::Failed(storage_error_status(&error)));
-                // Accept no more writes for this group. Otherwise its log could get entries of a
-                // higher term than the term in its persisted metadata.
-                self.close_group(slot);
-            }
-            Ok(()) => group.notify(Event::Durable(write_id)),
         }
         Ok(())
     }
@@ -463,7 +406,6 @@ impl LogWorker {
         if let Some(meta_syncs) = &meta_syncs {
             meta_syncs.fetch_add(1, Ordering::Relaxed);
         }
-        let (sync_sender, sync_in_flight) = oneshot::channel();
         // The callback that receives the result of the fsync or flush.
         let done = SyncCallback::new(move |result| {
             metrics.end_sync(start, has_meta, &*clock);
@@ -480,12 +422,9 @@ impl LogWorker {
                 });
             }
             replies.into_iter().for_each(|reply| reply.finish(result.clone()));
-            // Ignore a send error, which means that the worker no longer waits for this fsync.
-            let _ = sync_sender.send(());
         });
         if needs_fsync {
             self.engine.sync(done);
-            self.sync_in_flight = Some(sync_in_flight);
         } else {
             done.finish(self.engine.flush());
         }

@@ -48,7 +48,7 @@ pub(crate) enum SnapshotCommand {
     /// Removes obsolete snapshots. Sent when a peer has finished downloading a snapshot from this
     /// node, because a snapshot cannot be removed while a peer is reading it.
     Prune,
-    /// Writes the node's flight recorder (its history of recent events) to a file.
+    /// Writes the node's flight recorder to a file.
     SaveRecords(RenderRecords),
 }
 

@@ -8,7 +8,8 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status, Term};
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome, Rejection};
+use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome};
+use crate::error::Rejection;
 use crate::fsm::{ApplyError, Entries, Positions, StateMachine, hosted};
 use crate::memory::MemoryLogEngine;
 use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};

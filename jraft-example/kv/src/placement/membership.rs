@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::members::{Configuration, ConfigurationChange, Endpoint};
-use jraft_core::{Node, PeerId};
+use jraft_core::members::{ConfigurationChange, Endpoint};
+use jraft_core::{Configuration, Node, PeerId};
 use slog::{Logger, info};
 
 use super::directory::Directory;
@@ -40,7 +40,7 @@ pub(super) async fn run(group: Group, node: Node, directory: Arc<Directory>, log
 }
 
 async fn reconcile(group: Group, node: &Node, directory: &Directory) -> Result<()> {
-    let (members, placement) = (node.list_members(/* only_alive */ false)?, directory.current());
+    let (members, placement) = (node.members()?, directory.current());
     let needs_change = |it: &&Assignment| !it.is_settled() || it.replicas != voters(&members);
     let Some(desired) = placement.assignment(group).filter(needs_change) else { return Ok(()) };
     // An outdated copy could move the group back to machines that have deleted their replicas.

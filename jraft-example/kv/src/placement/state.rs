@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use jraft_core::App;
 use jraft_core::client::Api;
-use jraft_core::members::{Endpoint, GroupId};
+use jraft_core::members::Endpoint;
+use jraft_core::{App, GroupId};
 use serde::{Deserialize, Serialize};
 
 use super::addresses;
@@ -110,8 +110,8 @@ pub enum Change {
 
 impl App for Placement {
     /// A change, and the ID of the cluster for which it is meant.
-    type Cmd = (u32, Change);
-    type Out = Result<(), String>;
+    type Command = (u32, Change);
+    type Reply = Result<(), String>;
 
     fn apply(&mut self, (cluster_id, change): (u32, Change)) -> Result<(), String> {
         match change {
@@ -147,8 +147,8 @@ impl App for Placement {
 /// A query names the cluster ID and version that the caller has. The answer is `None` if they are
 /// current.
 impl Api for Placement {
-    type Cmd = (u32, Change);
-    type Out = Result<(), String>;
+    type Command = (u32, Change);
+    type Reply = Result<(), String>;
     type Query = (u32, u64);
     type Answer = Option<Self>;
 }

@@ -15,8 +15,8 @@ use crate::resp::Reply;
 pub struct ShardApi;
 
 impl Api for ShardApi {
-    type Cmd = Vec<Write>;
-    type Out = Vec<Reply>;
+    type Command = Vec<Write>;
+    type Reply = Vec<Reply>;
     type Query = Query;
     type Answer = Answer;
 }

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyContext, ApplyError, Entries, GroupTime, Position, SyncState};
-use jraft_core::{ForwardingStateMachine, StateMachine};
+use jraft_core::{
+    ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, LogIndex, Position,
+    StateMachine, SyncState,
+};
 
 use super::api::Record;
 use super::database::Database;

@@ -25,6 +25,12 @@ pub struct TlsNet {
     allows_anonymous: bool,
 }
 
+impl std::fmt::Debug for TlsNet {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("TlsNet").finish_non_exhaustive()
+    }
+}
+
 impl TlsNet {
     /// Loads the certificate files, and starts checking them for changes on a worker thread of
     /// `env`.

@@ -72,51 +72,41 @@ fn dir(index: u64) -> PathBuf {
 #[test]
 fn quarantines_corrupt_snapshot_and_uses_older_one() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
+        let disk = disk_with_snapshots(&[10, 20]);
         corrupt(&disk, &dir(20));
         let names = disk.list(&dir(20)).unwrap();
-        assert_eq!(
-            open_and_verify(&mut storage_retaining(&disk, 2)),
-            (10, NO_INSTALL_PENDING),
-            "{expected}"
-        );
+        assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_20", "snapshot_10"]);
         assert_eq!(disk.list(&Path::new(ROOT).join("damaged_20")).unwrap(), names);
         // The node replays its log, and saves a new snapshot at the same index. A later snapshot is
         // then corrupted as well.
-        let mut storage = storage_retaining(&disk, 2);
+        let mut storage = storage_on(&disk);
         storage.open().unwrap();
-        for index in [20, 30] {
-            save(&mut storage, index, TAKEN_LOCALLY).unwrap();
-        }
+        let _readers = [20, 30].map(|index| save(&mut storage, index, TAKEN_LOCALLY).unwrap());
         corrupt(&disk, &dir(30));
-        assert_eq!(
-            open_and_verify(&mut storage_retaining(&disk, 2)),
-            (20, NO_INSTALL_PENDING),
-            "{expected}"
-        );
+        assert_eq!(open_and_verify(&mut storage_on(&disk)), (20, NO_INSTALL_PENDING), "{expected}");
         assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_30", "snapshot_20"]);
     }
 }
 
 #[test]
 fn quarantines_newest_corrupt_snapshot_and_deletes_older_corrupt_ones() {
-    let disk = disk_with_snapshots(&[10, 20, 30, 40], /* max_snapshots */ 4);
+    let disk = disk_with_snapshots(&[10, 20, 30, 40]);
     for index in [20, 30, 40] {
         disk.truncate(&dir(index).join("data"), 0);
     }
-    assert_eq!(open_and_verify(&mut storage_retaining(&disk, 4)), (10, NO_INSTALL_PENDING));
+    assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
     assert_eq!(disk.list(Path::new(ROOT)).unwrap(), ["damaged_40", "snapshot_10"]);
 }
 
 #[test]
 fn opens_without_snapshot_and_logs_reason_if_all_are_corrupt() {
     for (expected, corrupt) in CORRUPTIONS {
-        let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
+        let disk = disk_with_snapshots(&[10, 20]);
         disk.truncate(&dir(10).join("data"), 5);
         corrupt(&disk, &dir(20));
         let (log, lines) = capturing_logger();
-        let mut storage = FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, 2, log);
+        let mut storage = FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, log);
         assert!(storage.open().unwrap().newest.is_none());
         let text = lines.lock().concat();
         assert!(text.contains(expected) && text.contains("/snapshot/snapshot_20"), "{text}");
@@ -129,9 +119,9 @@ fn opens_without_snapshot_and_logs_reason_if_all_are_corrupt() {
 /// from the leader. Such a snapshot may be ahead of the local log.
 #[test]
 fn install_marker_applies_only_to_its_index() {
-    let disk = disk_with_snapshots(&[10], /* max_snapshots */ 2);
-    let mut storage = storage_retaining(&disk, 2);
-    storage.open().unwrap();
+    let disk = disk_with_snapshots(&[10]);
+    let mut storage = storage_on(&disk);
+    let _reader = storage.open().unwrap();
     save(&mut storage, 20, FROM_LEADER).unwrap();
     disk.flip_bit(&dir(20).join("data"), /* byte */ 0, /* bit */ 0);
     assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
@@ -146,7 +136,7 @@ fn install_marker_applies_only_to_its_index() {
 
 #[test]
 fn keeps_snapshot_after_transient_read_error() {
-    let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
+    let disk = disk_with_snapshots(&[10, 20]);
     let has_failed = AtomicBool::new(false);
     disk.set_read_fault(Some(Arc::new(move |path, _, _| {
         let fails = path.ends_with("snapshot_20/data") && !has_failed.swap(true, Ordering::Relaxed);
@@ -159,7 +149,7 @@ fn keeps_snapshot_after_transient_read_error() {
 /// opened may be intact, so its snapshot is not quarantined.
 #[test]
 fn quarantines_on_read_error_but_not_on_open_error() {
-    let disk = disk_with_snapshots(&[10, 20], /* max_snapshots */ 2);
+    let disk = disk_with_snapshots(&[10, 20]);
     disk.set_read_fault(Some(Arc::new(|path, _, _| {
         path.ends_with("snapshot_20/data").then_some(ErrorKind::Other)
     })));
@@ -170,24 +160,16 @@ fn quarantines_on_read_error_but_not_on_open_error() {
     );
     assert_eq!(open_and_verify(&mut storage_on(&disk)), (10, NO_INSTALL_PENDING));
     let dir = tempfile::tempdir().unwrap();
-    let real_storage = |max_snapshots| {
-        FileSnapshotStorage::new(
-            Arc::new(RealDisk::new()),
-            dir.path(),
-            max_snapshots,
-            null_logger(),
-        )
-    };
-    let mut storage = real_storage(2);
+    let real_storage =
+        || FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), null_logger());
+    let mut storage = real_storage();
     storage.open().unwrap();
-    for index in [10, 20] {
-        save(&mut storage, index, TAKEN_LOCALLY).unwrap();
-    }
+    let _readers = [10, 20].map(|index| save(&mut storage, index, TAKEN_LOCALLY).unwrap());
     // A symbolic link to itself cannot be opened, even by root.
     let path = dir.path().join("snapshot_20/data");
     std::fs::remove_file(&path).unwrap();
     std::os::unix::fs::symlink(&path, &path).unwrap();
-    let error = real_storage(1).open().map(drop).unwrap_err().to_string();
+    let error = real_storage().open().map(drop).unwrap_err().to_string();
     assert!(error.contains("open ") && error.contains("snapshot_20/data"), "{error}");
     assert!(dir.path().join("snapshot_20").exists() && dir.path().join("snapshot_10").exists());
 }

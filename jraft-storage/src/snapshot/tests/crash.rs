@@ -30,39 +30,35 @@ fn crash_at_each_operation(
     workload: Workload<'_>,
     check: impl Fn(RecoveredSnapshot, bool),
 ) {
-    for max_snapshots in 1..3 {
-        let mut op_count = 0;
-        loop {
-            let outcomes = crashes()
-                .map(|mode| crash_at(&disk.fork(), max_snapshots, op_count, mode, workload));
-            let outcomes: Vec<_> = outcomes.collect();
-            outcomes.iter().for_each(|(snapshot, completed)| check(*snapshot, *completed));
-            let (_, workload_completed) = outcomes[0];
-            if workload_completed {
-                break;
-            }
-            op_count += 1;
+    let mut op_count = 0;
+    loop {
+        let outcomes = crashes().map(|mode| crash_at(&disk.fork(), op_count, mode, workload));
+        let outcomes: Vec<_> = outcomes.collect();
+        outcomes.iter().for_each(|(snapshot, completed)| check(*snapshot, *completed));
+        let (_, workload_completed) = outcomes[0];
+        if workload_completed {
+            break;
         }
-        assert!(op_count > 3, "the workload must perform over 3 operations, got {op_count}");
+        op_count += 1;
     }
+    assert!(op_count > 3, "the workload must perform over 3 operations, got {op_count}");
 }
 
 /// Runs `workload`, crashes after `op_count` disk operations, and recovers. Returns the recovered
 /// snapshot, and whether `workload` completed before the crash.
 fn crash_at(
     disk: &SimDisk,
-    max_snapshots: usize,
     op_count: usize,
     mode: Crash,
     workload: Workload<'_>,
 ) -> (RecoveredSnapshot, bool) {
-    let mut storage = storage_retaining(disk, max_snapshots);
+    let mut storage = storage_on(disk);
     disk.fail_after(op_count, /* filter */ |_| true);
     let completed = storage.open().map(drop).and_then(|()| workload(&mut storage)).is_ok();
     let disk = disk.crash(mode);
-    let recovered_snapshot = open_and_verify(&mut storage_retaining(&disk, max_snapshots));
+    let recovered_snapshot = open_and_verify(&mut storage_on(&disk));
     let disk = disk.crash(Crash::LoseUnsynced);
-    let mut storage = storage_retaining(&disk, max_snapshots);
+    let mut storage = storage_on(&disk);
     assert_eq!(
         open_and_verify(&mut storage),
         recovered_snapshot,
@@ -79,7 +75,7 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
     for old_indexes in [&[][..], &[10], &[5, 10]] {
         let newest = old_indexes.last().copied().unwrap_or(0);
         crash_at_each_operation(
-            &disk_with_snapshots(old_indexes, /* max_snapshots */ 2),
+            &disk_with_snapshots(old_indexes),
             &|storage| save(storage, 20, UNMARKED).map(drop),
             |snapshot, completed| {
                 assert!(
@@ -94,7 +90,7 @@ pub(super) fn crash_during_save_leaves_old_or_new_snapshot() {
 #[test]
 pub(super) fn install_marker_is_durable_before_publish() {
     crash_at_each_operation(
-        &disk_with_snapshots(&[10], /* max_snapshots */ 1),
+        &disk_with_snapshots(&[10]),
         &|storage| save(storage, 20, MARKED).map(drop),
         |snapshot, completed| {
             assert!(
@@ -107,7 +103,7 @@ pub(super) fn install_marker_is_durable_before_publish() {
 
 #[test]
 pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
-    let disk = disk_with_snapshots(&[10], /* max_snapshots */ 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     save(&mut storage, 20, MARKED).unwrap();
@@ -120,10 +116,9 @@ pub(super) fn crash_while_clearing_install_marker_keeps_snapshot() {
 
 #[test]
 pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
-    // The disk holds more snapshots than the storage is configured to retain, so the oldest ones
-    // are removed.
+    // The older snapshots have no readers, so they are removed.
     crash_at_each_operation(
-        &disk_with_snapshots(&[5, 10, 20], /* max_snapshots */ 3),
+        &disk_with_snapshots(&[5, 10, 20]),
         &|storage| storage.prune(/* on_freed */ &|_| Ok(())),
         |snapshot, _| assert_eq!(snapshot, (20, UNMARKED)),
     );
@@ -132,7 +127,7 @@ pub(super) fn crash_during_cleanup_keeps_newest_snapshot() {
 #[test]
 pub(super) fn crash_during_quarantine_keeps_intact_snapshot() {
     // Corrupt the two newest snapshots, so that the storage quarantines them.
-    let disk = disk_with_snapshots(&[5, 10, 20, 30], /* max_snapshots */ 4);
+    let disk = disk_with_snapshots(&[5, 10, 20, 30]);
     for index in [20, 30] {
         disk.flip_bit(
             &Path::new(ROOT).join(format!("snapshot_{index}/data")),

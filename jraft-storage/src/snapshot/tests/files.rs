@@ -31,7 +31,7 @@ fn names(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn snapshot_is_durable_before_rename() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let op_count = disk.ops().len();
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
@@ -64,26 +64,23 @@ fn snapshot_is_durable_before_rename() {
 
 #[test]
 fn retains_newest_and_open_snapshots() {
-    let disk = disk_with_snapshots(&[10, 20, 30], 2);
-    assert_eq!(names(&disk), ["snapshot_20", "snapshot_30"]);
-    let mut storage = storage_retaining(&disk, 2);
+    let disk = disk_with_snapshots(&[20, 30]);
+    let mut storage = storage_on(&disk);
     let open_snapshot = storage.open().unwrap().newest.unwrap();
     for index in [40, 50, 60] {
         save(&mut storage, index, false).unwrap();
     }
-    assert_eq!(names(&disk), ["snapshot_30", "snapshot_50", "snapshot_60"]);
+    assert_eq!(names(&disk), ["snapshot_30", "snapshot_60"]);
     contract::assert_snapshot(&*open_snapshot, 30);
     drop(open_snapshot);
     // `prune` deletes obsolete snapshots. Its callback could throttle the deletion.
     storage.prune(&|_| Ok(())).unwrap();
-    assert_eq!(names(&disk), ["snapshot_50", "snapshot_60"]);
-    storage_on(&disk).open().unwrap();
-    assert_eq!(names(&disk), ["snapshot_60"], "reopening with `max_snapshots` = 1 must prune");
+    assert_eq!(names(&disk), ["snapshot_60"]);
 }
 
 #[test]
 fn open_removes_draft_and_keeps_unknown_files() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let unknown_files = [
         "snapshot_007/x",
         "snapshot_+8/x",
@@ -103,7 +100,7 @@ fn open_removes_draft_and_keeps_unknown_files() {
 
 #[test]
 fn removes_abandoned_draft() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     drop(draft(&mut storage, 20).unwrap());
@@ -116,7 +113,7 @@ fn removes_abandoned_draft() {
 
 #[test]
 fn seal_rejects_size_mismatch_and_invalid_name() {
-    let disk = disk_with_snapshots(&[], 1);
+    let disk = disk_with_snapshots(&[]);
     let mut storage = storage_on(&disk);
     let mut draft = storage.create().unwrap();
     for (name, _) in files(20) {
@@ -134,7 +131,7 @@ fn seal_rejects_size_mismatch_and_invalid_name() {
 /// lost. The draft must therefore stay unusable.
 #[test]
 fn never_publishes_draft_after_failed_fsync() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
@@ -155,7 +152,7 @@ fn never_publishes_draft_after_failed_fsync() {
 /// snapshot is still needed.
 #[test]
 fn keeps_old_snapshot_if_directory_fsync_fails() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let (draft, hook_disk) = (draft(&mut storage, 20).unwrap(), disk.clone());
@@ -176,7 +173,7 @@ fn keeps_old_snapshot_if_directory_fsync_fails() {
 /// The marker of a failed installation must not apply to a later local snapshot at the same index.
 #[test]
 fn local_snapshot_clears_stale_install_marker() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let draft = draft(&mut storage, 20).unwrap();
@@ -196,12 +193,8 @@ fn local_snapshot_clears_stale_install_marker() {
 #[test]
 fn state_machine_can_write_draft_directory_directly() {
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(
-        Arc::new(RealDisk::new()),
-        dir.path(),
-        /* max_snapshots */ 1,
-        null_logger(),
-    );
+    let mut storage =
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), null_logger());
     storage.open().unwrap();
     let mut draft = storage.create().unwrap();
     for (name, bytes) in files(20) {
@@ -227,7 +220,7 @@ fn state_machine_can_write_draft_directory_directly() {
 /// An interrupted download leaves its files for the next attempt.
 #[test]
 fn resume_keeps_only_intact_files_of_requested_snapshot() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let mut draft = storage.resume(&[]).unwrap();
@@ -266,7 +259,7 @@ fn resume_keeps_only_intact_files_of_requested_snapshot() {
 /// this test relies on the fact that all files that end with their own CRC-32 have the same CRC-32.
 #[test]
 fn resume_discards_file_with_crc_collision() {
-    let disk = disk_with_snapshots(&[10], 1);
+    let disk = disk_with_snapshots(&[10]);
     let mut storage = storage_on(&disk);
     storage.open().unwrap();
     let append_crc = |text: &[u8]| {
@@ -292,12 +285,8 @@ fn resume_discards_file_with_crc_collision() {
 fn non_utf8_file_name_fails_only_that_snapshot() {
     use std::os::unix::ffi::OsStrExt;
     let dir = tempfile::tempdir().unwrap();
-    let mut storage = FileSnapshotStorage::new(
-        Arc::new(RealDisk::new()),
-        dir.path(),
-        /* max_snapshots */ 1,
-        null_logger(),
-    );
+    let mut storage =
+        FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), null_logger());
     storage.open().unwrap();
     let create_non_utf8_file = |draft: &Path| {
         std::fs::create_dir_all(draft.join("below")).unwrap();
@@ -321,8 +310,7 @@ fn non_utf8_file_name_fails_only_that_snapshot() {
 fn seal_does_not_overwrite_hard_linked_table() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk::new());
-    let mut storage =
-        FileSnapshotStorage::new(disk, dir.path(), /* max_snapshots */ 2, null_logger());
+    let mut storage = FileSnapshotStorage::new(disk, dir.path(), null_logger());
     storage.open().unwrap();
     let old_snapshot = save(&mut storage, 10, false).unwrap();
     let table = old_snapshot.dir().unwrap().join(jraft_spi::snapshot::TABLE_NAME);

@@ -15,7 +15,7 @@ const NOT_INSTALLED: bool = false;
 /// Saves a snapshot while disk operation number `op_index` fails with a disk-full error, and checks
 /// what can be recovered. Returns `false` if the save finished before reaching that operation.
 fn run_with_full_disk(op_index: usize, is_from_leader: bool) -> bool {
-    let disk = disk_with_snapshots(/* indexes */ &[10], /* max_snapshots */ 1);
+    let disk = disk_with_snapshots(/* indexes */ &[10]);
     let mut storage = storage_on(&disk);
     let old_snapshot = storage.open().unwrap().newest.unwrap();
     let count = Arc::new(AtomicUsize::new(0));
@@ -54,7 +54,7 @@ fn full_disk_at_any_operation_keeps_old_snapshot() {
 
 #[test]
 fn failed_save_frees_its_space() {
-    let disk = disk_with_snapshots(/* indexes */ &[10], /* max_snapshots */ 1);
+    let disk = disk_with_snapshots(/* indexes */ &[10]);
     let used_bytes = |disk: &SimDisk| disk.files().iter().map(|(_, length)| length).sum::<u64>();
     let initial_bytes = used_bytes(&disk);
     let mut storage = storage_on(&disk);

@@ -20,22 +20,16 @@ use crate::testing::{Crash, SimDisk, new_disk, null_logger};
 const ROOT: &str = "/data/snapshot";
 
 fn storage_on(disk: &SimDisk) -> FileSnapshotStorage {
-    storage_retaining(disk, 1)
+    FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, null_logger())
 }
 
-fn storage_retaining(disk: &SimDisk, max_snapshots: usize) -> FileSnapshotStorage {
-    FileSnapshotStorage::new(Arc::new(disk.clone()), ROOT, max_snapshots, null_logger())
-}
-
-/// Returns a disk with snapshots at `indexes`.
-fn disk_with_snapshots(indexes: &[u64], max_snapshots: usize) -> SimDisk {
+/// Returns a disk with snapshots at `indexes`, as a crash leaves it while they all have readers.
+fn disk_with_snapshots(indexes: &[u64]) -> SimDisk {
     let disk = new_disk();
-    let mut storage = storage_retaining(&disk, max_snapshots);
+    let mut storage = storage_on(&disk);
     storage.open().unwrap();
-    for index in indexes {
-        let is_from_leader = false;
-        save(&mut storage, *index, is_from_leader).unwrap();
-    }
+    let save_at = |index: &u64| save(&mut storage, *index, /* is_from_leader */ false).unwrap();
+    let _readers: Vec<_> = indexes.iter().map(save_at).collect();
     disk
 }
 
@@ -46,19 +40,18 @@ fn satisfies_contract_on_real_disk() {
     for case in contract::CASES {
         let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk::new()));
         let root = dir.path().join("new/snapshot");
-        case(&|| Box::new(FileSnapshotStorage::new(disk.clone(), &root, 1, null_logger())));
+        case(&|| Box::new(FileSnapshotStorage::new(disk.clone(), &root, null_logger())));
     }
 }
 
 #[test]
 fn satisfies_contract_on_simulated_disk() {
-    for (case, max_snapshots) in contract::CASES.into_iter().flat_map(|case| [(case, 1), (case, 2)])
-    {
+    for case in contract::CASES {
         let disk = RefCell::new(new_disk());
         case(&|| {
             let next = disk.borrow().crash(Crash::LoseUnsynced);
             disk.replace(next);
-            Box::new(storage_retaining(&disk.borrow(), max_snapshots))
+            Box::new(storage_on(&disk.borrow()))
         });
     }
 }

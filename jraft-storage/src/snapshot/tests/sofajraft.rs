@@ -18,8 +18,7 @@ fn copy_sofajraft_snapshot(index: u64) -> tempfile::TempDir {
 }
 
 fn storage(dir: &tempfile::TempDir) -> FileSnapshotStorage {
-    let max_snapshots = 1;
-    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), max_snapshots, null_logger())
+    FileSnapshotStorage::new(Arc::new(RealDisk::new()), dir.path(), null_logger())
 }
 
 fn read_file(snapshot: &dyn SnapshotFiles, name: &str) -> Vec<u8> {
@@ -69,7 +68,7 @@ fn restore_from_sofajraft_snapshot_adds_checksums() {
     let from = backup.path().join("snapshot_300");
     let engine = crate::testing::engine_at(disk, dir.path(), crate::testing::SMALL_SEGMENT);
     engine.dir().recover((&group, &members), &from).unwrap();
-    let mut storage = engine.dir().snapshots(&group, 1, null_logger());
+    let mut storage = engine.dir().snapshots(&group, null_logger());
     assert!(storage.open().unwrap().newest.is_some());
     std::fs::write(dir.path().join("snapshot/1-g/snapshot_300/data"), "12 346").unwrap();
     assert!(storage.open().unwrap().newest.is_none());

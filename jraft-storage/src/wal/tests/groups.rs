@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use jraft_spi::entity::LogIndex;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::storage::{OpenedLog, ReadLimit, StoredMeta, SyncCallback};
+use jraft_spi::storage::{OpenedLog, ReadLimit, SyncCallback};
 
 use super::model::Crash;
 use super::*;
@@ -28,7 +28,7 @@ fn skip_segments(engine: &mut DataDirEngine, count: u64) {
 
 /// Creates a file in the snapshot directory of a group, and returns its path.
 fn put_snapshot_file(disk: &SimDisk, engine: &DataDirEngine, name: &str) -> PathBuf {
-    let mut snapshots = engine.dir().snapshots(&group(name), 1, null_logger());
+    let mut snapshots = engine.dir().snapshots(&group(name), null_logger());
     drop(snapshots.create().unwrap());
     let path = engine.dir().snapshot_dir(&group(name)).unwrap().join("file");
     disk.put_file(&path, b"state");
@@ -45,7 +45,7 @@ fn thousand_groups_share_fsyncs_and_need_no_files() {
     let mut logs: Vec<_> = names.iter().map(|name| open_group(&mut engine, name)).collect();
     sync(&mut engine).unwrap();
     for ((term, name), log) in (1..).zip(&names).zip(&mut logs) {
-        engine.dir().snapshots(&group(name), 1, null_logger()).open().unwrap();
+        engine.dir().snapshots(&group(name), null_logger()).open().unwrap();
         log.storage.save_meta(name.as_bytes()).unwrap();
         log.storage.append(&[entry(1, term)]).unwrap();
     }
@@ -64,7 +64,7 @@ fn thousand_groups_share_fsyncs_and_need_no_files() {
     let mut engine = super::engine(&disk.crash(Crash::LoseUnsynced));
     for (term, name) in (1..).zip(&names) {
         let log = open_group(&mut engine, name);
-        assert_eq!(log.meta, StoredMeta::Here(Some(name.clone().into())));
+        assert_eq!(log.storage.load_meta().unwrap(), Some(name.clone().into()));
         assert_eq!(read(&*log.reader, 1, 9), [entry(1, term)]);
     }
 }
@@ -83,7 +83,7 @@ fn writes_are_durable_when_sync_reports_success() {
     result.unwrap();
     let log = open(&image).unwrap();
     assert_eq!(log.all_entries(), entries(1..=3, 1));
-    assert_eq!(log.meta, StoredMeta::Here(Some("vote".into())));
+    assert_eq!(log.storage.load_meta().unwrap(), Some("vote".into()));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn metadata_outlives_its_segment() {
     skip_segments(&mut log.engine, 4);
     assert!(!disk.paths().contains(&segment(1)));
     let reopened = open(&disk.crash(Crash::LoseUnsynced)).unwrap();
-    assert_eq!(reopened.meta, StoredMeta::Here(Some("term 2".into())));
+    assert_eq!(reopened.storage.load_meta().unwrap(), Some("term 2".into()));
     assert_eq!(reopened.recovered.incarnation, log.recovered.incarnation);
 }
 
@@ -196,7 +196,7 @@ fn removed_group_stays_removed_and_its_number_is_not_reused() {
         assert_eq!(engine.groups().unwrap(), [group("filler")]);
         assert_eq!(disk.list(&dir().join("snapshot")).unwrap().len(), 0);
         let new = open_group(&mut engine, "g");
-        assert_eq!((new.recovered.last.0, new.meta), (0, StoredMeta::Here(None)));
+        assert_eq!((new.recovered.last.0, new.storage.load_meta().unwrap()), (0, None));
         assert_ne!(new.recovered.incarnation, old.recovered.incarnation);
         assert_eq!(engine.dir().snapshot_dir(&group("g")), Some(dir().join("snapshot/3-g")));
     }
@@ -404,7 +404,7 @@ fn salvages_groups_and_metadata_after_corruption() {
     flip_header_of(&disk, /* group number */ 1, /* index */ 1);
     for _ in 0..2 {
         let mut log = open(&disk).unwrap();
-        assert_eq!(log.meta, StoredMeta::Here(Some("term 2".into())));
+        assert_eq!(log.storage.load_meta().unwrap(), Some("term 2".into()));
         assert_eq!(log.engine.groups().unwrap(), ["g", "hidden", "later"].map(group));
         let later = open_group(&mut log.engine, "later").recovered;
         assert!(later.data_loss.is_some() && later.last.0 == 0, "{later:?}");

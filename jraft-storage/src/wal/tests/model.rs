@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jraft_spi::entity::{EntryPeers, GroupId, LogId, LogIndex, Term};
-use jraft_spi::storage::{OpenedLog, StoredMeta};
+use jraft_spi::storage::OpenedLog;
 
 use super::*;
 pub(super) use crate::testing::Crash;
@@ -279,6 +279,6 @@ pub(super) fn recovered_state(log: &OpenedLog) -> GroupState {
     (expected.bytes, expected.incarnation, expected.data_loss) = (bytes, incarnation, data_loss);
     assert_eq!(log.recovered, expected);
     assert_eq!(bytes == 0, entries.is_empty());
-    let StoredMeta::Here(meta) = log.meta.clone() else { panic!("the log must store metadata") };
+    let meta = log.storage.load_meta().unwrap();
     GroupState { first: first.0, entries, meta }
 }

@@ -177,7 +177,7 @@ fn entry_must_not_survive_without_its_term() {
 #[test]
 fn fingerprint_covers_members() {
     let fingerprint_with_member = |node| {
-        let peers = jraft_core::members::Configuration::new(vec![peer(node)], Vec::new());
+        let peers = jraft_core::Configuration::new(vec![peer(node)], Vec::new());
         let conf =
             jraft_core::members::ConfigurationEntry::new(LogId::NONE, peers, Default::default());
         Fingerprint::from_entry(&LogEntry::configuration(LogId::NONE, conf.to_peers()))

@@ -17,8 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::sim::apply_standalone;
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime, Position};
+use jraft_core::{ApplyContext, ForwardingStateMachine, GroupTime, LogIndex, Position};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 

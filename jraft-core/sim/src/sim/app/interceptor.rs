@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use jraft_core::sim::{ClientInterceptor, ProposalCallback};
 use jraft_core::task::{RawHandle, RawProposal};
-use jraft_core::{ProposeError, Rejection, RequestId};
+use jraft_core::{Error, RaftError, Rejection, RequestId};
 use parking_lot::Mutex;
 
 use super::checker::hash_bytes;
@@ -169,6 +169,7 @@ impl ClientInterceptor for Interceptor {
 
 /// Returns whether a retry failed because of the client: the reply was too large for the dedup
 /// table, or the request ID was reused for another command.
-fn is_client_error(error: &ProposeError) -> bool {
-    matches!(error, ProposeError::ReplyEvicted { .. } | ProposeError::RequestIdReused { .. })
+fn is_client_error(error: &Error) -> bool {
+    matches!(error, Error::Rejected(Rejection::RequestIdReused { .. }))
+        || (matches!(error, Error::ReplyUnavailable { .. }) && error.status().is(RaftError::ENOENT))
 }

@@ -4,11 +4,10 @@
 use bytes::Bytes;
 use jraft_core::sim::{StandaloneApp, required_version};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
 use jraft_core::task::RawHandle;
 use jraft_core::{
-    App, AppHandle, ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, Node,
-    Position, RaftGroupBuilder, RaftGroupService, StateMachine, SyncState,
+    App, AppHandle, ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, LogIndex,
+    Node, Position, RaftGroupBuilder, RaftGroupService, StateMachine, SyncState,
 };
 
 use crate::sim::storage::database::{Connection, Contents};

@@ -3,14 +3,14 @@
 
 use std::sync::{Arc, Weak};
 
-use jraft_core::members::{ConfigurationEntry, GroupId};
+use jraft_core::members::ConfigurationEntry;
 use jraft_core::rpc::RaftServerService;
 use jraft_core::rpc::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
     TimeoutNowRequest,
 };
-use jraft_core::storage::{LogEntry, LogId, LogIndex, Term};
-use jraft_core::{PeerId, Status};
+use jraft_core::storage::LogEntry;
+use jraft_core::{GroupId, LogId, LogIndex, PeerId, Status, Term};
 
 use crate::sim::executor::ProcessId;
 use crate::sim::world::{GROUP, World};

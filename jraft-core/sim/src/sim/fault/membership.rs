@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jraft_core::members::{Configuration, ConfigurationChange, ConfigurationEntry};
-use jraft_core::storage::LogIndex;
+use jraft_core::members::{ConfigurationChange, ConfigurationEntry};
+use jraft_core::{Configuration, LogIndex};
 
 use crate::checks::confs::has_same_members;
 use crate::sim::run::{await_or_fail, restart_down_nodes};

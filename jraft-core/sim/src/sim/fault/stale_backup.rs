@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
+use jraft_core::LogIndex;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::storage::LogIndex;
 use jraft_storage::sim_disk::{Crash, SimDisk};
 
 use crate::checks::Observation;

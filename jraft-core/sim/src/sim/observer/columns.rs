@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use jraft_core::status::Role;
-use jraft_core::storage::{LogIndex, Term};
+use jraft_core::{LogIndex, Term};
 
 use crate::sim::plan::{Action, CrashMode};
 

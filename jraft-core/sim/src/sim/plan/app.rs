@@ -63,6 +63,7 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan.load.think_time = rng.choose(&[(100_000, 300_000), (200_000, 600_000)]);
     let timeout_ms: u64 = rng.choose(&[100, 100, 1_000]);
     plan.options.push(("rpc.rpc_default_timeout".to_owned(), timeout_ms.to_string()));
+    plan.options.push(("request_timeout_ms".to_owned(), timeout_ms.to_string()));
     plan
 }
 
@@ -123,7 +124,6 @@ fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
         ("raft.snapshot_log_bytes", rng.choose(&[1_000, 4_000])),
         ("raft.log_retention_bytes", 0),
         ("snapshot_interval_secs", 1),
-        ("raft.apply_batch", rng.choose(&[1, 32])),
     ];
     options.map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }

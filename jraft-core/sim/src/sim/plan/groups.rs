@@ -55,6 +55,7 @@ fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
         ("raft.max_election_delay_ms", rng.choose(&[100, 300])),
         ("raft.election_heartbeat_factor", rng.choose(&[4, 10])),
         ("rpc.rpc_default_timeout", 1_000),
+        ("request_timeout_ms", 1_000),
         ("rpc.rpc_connect_timeout_ms", 300),
         ("raft.snapshot_log_bytes", rng.choose(&[4_000, 12_000])),
         ("raft.log_retention_bytes", rng.choose(&[0, 4_000])),

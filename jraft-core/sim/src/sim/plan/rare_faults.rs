@@ -95,9 +95,6 @@ pub(super) fn add_snapshots(plan: &mut Plan, rng: &mut SimRng) {
     if rng.chance(500) {
         set("raft.max_byte_count_per_rpc", rng.choose(&[50, 1_000]));
     }
-    if rng.chance(300) {
-        set("raft.max_snapshots", 2);
-    }
     // Without fsync, a power failure could leave a log that ends before the snapshot. In a plan
     // without fsync, every crash is therefore a process kill.
     let is_kill_only = plan.is_fsync_off() || plan.crashes_keep_unsynced_data();

@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use jraft_core::LogId;
 use jraft_core::report::NodeReport;
-use jraft_core::storage::LogId;
 
 use super::{await_or_fail, restart_down_nodes};
 use crate::sim::world::World;

@@ -20,7 +20,7 @@
 use std::sync::Arc;
 
 use jraft_core::status::Role;
-use jraft_core::storage::{LogId, LogIndex, Term};
+use jraft_core::{LogId, LogIndex, Term};
 
 use super::health::{Signals, await_permission, lacks_entry, last_commit};
 use super::{await_or_fail, describe_world, is_converged};
@@ -534,6 +534,7 @@ mod tests {
             option("election_timeout_ms", 200),
             option("raft.max_election_delay_ms", 50),
             option("rpc.rpc_default_timeout", 1000),
+            option("request_timeout_ms", 1000),
         ];
         let load = Workload { clients: 1, think_time: (50_000, 90_000), ..Plan::default().load };
         let plan = Plan {

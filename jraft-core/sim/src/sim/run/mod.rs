@@ -14,9 +14,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::sim;
 use jraft_core::status::Role;
-use jraft_core::storage::LogIndex;
+use jraft_core::{LogIndex, sim};
 
 use super::app::checker::{AppChecker, AppSpec};
 use super::app::stats::AppStats;

@@ -8,9 +8,8 @@
 
 use std::sync::Arc;
 
-use jraft_core::members::Configuration;
 use jraft_core::status::Role;
-use jraft_core::storage::Term;
+use jraft_core::{Configuration, Term};
 
 use super::{await_or_fail, describe_world};
 use crate::checks::Observation;

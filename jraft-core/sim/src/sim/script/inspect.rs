@@ -1,7 +1,7 @@
 //! Script commands that assign names to nodes, and commands that print the state of nodes.
 
+use jraft_core::LogIndex;
 use jraft_core::status::NodeStatus;
-use jraft_core::storage::LogIndex;
 
 use super::interpreter::{Baseline, CommandResult, Scenario};
 use super::words::{Words, parse_kinds};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use jraft_core::LogIndex;
 use jraft_core::status::Role;
-use jraft_core::storage::LogIndex;
 
 use super::interpreter::{CommandResult, Scenario};
 use super::words::{Words, parse_duration_range};

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_core::storage::LogIndex;
-use jraft_core::{Position, SyncState};
+use jraft_core::{LogIndex, Position, SyncState};
 use parking_lot::Mutex;
 
 use crate::sim::executor::{Executor, ProcessId};

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use jraft_core::members::GroupId;
+use bytes::Bytes;
 use jraft_core::storage::{
-    LogEngine, LogEntry, LogIndex, LogReader, LogStorage, LogUsage, OpenedLog, RaftMeta, ReadLimit,
-    StorageError, StoredMeta, SyncCallback, Term,
+    LogEngine, LogEntry, LogReader, LogStorage, LogUsage, OpenedLog, RaftMeta, RaftMetaStorage,
+    ReadLimit, StorageError, SyncCallback,
 };
+use jraft_core::{GroupId, LogIndex, Term};
 use jraft_storage::sim_disk::SimDisk;
 use jraft_storage::{DataDir, DataDirEngine, WalOptions};
 use parking_lot::Mutex;
@@ -248,10 +249,7 @@ impl LogEngine for SimLogEngine {
         if !std::mem::replace(&mut self.has_thread, true) {
             self.start_thread();
         }
-        let meta = match &opened.meta {
-            StoredMeta::Here(Some(bytes)) => Some(RaftMeta::decode(bytes)?),
-            _ => None,
-        };
+        let meta = opened.storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
         let (context, recovered) = (&self.context, &opened.recovered);
         let (op, mut durability) = (context.disk.last_op_number(), context.durability.lock());
         match &recovered.data_loss {
@@ -364,6 +362,28 @@ impl SimLog {
     }
 }
 
+impl RaftMetaStorage for SimLog {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        self.inner.load_meta()
+    }
+
+    fn save_meta(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.check_not_failed();
+        let meta = RaftMeta::decode(bytes)?;
+        self.context.observer.observe(&Observation::SavesMeta { node: self.context.pid.node });
+        self.unsynced.lock().meta = true;
+        let result = self.inner.save_meta(bytes);
+        match &result {
+            Err(error) if error.is_full() => return result,
+            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
+            Ok(()) => {}
+        }
+        // A write that has failed, or was interrupted by a crash, may be on the disk too.
+        self.context.durability.lock().on_meta_written(&meta);
+        result
+    }
+}
+
 impl LogStorage for SimLog {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         self.check_not_failed();
@@ -404,22 +424,6 @@ impl LogStorage for SimLog {
         self.context.durability.lock().on_log_reset(next);
         let result = self.inner.reset(next);
         self.record_result(result)
-    }
-
-    fn save_meta(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.check_not_failed();
-        let meta = RaftMeta::decode(bytes)?;
-        self.context.observer.observe(&Observation::SavesMeta { node: self.context.pid.node });
-        self.unsynced.lock().meta = true;
-        let result = self.inner.save_meta(bytes);
-        match &result {
-            Err(error) if error.is_full() => return result,
-            Err(error) => self.context.on_fatal_error(error, &self.has_failed),
-            Ok(()) => {}
-        }
-        // A write that has failed, or was interrupted by a crash, may be on the disk too.
-        self.context.durability.lock().on_meta_written(&meta);
-        result
     }
 
     fn clear_data_loss(&mut self) -> Result<(), StorageError> {

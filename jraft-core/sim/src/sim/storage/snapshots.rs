@@ -5,12 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_core::Position;
-use jraft_core::members::GroupId;
 use jraft_core::snapshot::{
     OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage, SnapshotTable,
 };
 use jraft_core::storage::StorageError;
+use jraft_core::{GroupId, Position};
 use jraft_storage::{DataDir, FileSnapshotStorage};
 use parking_lot::Mutex;
 
@@ -36,16 +35,15 @@ pub struct SimSnapshots {
 }
 
 impl SimSnapshots {
-    /// Creates the storage of `group`, which retains the newest `max_snapshots` snapshots.
+    /// Creates the storage of `group`.
     pub fn new(
         context: StorageContext,
         database: SimDatabase<MachineState>,
         dir: &DataDir,
         group: &GroupId,
-        max_snapshots: usize,
     ) -> Self {
         let log = slog::Logger::root(slog::Discard, slog::o!());
-        Self { inner: dir.snapshots(group, max_snapshots, log), context, database }
+        Self { inner: dir.snapshots(group, log), context, database }
     }
 
     fn observe_kind(&self, table: &SnapshotTable) {

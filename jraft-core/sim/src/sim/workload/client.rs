@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::{Outcome, RaftError, Task};
+use jraft_core::RaftError;
+use jraft_core::task::{Outcome, Task};
 use tokio::sync::oneshot;
 
 use super::command::{Call, Command, Output};

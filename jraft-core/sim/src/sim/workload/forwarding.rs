@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::status::Role;
-use jraft_core::storage::LogIndex;
 use jraft_core::task::RawHandle;
-use jraft_core::{ProposeError, RequestId};
+use jraft_core::{Error, LogIndex, RaftError, Rejection, RequestId};
 use tokio::sync::oneshot;
 
 use super::client::Client;
@@ -189,10 +188,7 @@ pub(crate) struct AttemptChecker {
 }
 
 impl AttemptChecker {
-    pub(crate) async fn check(
-        self,
-        result: Result<(Bytes, LogIndex), ProposeError>,
-    ) -> AttemptOutcome {
+    pub(crate) async fn check(self, result: Result<(Bytes, LogIndex), Error>) -> AttemptOutcome {
         let executor = &self.observer.executor;
         let Some(requests) = &self.observer.request_tracker else { return AttemptOutcome::Unknown };
         let (verdict, outcome) = match result {
@@ -209,7 +205,9 @@ impl AttemptChecker {
                     )
                 }
             },
-            Err(ProposeError::Rejected(_)) => {
+            Err(Error::Rejected(reason))
+                if !matches!(reason, Rejection::RequestIdReused { .. }) =>
+            {
                 let all_rejected = requests.record_rejection(self.attempt);
                 if all_rejected == Ok(true) {
                     // Every attempt was rejected. If the client has already timed out, the history
@@ -218,7 +216,7 @@ impl AttemptChecker {
                 }
                 (all_rejected.map(drop), AttemptOutcome::Rejected)
             }
-            Err(ProposeError::Unknown { status }) => {
+            Err(Error::Unknown(status)) => {
                 let now = executor.now();
                 executor.sleep(/* node */ None, MAX_STATUS_LAG).await;
                 let verdict = requests.check_unknown_outcome(
@@ -229,8 +227,8 @@ impl AttemptChecker {
                 );
                 (if self.is_stopping() { Ok(()) } else { verdict }, AttemptOutcome::Unknown)
             }
-            Err(ProposeError::ReplyEvicted { at }) => {
-                (requests.check_missing_reply(self.number, at), AttemptOutcome::Unknown)
+            Err(Error::ReplyUnavailable { index, reason }) if reason.is(RaftError::ENOENT) => {
+                (requests.check_missing_reply(self.number, index), AttemptOutcome::Unknown)
             }
             Err(other) => (
                 Err(format!("same_reply: request {} has no reply: {other}", self.number)),
@@ -250,7 +248,7 @@ impl AttemptChecker {
     fn min_wait_nanos(&self) -> u64 {
         let checker = self.observer.checker.lock();
         let has_jumped = checker.facts.nodes[self.pid.node].clock_jumped_at.is_some();
-        let millis = checker.facts.options.rpc.rpc_default_timeout;
+        let millis = checker.facts.options.request_timeout_ms;
         if has_jumped { 0 } else { millis * 1_000_000 * MIN_TIMEOUT_PERCENT / 100 }
     }
 
@@ -258,6 +256,6 @@ impl AttemptChecker {
     fn is_stopping(&self) -> bool {
         let status = self.member.node().status();
         status.halted.is_some()
-            || matches!(status.role, Role::Error | Role::Shutting | Role::Shutdown)
+            || matches!(status.role, Role::Error | Role::ShuttingDown | Role::Shutdown)
     }
 }

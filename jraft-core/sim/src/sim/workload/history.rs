@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use jraft_core::Outcome;
+use jraft_core::task::Outcome;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_core::{ProposeError, RaftError, RequestId};
+use jraft_core::{Error, RaftError, Rejection, RequestId};
 
 use super::command::{Call, Command};
 use crate::sim::observer::Observer;
@@ -105,7 +105,7 @@ impl Abuser {
         let result = propose(&self.observer, node, id, number).await;
         let problem = match result {
             Some(Ok(())) if is_reordered => "succeeded with another command",
-            Some(Err(ProposeError::RequestIdReused { .. })) if !is_reordered => {
+            Some(Err(Error::Rejected(Rejection::RequestIdReused { .. }))) if !is_reordered => {
                 "was reported as reused by its own retry"
             }
             _ => return,
@@ -130,7 +130,7 @@ async fn propose(
     node: usize,
     id: RequestId,
     number: u64,
-) -> Option<Result<(), ProposeError>> {
+) -> Option<Result<(), Error>> {
     let (executor, requests) = (&observer.executor, observer.request_tracker.as_ref()?);
     let (pid, member) = observer.forwarder(node)?;
     let command = Command { number, key: 0, call: Call::Read };
@@ -142,7 +142,7 @@ async fn propose(
         () = executor.sleep(/* node */ None, Duration::from_secs(1)) => return None,
     };
     let lead_ms = id.created_at().0.saturating_sub(requests.max_group_time().0);
-    if let Err(ProposeError::Unknown { status }) = &result
+    if let Err(Error::Unknown(status)) = &result
         && status.is(RaftError::ESTALE)
         && lead_ms > MAX_EVICTED_LEAD_MS
     {

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader, SnapshotWriter};
-use jraft_core::storage::{LogEntry, LogId, LogIndex};
+use jraft_core::storage::LogEntry;
 use jraft_core::{
-    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
-    StateMachine, SyncState,
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, LogId, LogIndex,
+    Position, StateMachine, SyncState,
 };
 
 use super::command::{COMMAND_BYTES, Call, Command, Output, decode_words};

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::task::RawHandle;
-use jraft_core::{ProposeError, RaftError, RaftGroupService, RequestId, Runtime, Status};
+use jraft_core::{Error, RaftError, RaftGroupService, Rejection, RequestId, Runtime, Status};
 use parking_lot::Mutex;
 
 use super::command::{Call, Command, Output};
@@ -43,9 +43,9 @@ const FIRST_FLOOD_NUMBER: u64 = 1 << 42;
 struct SimApi;
 
 impl Api for SimApi {
-    type Cmd = Command;
+    type Command = Command;
     /// The number of the command, and its output.
-    type Out = (u64, Output);
+    type Reply = (u64, Output);
     /// A key and a read-only call.
     type Query = (u64, Call);
     type Answer = Option<Output>;
@@ -201,14 +201,16 @@ impl RemoteClient {
                 requests.record_remote_reply(number, response),
                 Completion::Returned { at: self.now(), response },
             ),
-            Err(ProposeError::Rejected(_)) => {
+            Err(Error::Rejected(reason))
+                if !matches!(reason, Rejection::RequestIdReused { .. }) =>
+            {
                 (requests.record_remote_rejection(number), Completion::Failed)
             }
-            Err(ProposeError::Unknown { status }) => {
+            Err(Error::Unknown(status)) => {
                 (self.check_unknown_outcome(number, &status, started_at), Completion::Unknown)
             }
-            Err(ProposeError::ReplyEvicted { at }) => {
-                (requests.check_missing_reply(number, at), Completion::Unknown)
+            Err(Error::ReplyUnavailable { index, reason }) if reason.is(RaftError::ENOENT) => {
+                (requests.check_missing_reply(number, index), Completion::Unknown)
             }
             other => (
                 Err(format!("same_reply: request {number} returned {other:?}")),

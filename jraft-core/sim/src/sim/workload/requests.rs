@@ -7,8 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use jraft_core::storage::{LogId, LogIndex};
-use jraft_core::{GroupTime, RaftError, RequestId, Status};
+use jraft_core::{GroupTime, LogId, LogIndex, RaftError, RequestId, Status};
 use parking_lot::Mutex;
 
 use super::command::Output;
@@ -400,7 +399,7 @@ impl Request {
 
 #[cfg(test)]
 mod tests {
-    use jraft_core::storage::Term;
+    use jraft_core::Term;
 
     use super::*;
 

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use jraft_core::env::Env;
-use jraft_core::members::{Configuration, GroupId};
 use jraft_core::rpc::RaftRpcFactory;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{Node, PeerId, RaftGroupService, Runtime};
+use jraft_core::{Configuration, GroupId, Node, PeerId, RaftGroupService, Runtime};
 use jraft_rpc::BoltRpcFactory;
 use jraft_storage::sim_disk::Crash;
 
@@ -116,9 +115,8 @@ impl World {
             // maximum latency of a log fsync instead.
             let (_, max_fsync_micros) = context.latency.lock().log;
             self.executor.slow_down(pid.node, "snapshots", max_fsync_micros);
-            let max_snapshots = self.options.raft.max_snapshots as usize;
             let (database, dir) = (sim_node.database.clone(), engine.dir());
-            snapshots = Some(SimSnapshots::new(context, database, &dir, &group, max_snapshots));
+            snapshots = Some(SimSnapshots::new(context, database, &dir, &group));
         }
         let machine = self.state_machine(pid);
         // The peer ID omits the election priority, because a node reads its priority from the

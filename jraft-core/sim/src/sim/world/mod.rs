@@ -9,9 +9,8 @@ use std::io::ErrorKind;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use jraft_core::members::Configuration;
 use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{NodeOptions, PeerId};
+use jraft_core::{Configuration, NodeOptions, PeerId};
 use jraft_storage::sim_disk::SimDisk;
 use parking_lot::Mutex;
 

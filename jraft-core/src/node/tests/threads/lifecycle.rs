@@ -11,7 +11,7 @@ use shuttle::future::block_on;
 use super::{id, unreachable_client};
 use crate::closure::Task;
 use crate::fsm::{ApplyError, Entries, StateMachine, hosted};
-use crate::memory::{MemoryLogEngine, MemoryMetaStorage};
+use crate::memory::MemoryLogEngine;
 use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
 use crate::node_status::Role;
 use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
@@ -65,7 +65,6 @@ impl Fixture {
             log: Arc::clone(&log),
             reader: Arc::clone(&read_thread),
             file_reader: Arc::clone(&read_thread),
-            meta: crate::worker::log::MetaLocation::Separate(Box::new(MemoryMetaStorage::new())),
             machine: hosted(Machine { shutdowns: shutdowns.clone() }),
             snapshots: None,
             files: Arc::default(),

@@ -7,7 +7,8 @@ use std::task::Poll;
 
 use shuttle::future::block_on;
 
-use crate::closure::{RejectedTask, Rejection, Task};
+use crate::closure::{RejectedTask, Task};
+use crate::error::Rejection;
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};
 use crate::sync::tests::support::{Call, ManualClock, explore, run_concurrently};

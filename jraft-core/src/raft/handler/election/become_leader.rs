@@ -33,8 +33,8 @@ impl NodeState {
         let conf = Arc::clone(&self.conf);
         let setup = Arc::clone(&self.setup);
         let mut leadership = Leadership::new(setup, self.term, &self.conf, last, step.now);
-        // Keep what the voters sent with their votes: their incarnations (data directory IDs), and
-        // their reports of supported versions and clocks.
+        // Keep what the voters sent with their votes: their incarnations, and their reports of
+        // supported versions and clocks.
         leadership.incarnations = candidacy.incarnations;
         leadership.reports = self.initial_peer_reports();
         leadership.reports.merge(candidacy.reports);

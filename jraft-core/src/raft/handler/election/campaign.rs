@@ -180,8 +180,8 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        // A vote counts only if the voter still has the incarnation (data directory ID) that the
-        // configuration records for it.
+        // A vote counts only if the voter still has the incarnation that the configuration records
+        // for it.
         let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
         self.election.no_leader.record(
             &sent.peer,

@@ -145,9 +145,8 @@ impl NodeState {
     pub(in crate::raft::handler) fn advance_conf_change(&mut self, step: &mut Step) {
         let Some(leadership) = &self.leadership else { return };
         let Some(change) = leadership.change.as_ref() else { return };
-        // The leader also appends configuration entries that only record the members' incarnations
-        // (data directory IDs). `plan_change` does not wait for such an entry to commit, so wait
-        // for it here.
+        // The leader also appends configuration entries that only record the members' incarnations.
+        // `plan_change` does not wait for such an entry to commit, so wait for it here.
         if change.stage != ChangeStage::CatchingUp || self.committed() < self.conf.id.index {
             return;
         }

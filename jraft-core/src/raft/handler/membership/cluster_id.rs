@@ -48,8 +48,8 @@ impl NodeState {
     ///
     /// - This node is inactive.
     /// - Its log diverges from a leader's log at a committed entry.
-    /// - It generated a new incarnation (the ID of its data) after a data loss, and has not
-    ///   persisted that incarnation yet.
+    /// - It generated a new incarnation after a data loss, and has not persisted that incarnation
+    ///   yet.
     /// - The cluster IDs are incompatible.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.

@@ -115,14 +115,12 @@ impl NodeState {
     /// happen one at a time, at least an election timeout apart.
     fn voter_to_readmit(&self, now: MonoTime) -> Option<PeerId> {
         let leadership = self.leadership.as_ref()?;
-        // Readmission is automatic if `readmit_after_data_loss` is set. Otherwise, an operator must
-        // request it.
+        // An operator who replaces the member with itself does not wait for the backoff.
         let is_requested = !leadership.readmission_waiters.is_empty();
         let is_idle = leadership.change.is_none() && leadership.transfer.is_none();
         let is_settled =
             self.is_stable_conf_committed_in_term() && self.committed() >= self.conf.id.index;
-        let is_enabled = self.setup.options.raft.readmit_after_data_loss || is_requested;
-        if !(is_enabled && is_idle && is_settled) || now < leadership.earliest_readmission_at {
+        if !(is_idle && is_settled) || now < leadership.earliest_readmission_at {
             return None;
         }
         let timing = self.timing();

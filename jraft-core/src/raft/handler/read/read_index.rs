@@ -46,7 +46,7 @@ impl NodeState {
     /// Returns why this node can neither serve a read nor forward it.
     fn read_rejection(&self) -> Reason {
         match self.role {
-            Role::Shutting | Role::Shutdown => Reason::ShuttingDown(self.id().clone()),
+            Role::ShuttingDown | Role::Shutdown => Reason::ShuttingDown(self.id().clone()),
             Role::Follower | Role::Candidate => Reason::NoLeader(self.term),
             other => Reason::CannotRead(other),
         }

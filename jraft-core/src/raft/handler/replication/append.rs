@@ -78,9 +78,8 @@ impl NodeState {
         }
         self.follow_group_time(request, step.now);
         if self.has_lost_acknowledged_entries(request) {
-            // This node has lost data, so it generates a new incarnation (the ID of its data
-            // directory). When the leader sees the new ID, it excludes this node from quorums until
-            // the node is readmitted.
+            // This node has lost data, so it generates a new incarnation. When the leader sees the
+            // new ID, it excludes this node from quorums until the node is readmitted.
             self.renew_incarnation(step);
             step.record(LogEvent::StaleDirectory);
             return step.reject(reply, Reason::RenewingIncarnation);

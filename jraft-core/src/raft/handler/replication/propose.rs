@@ -68,7 +68,7 @@ impl NodeState {
             Role::Leader if self.is_log_full() => Some(self.log_full_reason()),
             Role::Leader => None,
             Role::Transferring => Some(Reason::TransferInProgress),
-            Role::Shutting | Role::Shutdown => Some(Reason::ShuttingDown(self.id().clone())),
+            Role::ShuttingDown | Role::Shutdown => Some(Reason::ShuttingDown(self.id().clone())),
             _ => Some(Reason::NotLeader),
         }
     }

@@ -74,10 +74,7 @@ impl NodeState {
     fn retention_limit(&self) -> RetentionLimit {
         let raft = &self.setup.options.raft;
         let max_bytes = self.snapshots.log_share.map_or(u64::MAX, LogShare::retention_bytes);
-        RetentionLimit {
-            bytes: raft.log_retention_bytes.min(max_bytes),
-            age: Duration::from_secs(raft.log_retention_secs),
-        }
+        RetentionLimit { bytes: raft.log_retention_bytes.min(max_bytes), age: MAX_RETENTION_AGE }
     }
 
     /// Returns whether a peer is waiting for this leader to save a newer snapshot.
@@ -165,11 +162,7 @@ impl NodeState {
     fn compact(&mut self, applied: LogIndex, step: &mut Step) {
         let compactable =
             self.snapshots.retention.compactable_index(self.retention_limit(), step.now);
-        let snapshot_index = match self.snapshots.log_share {
-            Some(share) if share.is_exhausted => self.snapshots.last.index,
-            _ => self.snapshots.oldest_index(),
-        };
-        let covered = snapshot_index.min(applied);
+        let covered = self.snapshots.last.index.min(applied);
         let mut upto = self.retain_for_peers(compactable.min(covered), step);
         if self.snapshots.corrupt_entry <= covered {
             upto = upto.max(self.snapshots.corrupt_entry);
@@ -227,3 +220,5 @@ const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 
 /// Minimum time between two checks for a due snapshot or compaction.
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the entries that a snapshot covers are retained at most.
+const MAX_RETENTION_AGE: Duration = Duration::from_secs(3600);

@@ -104,7 +104,7 @@ impl NodeState {
     /// disk. A save is then complete. An install still adjusts the log and loads the snapshot.
     fn on_published(&mut self, last: ConfigurationEntry, bytes: u64, step: &mut Step) {
         let id = last.id;
-        self.snapshots.push(id, bytes, self.setup.options.raft.max_snapshots as usize);
+        self.snapshots.push(id, bytes);
         (self.snapshots.last_completed_at, self.snapshots.no_save_before) = (step.now, step.now);
         let Some(job) = &mut self.snapshots.job else { return };
         if job.install.is_none() {

@@ -79,7 +79,7 @@ pub(in crate::raft) struct Candidacy {
     /// The write that persists the candidate's vote for itself. That vote counts once the write is
     /// durable.
     pub(in crate::raft) own_vote_write_id: WriteId,
-    /// The incarnations (data directory IDs) of the voters that granted their vote.
+    /// The incarnations of the voters that granted their vote.
     pub(in crate::raft) incarnations: Incarnations,
     /// The supported versions and the wall-clock times that those voters reported with their votes.
     pub(in crate::raft) reports: PeerReports,

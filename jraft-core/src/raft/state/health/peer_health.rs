@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::PeerId;
 use jraft_spi::rpc::RpcError;
 
-/// The health of all peers, for the flight recorder (the node's history of recent events).
+/// The health of all peers, for the flight recorder.
 #[derive(Debug)]
 pub(crate) struct PeerHealthSummary {
     /// A peer is unresponsive after this long without a response.

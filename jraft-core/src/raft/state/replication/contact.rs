@@ -26,7 +26,7 @@ pub(crate) struct Contact {
     /// it is no longer bound by the lease, and after a request it has granted the lease.
     lease_confirmed_at: Option<MonoTime>,
     /// Whether the peer is known to honor leases. SOFAJRaft members do not. They are recognized by
-    /// their responses, which carry no incarnation (the ID of a member's data directory).
+    /// their responses, which carry no incarnation.
     supports_leases: bool,
     /// The send time of the latest request.
     last_sent: Option<MonoTime>,

@@ -96,8 +96,8 @@ pub(crate) struct Replicator {
     max_in_flight: usize,
     /// The number of entries by which the next mismatch decreases `next_index`.
     stride: u64,
-    /// The new incarnation (data directory ID) of a voter that lost its data, or 0. Such a voter
-    /// receives the log, but does not count toward the quorum until it is readmitted.
+    /// The new incarnation of a voter that lost its data, or 0. Such a voter receives the log, but
+    /// does not count toward the quorum until it is readmitted.
     pending_incarnation: u64,
     /// Requests with an older version were sent to a previous incarnation of the peer.
     incarnation_first_version: Version,

@@ -82,11 +82,11 @@ fn uncommitted_entries_cause_no_backpressure() {
 }
 
 #[test]
-fn backpressure_does_not_wait_for_margin_of_entries_or_for_older_snapshots() {
+fn backpressure_does_not_wait_for_margin_of_entries() {
     let mut node = follower_with(20, |options| {
-        (options.snapshot_log_index_margin, options.raft.max_snapshots) = (1000, 2);
+        options.snapshot_log_index_margin = 1000;
     });
-    node.state.snapshots.push(at(1, 3), /* bytes */ 0, /* max_snapshots */ 2);
+    node.state.snapshots.push(at(1, 3), /* bytes */ 0);
     node.check_after(share(8), 20);
     let save = node.check_after(Event::Tasks, 20);
     assert_eq!(node.finish_save(&save), ["compact 19"]);

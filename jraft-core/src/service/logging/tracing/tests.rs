@@ -19,7 +19,7 @@ struct Collector(RecordedEvents);
 
 impl Subscriber for Collector {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == "jraft" && *metadata.level() <= tracing::Level::INFO
+        metadata.target() == "jraft::node" && *metadata.level() <= tracing::Level::INFO
     }
 
     fn event(&self, event: &Event<'_>) {
@@ -45,6 +45,10 @@ impl Visit for FieldVisitor {
         self.0.insert(field.name(), value.to_owned());
     }
 
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.0.insert(field.name(), format!("number {value}"));
+    }
+
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         self.0.insert(field.name(), format!("{value:?}"));
     }
@@ -62,18 +66,18 @@ fn capture_events(emit: impl FnOnce(&Logger)) -> Vec<BTreeMap<&'static str, Stri
 #[test]
 fn line_becomes_event_with_fields() {
     let lines = capture_events(|log| {
-        info!(log, "leader of term {}", 3; "reason" => "timeout", "to" => "b:1", "tries" => 2);
+        info!(log, "leader of term {}", 3; "reason" => "timeout", "term" => 3_u64, "tries" => 2);
         warn!(log, "cannot connect"; "error" => %"refused");
     });
     let node = ("node", "<orders/a:1>");
     let expected: [&[(&str, &str)]; 2] = [
         &[
             ("level", "INFO"),
-            ("message", "leader of term 3"),
+            // An unknown key has no field of its own.
+            ("message", "leader of term 3, tries: 2"),
             node,
             ("reason", "timeout"),
-            // Keys that have no `tracing` field of their own are joined in `more`.
-            ("more", "to: b:1, tries: 2"),
+            ("term", "number 3"),
         ],
         &[("level", "WARN"), ("message", "cannot connect"), node, ("error", "refused")],
     ];

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 
-use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError, StoredMeta};
+use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError};
 use jraft_spi::{GroupId, sim_point};
 
 use super::{Group, LogWorker};
 use crate::raft::state::event::Event;
-use crate::worker::log::{MetaLocation, OpenGroup, OpenedGroup, closed_error};
+use crate::worker::log::{OpenGroup, OpenedGroup, closed_error};
 use crate::worker::thread::Worker;
-use crate::worker::{Inbox, describe_corruption, storage_error_status};
+use crate::worker::{Inbox, storage_error_status};
 
 /// The engine's files are checked in one of this many rounds of maintenance.
 const CHECK_FILES_ROUNDS: u64 = 5;
@@ -20,36 +20,16 @@ impl LogWorker {
     pub(super) fn open(&mut self, open: OpenGroup) -> Result<OpenedGroup, StorageError> {
         let advice = "each member of a group needs its own data directory or log engine";
         self.check_closed(&open.group, advice)?;
-        let OpenedLog { storage, reader, mut recovered, meta, .. } =
-            self.engine.open(&open.group)?;
+        let OpenedLog { storage, reader, recovered, .. } = self.engine.open(&open.group)?;
         self.record_stored(&open.group);
-        let (meta_storage, meta) = match (open.meta, meta) {
-            (MetaLocation::Log { .. }, StoredMeta::Here(bytes)) => {
-                (None, bytes.as_deref().map(RaftMeta::decode).transpose()?)
-            }
-            (MetaLocation::Log { fallback: None }, StoredMeta::Elsewhere) => {
-                let text = "the log engine does not store Raft metadata: call `.meta_storage(..)` \
-                            or `.data_dir(..)` on the builder";
-                return Err(StorageError::Other(text.into()));
-            }
-            (MetaLocation::Log { fallback: Some(mut storage) }, StoredMeta::Elsewhere)
-            | (MetaLocation::Separate(mut storage), _) => {
-                let meta = storage.load().or_else(|error| {
-                    let Some(corruption) = describe_corruption(&error) else { return Err(error) };
-                    recovered.data_loss.get_or_insert(corruption);
-                    Ok(None)
-                })?;
-                (Some(storage), meta)
-            }
-        };
+        let meta = storage.load_meta()?.as_deref().map(RaftMeta::decode).transpose()?;
         sim_point!("group opened");
-        let (slot, is_meta_in_log) = (self.next_slot, meta_storage.is_none());
+        let slot = self.next_slot;
         self.next_slot += 1;
         self.slots.insert(open.group.clone(), slot);
         let group = Group {
             id: open.group,
             storage,
-            meta: meta_storage,
             inbox: None,
             requires_fsync: open.sync,
             last_unsynced_write: None,
@@ -58,7 +38,7 @@ impl LogWorker {
             share: None,
         };
         self.groups.insert(slot, group);
-        Ok(OpenedGroup { slot, reader, recovered, meta, is_meta_in_log })
+        Ok(OpenedGroup { slot, reader, recovered, meta })
     }
 
     /// Adds `group` to the stored groups, which the first call lists.
@@ -115,18 +95,14 @@ impl LogWorker {
         }
     }
 
-    pub(super) async fn record_data_loss(
+    pub(super) fn record_data_loss(
         &mut self,
         slot: u64,
         meta: &RaftMeta,
     ) -> Result<(), StorageError> {
         self.check_not_failed()?;
         let group = self.groups.get_mut(&slot).ok_or_else(closed_error)?;
-        let result = match group.save_meta(meta).await {
-            // The failure of a separate storage does not affect the engine.
-            Err(error) if group.meta.is_some() => return Err(error),
-            saved => saved.and_then(|()| group.storage.clear_data_loss()),
-        };
+        let result = group.save_meta(meta).and_then(|()| group.storage.clear_data_loss());
         if let Some(error) = result.as_ref().err().filter(|error| !error.is_full()) {
             self.fail_all_groups(error.clone());
         }

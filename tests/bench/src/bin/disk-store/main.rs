@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use clap::Parser;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use jraft_core::members::Configuration;
 use jraft_core::task::RawHandle;
-use jraft_core::{NodeOptions, PeerId, ProposeError, RaftGroupBuilder, RaftGroupService, Runtime};
+use jraft_core::{Configuration, NodeOptions, PeerId, RaftGroupBuilder, RaftGroupService, Runtime};
 use jraft_example::logging::{exit_status, to_stderr};
 use jraft_example::real_time;
 use jraft_example::settings::{Settings, parse_member, parse_members};
@@ -150,7 +149,7 @@ async fn respond(
 }
 
 /// Returns the latency of the write.
-async fn write(store: &RawHandle, key: u64, with_id: bool) -> Result<Duration, ProposeError> {
+async fn write(store: &RawHandle, key: u64, with_id: bool) -> Result<Duration, jraft_core::Error> {
     let mut command = vec![key as u8; 8 + VALUE_BYTES];
     command[..8].copy_from_slice(&key.to_be_bytes());
     let started = real_time::now();

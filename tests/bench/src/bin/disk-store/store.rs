@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Entries, ForwardingStateMachine, Position, StateMachine, SyncState};
+use jraft_core::{
+    ApplyError, Entries, ForwardingStateMachine, LogIndex, Position, StateMachine, SyncState,
+};
 use jraft_example::real_time::{self, Instant};
 use redb::backends::FileBackend;
 use redb::{

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use jraft_core::client::{Api, GroupClient};
-use jraft_core::{App, AppHandle, ProposeError};
+use jraft_core::{App, AppHandle, Error};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -33,9 +33,9 @@ impl Counters {
 
 impl App for Counters {
     /// The caller and its sequence number, which starts at 1.
-    type Cmd = (u32, u64);
+    type Command = (u32, u64);
     /// The caller's count.
-    type Out = u64;
+    type Reply = u64;
 
     fn apply(&mut self, (caller, sequence): (u32, u64)) -> u64 {
         let counter = self.0.entry(caller).or_default();
@@ -47,8 +47,8 @@ impl App for Counters {
 }
 
 impl Api for Counters {
-    type Cmd = (u32, u64);
-    type Out = u64;
+    type Command = (u32, u64);
+    type Reply = u64;
     type Query = u32;
     type Answer = u64;
 }
@@ -69,13 +69,13 @@ impl Outcomes {
         (self.acknowledged..=self.acknowledged + self.unknown + pending).contains(&count)
     }
 
-    fn record(&mut self, result: &Result<u64, ProposeError>) {
+    fn record(&mut self, result: &Result<u64, Error>) {
         match result {
             Ok(count) => {
                 self.acknowledged += 1;
                 self.check(*count);
             }
-            Err(ProposeError::Rejected(_)) => self.rejected += 1,
+            Err(Error::Rejected(_)) => self.rejected += 1,
             Err(_) => self.unknown += 1,
         }
     }
@@ -114,7 +114,7 @@ impl Progress {
         Duration::from_micros(self.max_gap_us.swap(0, SeqCst))
     }
 
-    pub(crate) fn record(&self, method: &str, started: Instant, error: Option<&ProposeError>) {
+    pub(crate) fn record(&self, method: &str, started: Instant, error: Option<&Error>) {
         if let Some(error) = error {
             return self.log_failure(method, error);
         }
@@ -144,7 +144,7 @@ pub(crate) async fn call_member(
     caller: u32,
     window: u32,
     stop: &AtomicBool,
-    mut observe: impl FnMut(&Outcomes, &str, Instant, Option<&ProposeError>),
+    mut observe: impl FnMut(&Outcomes, &str, Instant, Option<&Error>),
 ) -> Outcomes {
     let (mut outcomes, mut pending, mut sequence) = (Outcomes::default(), VecDeque::new(), 0);
     loop {

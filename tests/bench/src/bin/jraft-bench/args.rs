@@ -3,9 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use jraft_core::members::{Configuration, GroupId};
-use jraft_core::option::ApplyMode;
-use jraft_core::{NodeOptions, PeerId};
+use jraft_core::{Configuration, GroupId, NodeOptions, PeerId};
 use jraft_example::certificates::Certificates;
 use jraft_example::settings::{Settings, SettingsError, parse_member, parse_members};
 
@@ -98,9 +96,6 @@ pub(crate) struct BenchArgs {
     /// Number of groups: GROUP, GROUP-1 and so on. Each has its own load and lines of output
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) groups: u16,
-    /// Where the state machine runs
-    #[arg(long, value_enum, default_value_t = Apply::Thread)]
-    pub(crate) apply: Apply,
     /// Interval at which to issue a read and to print the number of applied entries; 0 disables
     /// both
     #[arg(long, value_name = "MS", default_value_t = 0)]
@@ -124,24 +119,11 @@ pub(crate) enum SyncMode {
     Memory,
 }
 
-/// Where the state machine runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Apply {
-    /// On a dedicated thread.
-    Thread,
-    /// On the node's event loop.
-    Inline,
-}
-
 impl BenchArgs {
     /// Returns the node options.
     pub(crate) fn options(&self) -> Result<NodeOptions, SettingsError> {
         let mut base = NodeOptions::default();
         base.raft.sync = self.sync != SyncMode::False;
-        base.apply_mode = match self.apply {
-            Apply::Thread => ApplyMode::Thread,
-            Apply::Inline => ApplyMode::Inline,
-        };
         if let Some(seconds) = self.snapshot_secs {
             base.snapshot_interval_secs = seconds.into();
         }

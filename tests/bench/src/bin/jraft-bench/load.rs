@@ -8,8 +8,8 @@ use std::thread;
 use std::time::Duration;
 
 use fs_err as fs;
-use jraft_core::task::RejectedTask;
-use jraft_core::{Node, Outcome, Task};
+use jraft_core::Node;
+use jraft_core::task::{Outcome, RejectedTask, Task};
 use jraft_example::load::Histogram;
 use jraft_example::real_time::{self, Instant};
 use serde::Serialize;

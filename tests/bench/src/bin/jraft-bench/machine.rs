@@ -12,8 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
-use jraft_core::storage::{LogIndex, Term};
-use jraft_core::{ApplyError, Entries, Node, PeerId, Position, StateMachine, Status, SyncState};
+use jraft_core::{
+    ApplyError, Entries, LogIndex, Node, PeerId, Position, StateMachine, Status, SyncState, Term,
+};
 use jraft_example::real_time;
 use serde::Serialize;
 use tokio::sync::Notify;

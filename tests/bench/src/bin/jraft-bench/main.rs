@@ -21,10 +21,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all, try_join_all};
-use jraft_core::members::GroupId;
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{Node, RaftGroupService, Runtime};
+use jraft_core::{GroupId, Node, RaftGroupService, Runtime};
 use jraft_example::counter::group_names;
 use jraft_example::logging::{exit_status, to_stderr};
 use jraft_example::real_time;
@@ -108,7 +107,6 @@ async fn start(
     let builder = if args.sync == SyncMode::Memory {
         builder
             .log_engine(&SharedLogEngine::new(MemoryLogEngine::new()))
-            .meta_storage(MemoryMetaStorage::new())
             .snapshot_storage(MemorySnapshotStorage::new())
     } else {
         builder.data_dir(&args.data)

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::members::Configuration;
 use jraft_core::status::Role;
-use jraft_core::storage::{DATA_LOSS_REMEDY, Term};
-use jraft_core::{AppHandle, Node, RaftGroupService, Runtime};
+use jraft_core::storage::DATA_LOSS_REMEDY;
+use jraft_core::{AppHandle, Configuration, Node, RaftGroupService, Runtime, Term};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 

@@ -6,8 +6,7 @@
 
 use std::sync::Arc;
 
-use jraft_core::storage::LogId;
-use jraft_core::{App, ApplyContext};
+use jraft_core::{App, ApplyContext, LogId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -54,8 +53,8 @@ impl Ledger {
 }
 
 impl App for Ledger {
-    type Cmd = Command;
-    type Out = usize;
+    type Command = Command;
+    type Reply = usize;
 
     fn apply(&mut self, Command { group, id, padding }: Command) -> usize {
         let hash = KeyedRng::new(self.last.hash, id as u64).with(padding.len() as u64).number();

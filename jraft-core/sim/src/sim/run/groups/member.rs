@@ -1,6 +1,6 @@
 //! Checks that a member keeps what it has persisted, although other groups write to the same log.
 
-use jraft_core::storage::LogIndex;
+use jraft_core::LogIndex;
 
 /// What the data directory of a node must contain for one group. It outlives the node's processes.
 #[derive(Default)]

@@ -13,8 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_core::Node;
-use jraft_core::storage::LogId;
+use jraft_core::{LogId, Node};
 
 use self::cluster::{Cluster, QUIET_GROUP, Stop};
 use crate::sim::fault::database::BEFORE_CREATION;

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jraft_core::members::{Configuration, GroupId};
 use jraft_core::snapshot::{SnapshotFiles, SnapshotStorage};
 use jraft_core::status::NodeStatus;
 use jraft_core::storage::{LogEngine, SyncCallback};
-use jraft_core::{AppHandle, Node, PeerId, RaftGroupService, Runtime};
+use jraft_core::{AppHandle, Configuration, GroupId, Node, PeerId, RaftGroupService, Runtime};
 use jraft_storage::sim_disk::{Crash, SimDisk};
 use jraft_storage::{DataDirEngine, FileSnapshotStorage, WalOptions};
 use parking_lot::Mutex;
@@ -27,7 +26,6 @@ pub(super) const ELECTION_TIMEOUT_MS: u64 = 300;
 /// The pause between two operations of a client.
 const THINK_TIME: Duration = Duration::from_millis(100);
 const SEGMENT_BYTES: u64 = 16 << 10;
-const MAX_SNAPSHOTS: usize = 1;
 /// The directory into which a backup is copied before it is restored.
 const BACKUP_DIR: &str = "/backup";
 
@@ -154,6 +152,7 @@ impl Cluster {
                 options.election_timeout_ms = ELECTION_TIMEOUT_MS;
                 options.raft.max_election_delay_ms = ELECTION_TIMEOUT_MS;
                 options.rpc.rpc_default_timeout = 1000;
+                options.request_timeout_ms = 1000;
                 options.raft.log_retention_bytes = 0;
                 options.raft.wal_segment_bytes = SEGMENT_BYTES;
             })
@@ -176,8 +175,7 @@ impl Cluster {
     pub(super) fn restore(&self, disk: &SimDisk, backup: &Backup) -> Result<(), Error> {
         let group = GROUP.parse::<GroupId>()?;
         let files = Arc::new(disk.clone());
-        let mut storage =
-            FileSnapshotStorage::new(files, BACKUP_DIR, MAX_SNAPSHOTS, discard_logger());
+        let mut storage = FileSnapshotStorage::new(files, BACKUP_DIR, discard_logger());
         storage.open()?;
         let mut draft = storage.create()?;
         for file in &backup.table().files {
@@ -257,7 +255,7 @@ pub(super) fn back_up(disk: &SimDisk) -> Result<Option<Backup>, Error> {
     let (mut engine, group) = (engine(&copy), GROUP.parse()?);
     let _log = engine.open(&group)?;
     engine.sync(SyncCallback::new(drop));
-    Ok(engine.dir().snapshots(&group, MAX_SNAPSHOTS, discard_logger()).open()?.newest)
+    Ok(engine.dir().snapshots(&group, discard_logger()).open()?.newest)
 }
 
 fn term_and_leader(status: NodeStatus) -> (u64, Option<PeerId>) {

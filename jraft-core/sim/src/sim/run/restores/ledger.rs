@@ -6,8 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::storage::LogId;
-use jraft_core::{App, ApplyContext};
+use jraft_core::{App, ApplyContext, LogId};
 use serde::{Deserialize, Serialize};
 
 use crate::sim::rng::KeyedRng;
@@ -35,8 +34,8 @@ pub(super) struct Version {
 }
 
 impl App for Ledger {
-    type Cmd = u64;
-    type Out = Version;
+    type Command = u64;
+    type Reply = Version;
 
     fn apply(&mut self, command: u64) -> Version {
         let hash = KeyedRng::new(self.last.hash, command).number();

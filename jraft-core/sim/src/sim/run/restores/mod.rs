@@ -12,8 +12,7 @@ mod ledger;
 
 use std::sync::Arc;
 
-use jraft_core::members::Configuration;
-use jraft_core::{Node, PeerId};
+use jraft_core::{Configuration, Node, PeerId};
 
 use self::cluster::{Backup, Cluster, ELECTION_TIMEOUT_MS, Volume};
 use crate::checks::time_rate::START_WALL_NANOS;

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use jraft_core::storage::LogIndex;
-use jraft_core::{ApplyError, Position, SyncState};
+use jraft_core::{ApplyError, LogIndex, Position, SyncState};
 
 use super::{MachineState, SimStateMachine};
 use crate::checks::Observation;

@@ -1,7 +1,6 @@
 //! Tests of the log worker. They use a fake engine, so that each test controls when an fsync
 //! completes.
 
-mod data_loss;
 mod full_disk;
 mod shared;
 
@@ -10,17 +9,17 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::SystemTime;
 
+use bytes::Bytes;
 use jraft_spi::env::{BoxFuture, MonoTime, ready};
 use jraft_spi::message::EntryBatch;
-use jraft_spi::storage::{LogReader, LogUsage, OpenedLog, ReadLimit, Recovered, StoredMeta};
+use jraft_spi::storage::{LogReader, LogUsage, OpenedLog, RaftMetaStorage, ReadLimit, Recovered};
 use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
-use crate::memory::MemoryMetaStorage;
 use crate::raft::state::effect::LogChange;
 use crate::raft::state::log::EntrySlice;
-use crate::worker::log::{MetaLocation, OpenGroup, WriteBatch};
+use crate::worker::log::{OpenGroup, WriteBatch};
 
 struct FrozenClock;
 
@@ -83,9 +82,7 @@ impl SlowEngine {
 impl LogEngine for SlowEngine {
     fn open(&mut self, _: &GroupId) -> Result<OpenedLog, StorageError> {
         let (storage, reader) = (Box::new(self.clone()), Arc::new(self.clone()));
-        let mut opened = OpenedLog::new(storage, reader, Recovered::empty());
-        opened.meta = StoredMeta::Here(None);
-        Ok(opened)
+        Ok(OpenedLog::new(storage, reader, Recovered::empty()))
     }
 
     fn remove(&mut self, _: &GroupId) -> Result<(), StorageError> {
@@ -127,6 +124,17 @@ impl LogEngine for SlowEngine {
     }
 }
 
+impl RaftMetaStorage for SlowEngine {
+    fn load_meta(&self) -> Result<Option<Bytes>, StorageError> {
+        Ok(None)
+    }
+
+    fn save_meta(&mut self, _: &[u8]) -> Result<(), StorageError> {
+        self.0.lock().calls.push("save_meta");
+        Ok(())
+    }
+}
+
 impl LogStorage for SlowEngine {
     fn append(&mut self, entries: &[LogEntry]) -> Result<(), StorageError> {
         let mut state = self.0.lock();
@@ -136,7 +144,7 @@ impl LogStorage for SlowEngine {
         state.capacity = state.capacity.map(|capacity| capacity - appended);
         if appended < entries.len() {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-            return Err(StorageError::Full { dir: "/data".into(), source, appended });
+            return Err(StorageError::Full { dir: "/data".into(), error: source, appended });
         }
         Ok(())
     }
@@ -145,7 +153,7 @@ impl LogStorage for SlowEngine {
         let mut state = self.0.lock();
         if state.rejects_compaction {
             let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-            return Err(StorageError::Full { dir: "/data".into(), source, appended: 0 });
+            return Err(StorageError::Full { dir: "/data".into(), error: source, appended: 0 });
         }
         state.compacted.push(first);
         Ok(())
@@ -157,11 +165,6 @@ impl LogStorage for SlowEngine {
 
     fn reset(&mut self, next: LogIndex) -> Result<(), StorageError> {
         self.0.lock().compacted.push(next);
-        Ok(())
-    }
-
-    fn save_meta(&mut self, _: &[u8]) -> Result<(), StorageError> {
-        self.0.lock().calls.push("save_meta");
         Ok(())
     }
 
@@ -208,17 +211,16 @@ fn worker_with_sync(engine: &SlowEngine, sync_settings: [bool; 2]) -> (LogWorker
         LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
     let inboxes = [Arc::<Inbox>::default(), Arc::default()];
     for (slot, inbox) in inboxes.iter().enumerate() {
-        let request = with_separate_meta(&format!("g{slot}"), MemoryMetaStorage::new());
+        let request = open_request(&format!("g{slot}"));
         worker.open(OpenGroup { sync: sync_settings[slot], ..request }).unwrap();
         execute(&mut worker, Command::Attach { slot: slot as u64, inbox: Arc::clone(inbox) });
     }
     (worker, inboxes)
 }
 
-fn with_separate_meta(group: &str, storage: impl RaftMetaStorage) -> OpenGroup {
-    let meta = MetaLocation::Separate(Box::new(storage));
+fn open_request(group: &str) -> OpenGroup {
     let budget = LogBudget { dir_bytes: 100 << 20, peer_bytes: 10 << 20 };
-    OpenGroup { group: group.parse().unwrap(), meta, sync: true, budget }
+    OpenGroup { group: group.parse().unwrap(), sync: true, budget }
 }
 
 fn write_command(slot: u64, writes: Vec<(Write, WriteId)>) -> Command {
@@ -278,7 +280,7 @@ fn async_fsync_failure_fails_all_groups() {
         reported_events(&first).failures >= 1 && reported_events(&second).failures == 1,
         "all nodes must fail"
     );
-    let request = with_separate_meta("late", MemoryMetaStorage::new());
+    let request = open_request("late");
     assert!(worker.open(request).is_err());
 }
 
@@ -291,7 +293,7 @@ fn full_disk_during_fsync_is_fatal() {
     write(&mut worker, 0, 1);
     let sync = engine.0.lock().pending_syncs.remove(0);
     let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-    sync.fail(StorageError::Full { dir: "/data".into(), source, appended: 0 });
+    sync.fail(StorageError::Full { dir: "/data".into(), error: source, appended: 0 });
     write(&mut worker, 1, 1);
     assert!(
         reported_events(&first).failures >= 1 && reported_events(&second).failures >= 1,
@@ -423,18 +425,6 @@ fn close_waits_for_last_write_and_engine() {
 }
 
 #[test]
-fn sync_count_includes_meta_saves() {
-    let engine = SlowEngine::default();
-    let (mut worker, _) = worker(&engine);
-    write(&mut worker, 0, 1);
-    write(&mut worker, 0, 2);
-    assert_eq!(worker.handle.fsync_count(), 2);
-    engine.0.lock().pending_syncs.drain(..).for_each(SyncCallback::succeed);
-    (3..=5).for_each(|write_id| execute(&mut worker, meta_command(0, write_id)));
-    assert_eq!(worker.handle.fsync_count(), 5);
-}
-
-#[test]
 fn failed_engine_is_not_synced() {
     let engine = SlowEngine::default();
     let (mut worker, _) = worker(&engine);
@@ -448,94 +438,4 @@ fn failed_engine_is_not_synced() {
 pub(super) fn meta_command(slot: u64, write_id: u64) -> Command {
     let meta = RaftMeta::new(Term(write_id), None);
     write_command(slot, vec![(Write::Meta(meta), WriteId(write_id))])
-}
-
-/// A metadata storage whose saves stay pending until the test completes them.
-#[derive(Clone, Default)]
-struct SlowMeta(Arc<Mutex<Vec<(u64, SyncCallback)>>>);
-
-impl RaftMetaStorage for SlowMeta {
-    fn load(&mut self) -> Result<Option<RaftMeta>, StorageError> {
-        Ok(None)
-    }
-
-    fn save(&mut self, meta: &RaftMeta, done: SyncCallback) {
-        self.0.lock().push((meta.term.0, done));
-    }
-}
-
-/// Returns a worker with one group. The group's fsyncs and metadata saves stay pending until the
-/// test completes them.
-fn worker_with_slow_meta() -> (SlowEngine, SlowMeta, LogWorker, Arc<Inbox>) {
-    let (engine, meta, inbox) =
-        (SlowEngine::default(), SlowMeta::default(), Arc::<Inbox>::default());
-    let mut worker =
-        LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock));
-    worker.open(with_separate_meta("g", meta.clone())).unwrap();
-    execute(&mut worker, Command::Attach { slot: 0, inbox: Arc::clone(&inbox) });
-    (engine, meta, worker, inbox)
-}
-
-#[test]
-fn meta_save_is_ordered_with_log_writes() {
-    let (engine, meta, mut worker, inbox) = worker_with_slow_meta();
-    let handle = Arc::clone(&worker.handle);
-    execute(&mut worker, append_command(0, 1, 1));
-    [meta_command(0, 2), append_command(0, 3, 1)]
-        .into_iter()
-        .for_each(|command| handle.thread.push(command));
-    let mut context = Context::from_waker(Waker::noop());
-    let mut run = pin!(handle.thread.run(worker));
-    let progress =
-        || (engine.0.lock().written, meta.0.lock().len(), reported_events(&inbox).durable);
-    assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(progress(), (1, 0, vec![]), "the metadata save must wait for the fsync");
-    engine.0.lock().pending_syncs.remove(0).succeed();
-    assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(
-        progress(),
-        (1, 1, vec![WriteId(1)]),
-        "the next write must wait for the metadata save"
-    );
-    let (_, done) = meta.0.lock().remove(0);
-    done.succeed();
-    assert!(run.as_mut().poll(&mut context).is_pending());
-    assert_eq!(progress(), (2, 0, vec![WriteId(1), WriteId(2)]));
-}
-
-#[test]
-fn no_writes_after_failed_meta_save() {
-    let (engine, meta, mut worker, inbox) = worker_with_slow_meta();
-    let mut context = Context::from_waker(Waker::noop());
-    {
-        let mut save = pin!(worker.execute(meta_command(0, 1)));
-        assert!(save.as_mut().poll(&mut context).is_pending());
-        let (_, done) = meta.0.lock().remove(0);
-        done.fail(StorageError::Other("injected failure".to_owned()));
-        assert!(save.poll(&mut context).is_ready());
-    }
-    write(&mut worker, 0, 2);
-    assert_eq!((reported_events(&inbox).failures, engine.0.lock().written), (1, 0));
-}
-
-#[test]
-fn meta_save_waits_for_fsync_despite_later_flush() {
-    let engine = SlowEngine::default();
-    let (mut worker, [synced_inbox, flushed_inbox]) = worker_with_sync(&engine, [true, false]);
-    write(&mut worker, 0, 1);
-    write(&mut worker, 1, 1);
-    assert_eq!(
-        (engine.flushes_and_pending_syncs(), reported_events(&flushed_inbox).durable.len()),
-        ((1, 1), 1)
-    );
-    let mut context = Context::from_waker(Waker::noop());
-    let mut save = pin!(worker.execute(meta_command(0, 2)));
-    assert!(
-        save.as_mut().poll(&mut context).is_pending(),
-        "the metadata save must wait for entry 1"
-    );
-    let sync = engine.0.lock().pending_syncs.remove(0);
-    sync.succeed();
-    assert!(save.poll(&mut context).is_ready());
-    assert_eq!(reported_events(&synced_inbox).durable, [WriteId(1), WriteId(2)]);
 }

@@ -2,11 +2,6 @@
 
 use super::*;
 
-fn with_meta_in_log(slot: u64) -> OpenGroup {
-    let request = with_separate_meta(&format!("g{slot}"), MemoryMetaStorage::new());
-    OpenGroup { meta: MetaLocation::Log { fallback: None }, ..request }
-}
-
 fn empty_worker(engine: &SlowEngine) -> LogWorker {
     LogWorker::new(Arc::default(), Box::new(engine.clone()), Arc::new(FrozenClock))
 }
@@ -15,7 +10,7 @@ fn empty_worker(engine: &SlowEngine) -> LogWorker {
 fn worker_with_groups(engine: &SlowEngine, count: u64, sync: bool) -> (LogWorker, Vec<Arc<Inbox>>) {
     let mut worker = empty_worker(engine);
     let inboxes = (0..count).map(|slot| {
-        worker.open(OpenGroup { sync, ..with_meta_in_log(slot) }).unwrap();
+        worker.open(OpenGroup { sync, ..open_request(&format!("g{slot}")) }).unwrap();
         let inbox = Arc::<Inbox>::default();
         worker.attach(slot, Arc::clone(&inbox));
         inbox
@@ -30,7 +25,7 @@ fn opens_share_one_fsync_and_wait_for_it() {
     let mut worker = empty_worker(&engine);
     let open = |slot| {
         let (reply, result) = oneshot::channel();
-        execute(&mut worker, Command::Open(with_meta_in_log(slot), reply));
+        execute(&mut worker, Command::Open(open_request(&format!("g{slot}")), reply));
         result
     };
     let mut results: Vec<_> = (0..1000).map(open).collect();
@@ -98,7 +93,7 @@ fn loss_is_cleared_after_metadata_in_log_order() {
 fn open_group_cannot_be_opened_or_removed() {
     let engine = SlowEngine::default();
     let (mut worker, inboxes) = worker_with_groups(&engine, 1, /* sync */ true);
-    let error = worker.open(with_meta_in_log(0)).err().unwrap();
+    let error = worker.open(open_request("g0")).err().unwrap();
     assert!(error.to_string().starts_with("group g0 is already running"), "{error}");
     let (reply, mut result) = oneshot::channel();
     execute(&mut worker, Command::Remove("g0".parse().unwrap(), reply));

@@ -11,9 +11,9 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use hdrhistogram::Histogram;
 use jraft_core::client::{Api, Client, GroupClient};
-use jraft_core::memory::{MemoryLogEngine, MemoryMetaStorage, MemorySnapshotStorage};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
-use jraft_core::{App, AppHandle, NodeOptions, ProposeError, RaftGroupService, Runtime, block_on};
+use jraft_core::{App, AppHandle, Error, NodeOptions, RaftGroupService, Runtime, block_on};
 use jraft_example::real_time::{self, Instant};
 use jraft_example::settings::Settings;
 use serde::{Deserialize, Serialize};
@@ -53,8 +53,8 @@ pub(crate) struct WorkerArgs {
 struct Counter(u64);
 
 impl App for Counter {
-    type Cmd = u64;
-    type Out = u64;
+    type Command = u64;
+    type Reply = u64;
 
     fn apply(&mut self, add: u64) -> u64 {
         self.0 += add;
@@ -63,8 +63,8 @@ impl App for Counter {
 }
 
 impl Api for Counter {
-    type Cmd = u64;
-    type Out = u64;
+    type Command = u64;
+    type Reply = u64;
     type Query = ();
     type Answer = u64;
 }
@@ -81,7 +81,7 @@ impl Target {
         matches!(self, Self::Member(app) if app.node().is_leader())
     }
 
-    async fn call(&self, call: Call) -> std::result::Result<u64, ProposeError> {
+    async fn call(&self, call: Call) -> std::result::Result<u64, Error> {
         match (self, call) {
             (Self::Member(app), Call::Propose) => app.propose(1).await,
             (Self::Member(app), Call::Once) => app.propose_once(app.new_request_id(), 1).await,
@@ -140,10 +140,7 @@ async fn start_groups(
             .runtime(runtime)
             .options(options.clone());
         let builder = if args.memory {
-            builder
-                .log_engine(&memory_log)
-                .meta_storage(MemoryMetaStorage::new())
-                .snapshot_storage(MemorySnapshotStorage::new())
+            builder.log_engine(&memory_log).snapshot_storage(MemorySnapshotStorage::new())
         } else {
             builder.data_dir(data)
         };
@@ -287,10 +284,10 @@ impl Run {
         }
     }
 
-    fn record_failure(&self, error: &ProposeError) {
+    fn record_failure(&self, error: &Error) {
         let counts = &mut self.results().0;
         match error {
-            ProposeError::Rejected(_) => counts.rejected += 1,
+            Error::Rejected(_) => counts.rejected += 1,
             _ => counts.unknown += 1,
         }
     }

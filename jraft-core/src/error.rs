@@ -1,10 +1,133 @@
-//! The error for requests that had no effect.
+//! The errors of requests.
 
 use std::fmt;
 
-use jraft_spi::{Configuration, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, LogIndex, PeerId, RaftError, Status};
 
 use crate::node_status::NodeStatus;
+
+/// The error of a request that changes a group: a command, a membership change, a leadership
+/// transfer or a snapshot.
+///
+/// The variant tells whether the request has taken effect, so this enum is exhaustive. A request
+/// that changes nothing, such as a read, fails with a [`Rejection`], which converts into this type.
+///
+/// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
+#[derive(Clone, PartialEq, thiserror::Error)]
+pub enum Error {
+    /// The request has had no effect, and never will.
+    #[error("rejected: {0}")]
+    Rejected(Rejection),
+    /// The request may have taken effect, or may still do so.
+    ///
+    /// Retry a command only with the same request ID, or if it is idempotent. `ESTALE` means that
+    /// the request ID is too old for the deduplication table. Before retrying another request,
+    /// check the state of the group.
+    #[error("outcome unknown: {0}")]
+    Unknown(Status),
+    /// The command was applied, but its reply is not available. Do not retry it.
+    #[error("applied at index {index}, but {}", reason.message())]
+    ReplyUnavailable {
+        /// The index at which the command was applied.
+        index: LogIndex,
+        /// `ENOENT` if an earlier attempt was applied, and its reply has been evicted. `EINTERNAL`
+        /// if the reply is missing, has another type, or cannot be encoded or decoded.
+        reason: Status,
+    },
+}
+
+impl Error {
+    /// Returns `true` if the request has certainly had no effect.
+    pub const fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected(_))
+    }
+
+    /// Returns the SOFAJRaft error code and message.
+    pub const fn status(&self) -> &Status {
+        match self {
+            Self::Rejected(rejection) => rejection.status(),
+            Self::Unknown(status) | Self::ReplyUnavailable { reason: status, .. } => status,
+        }
+    }
+
+    /// Returns a suitable HTTP status code.
+    ///
+    /// | status | meaning | should the client retry? |
+    /// | ------ | ------- | ------------------------ |
+    /// | 400, 413 | not applied: invalid, too large, or the request ID was reused | no |
+    /// | 409 | outcome unknown: the request ID is too old | no |
+    /// | 500 | applied, but the reply is unavailable | no |
+    /// | 503 | not applied | yes |
+    /// | 504 | outcome unknown | with the same request ID |
+    pub fn http_status(&self) -> u16 {
+        match self {
+            Self::Rejected(rejection) => rejection.http_status(),
+            Self::Unknown(status) if status.is(RaftError::ESTALE) => 409,
+            Self::Unknown(_) => 504,
+            Self::ReplyUnavailable { .. } => 500,
+        }
+    }
+
+    pub(crate) fn reply_evicted(index: LogIndex) -> Self {
+        let reason = Status::new(RaftError::ENOENT, "the reply was evicted");
+        Self::ReplyUnavailable { index, reason }
+    }
+
+    /// Classifies the failure of an operation that has already been submitted to a node.
+    ///
+    /// A timeout or a shutdown may have interrupted the operation at any point. Any other error
+    /// means that it had no effect.
+    pub(crate) fn from_submitted_request(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::Timeout(status) | Rejection::ShuttingDown(status) => Self::Unknown(status),
+            rejection => Self::Rejected(rejection),
+        }
+    }
+
+    /// Classifies the failure of a request that was sent to a remote node.
+    pub(crate) fn from_response(status: Status) -> Self {
+        // A SOFAJRaft leader that steps down during a membership change responds with `EPERM`,
+        // although the change may still commit. A follower rejects a change with the same code, so
+        // only the message distinguishes the two (`NodeImpl.ConfigurationCtx#reset`).
+        if status.is(RaftError::EPERM) && status.message() == SOFAJRAFT_STEPPED_DOWN {
+            return Self::Unknown(status);
+        }
+        Self::from_submitted_request(Rejection::from_remote_status(status))
+    }
+
+    /// Classifies the failure of a transfer request that was sent to a remote node.
+    pub(crate) fn from_transfer_response(status: Status) -> Self {
+        // Leadership has moved, but not to the target.
+        if status.is(RaftError::ECANCELED) {
+            return Self::Unknown(status);
+        }
+        Self::from_response(status)
+    }
+}
+
+const SOFAJRAFT_STEPPED_DOWN: &str = "Leader stepped down.";
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Rejected(rejection) => rejection.into(),
+            Error::Unknown(status) => status,
+            Error::ReplyUnavailable { .. } => Self::new(RaftError::EINTERNAL, error.to_string()),
+        }
+    }
+}
 
 /// The reason why a request was rejected.
 ///
@@ -38,6 +161,16 @@ pub enum Rejection {
     TooLarge(Status),
     /// The request is invalid. A retry would fail too.
     Invalid(Status),
+    /// A different command has used the request ID. A retry with that ID would fail too.
+    ///
+    /// Commands are compared by their encoding. An equal command therefore counts as different if
+    /// it contains a `HashMap`, or if a new version of the application encodes it differently.
+    RequestIdReused {
+        /// The index of the command that first used the ID.
+        index: LogIndex,
+        /// `EINVAL`, with a message that names that index.
+        status: Status,
+    },
     /// This node is shutting down or has shut down. Retry on another member.
     ShuttingDown(Status),
     /// The request timed out.
@@ -125,6 +258,7 @@ impl Rejection {
         match self {
             Self::NotLeader { status, .. }
             | Self::NotMember { status, .. }
+            | Self::RequestIdReused { status, .. }
             | Self::Busy(status)
             | Self::TooLarge(status)
             | Self::Invalid(status)
@@ -134,15 +268,23 @@ impl Rejection {
         }
     }
 
+    pub(crate) fn request_id_reused(index: LogIndex) -> Self {
+        let message = format!(
+            "request ID already used for a different command at index {index}; each command needs \
+             its own ID"
+        );
+        Self::RequestIdReused { index, status: Status::new(RaftError::EINVAL, message) }
+    }
+
     pub(crate) fn shutting_down() -> Self {
         Self::ShuttingDown(Status::new(RaftError::ENODESHUTDOWN, NODE_SHUT_DOWN))
     }
 
-    /// Returns a suitable HTTP status code: 400 for `Invalid`, 413 for `TooLarge`, and otherwise
-    /// 503, which the client may retry.
+    /// Returns a suitable HTTP status code: 400 for `Invalid` and `RequestIdReused`, 413 for
+    /// `TooLarge`, and otherwise 503, which the client may retry.
     pub const fn http_status(&self) -> u16 {
         match self {
-            Self::Invalid(_) => 400,
+            Self::Invalid(_) | Self::RequestIdReused { .. } => 400,
             Self::TooLarge(_) => 413,
             _ => 503,
         }
@@ -201,6 +343,7 @@ mod tests {
         node.leader = Some("a:1".parse().unwrap());
         assert_eq!(describe(&node), "Is not leader. (EPERM)");
     }
+
     #[test]
     fn http_status_is_retryable_unless_request_is_invalid() {
         let status = |error| {
@@ -211,5 +354,36 @@ mod tests {
             [RaftError::EINVAL, RaftError::EBUSY, RaftError::EPERM].map(status),
             [400, 503, 503]
         );
+    }
+
+    #[test]
+    fn maps_errors_to_http_status() {
+        let unknown = |error| Error::Unknown(Status::new(error, ""));
+        let errors = [RaftError::EINTERNAL, RaftError::ESTALE, RaftError::ETIMEDOUT].map(unknown);
+        assert_eq!(errors.map(|error| error.http_status()), [504, 409, 504]);
+        assert_eq!(Error::from(Rejection::request_id_reused(LogIndex(1))).http_status(), 400);
+        let evicted = Error::reply_evicted(LogIndex(1));
+        assert_eq!(evicted.http_status(), 500);
+        let status = crate::worker::fsm::replaced_by_snapshot_status();
+        assert_eq!(Error::Unknown(status).http_status(), 504, "a retry can succeed");
+    }
+
+    #[test]
+    fn sofajraft_step_down_leaves_outcome_unknown() {
+        let error = |text| Error::from_response(Status::new(RaftError::EPERM, text));
+        assert!(!error("Leader stepped down.").is_rejected());
+        assert!(error("Not leader").is_rejected());
+    }
+
+    #[test]
+    fn classifies_remote_errors_as_rejected_or_unknown() {
+        use RaftError::{EBUSY, ECANCELED, EHOSTDOWN, ENODESHUTDOWN, EPERM, ETIMEDOUT};
+        let statuses = [EPERM, EBUSY, EHOSTDOWN, ECANCELED, ETIMEDOUT, ENODESHUTDOWN]
+            .map(|code| Status::new(code, "text"));
+        let change = statuses.clone().map(Error::from_response);
+        assert_eq!(change.clone().map(Status::from), statuses);
+        assert_eq!(change.map(|error| error.is_rejected()), [true, true, true, true, false, false]);
+        let transfer = statuses.map(|status| Error::from_transfer_response(status).is_rejected());
+        assert_eq!(transfer, [true, true, true, false, false, false]);
     }
 }
