@@ -89,14 +89,13 @@
 // Labels each item on docs.rs with the feature flag that it needs. Requires a nightly compiler.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+pub mod admin;
 mod app;
-mod cli;
 pub mod client;
-mod closure;
+mod command;
+mod completion;
 mod error;
 mod explain;
-mod forwarding;
-mod fsm;
 mod group_summary;
 #[cfg(any(doc, doctest))]
 pub mod guide;
@@ -110,25 +109,26 @@ mod node_status;
 mod raft;
 pub mod report;
 mod service;
+mod state_machine;
 mod sync;
 // Public only for the benchmark of the timing wheel.
 #[doc(hidden)]
 pub mod timer;
 mod worker;
 
+pub use crate::command::RequestId;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use crate::command::fuzz::fuzz_forwarding;
+pub use crate::state_machine::{
+    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
+    StateMachine, SyncState,
+};
 pub use app::{App, AppHandle};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use client::fuzz::fuzz_client;
 pub use error::{Error, Rejection};
-pub use forwarding::RequestId;
-#[cfg(fuzzing)]
-#[doc(hidden)]
-pub use forwarding::fuzz::fuzz_forwarding;
-pub use fsm::{
-    ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
-    StateMachine, SyncState,
-};
 #[doc(inline)]
 pub use jraft_spi::{
     Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, RaftError, RaftOptions, Status,
@@ -145,26 +145,6 @@ pub use service::{
 
 #[doc(inline)]
 pub use jraft_spi::env;
-
-/// Remote administration: membership changes, leader lookup, and diagnosis of leader changes.
-pub mod admin {
-    pub use crate::cli::{
-        CliService, GroupResults, HashCheck, MemberRecords, MemberState, MemberStatus, RouteTable,
-        StateHash,
-    };
-    #[doc(hidden)]
-    pub use crate::cli::{
-        ClusterOverview, ClusterRecords, GroupRow, Inventory, LeaderLoad, MemberRole, MemberRow,
-        Membership, Overview, Problem, ProcessRow, SharedProblem, check_same_group,
-        leader_with_quorum,
-    };
-    pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
-    pub use crate::group_summary::GroupSummary;
-    #[doc(hidden)]
-    pub use crate::node::NodeManager;
-    #[doc(inline)]
-    pub use jraft_spi::Cause;
-}
 
 /// Addresses, node identifiers and membership changes.
 pub mod members {
@@ -201,7 +181,9 @@ pub mod rpc {
 
 /// Saving and loading snapshots, and the traits for a custom snapshot storage.
 pub mod snapshot {
-    pub use crate::fsm::{FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter};
+    pub use crate::state_machine::{
+        FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
+    };
     #[doc(inline)]
     pub use jraft_spi::snapshot::*;
 }
@@ -229,8 +211,8 @@ pub mod storage {
 /// handle for a group that runs a [`ForwardingStateMachine`].
 pub mod task {
     pub use crate::app::AppProposal;
-    pub use crate::closure::{Committed, Outcome, RejectedTask, Reply, Task};
-    pub use crate::forwarding::{RawHandle, RawProposal};
+    pub use crate::command::{RawHandle, RawProposal};
+    pub use crate::completion::{Committed, Outcome, RejectedTask, Reply, Task};
     pub use crate::node::{Proposal, ReadIndex};
 }
 
@@ -239,9 +221,7 @@ pub mod task {
 #[doc(hidden)]
 pub mod sim {
     pub use crate::app::{StandaloneApp, decode_replicated, encode_command, required_version};
-    pub use crate::forwarding::{
-        ClientInterceptor, ProposalCallback, apply_standalone, state_hash,
-    };
+    pub use crate::command::{ClientInterceptor, ProposalCallback, apply_standalone, state_hash};
     pub use crate::node::{Inspector, PeerProgress};
     #[doc(inline)]
     pub use jraft_spi::sim::*;

@@ -34,7 +34,7 @@ const VALUE_TYPES: &[&str] = &[
     "jraft_spi::storage::Recovered",
     "jraft_spi::snapshot::SnapshotTable",
     "jraft_spi::snapshot::SnapshotUri",
-    "crate::closure::",
+    "crate::completion::",
     "crate::raft::",
     // Other modules of the Raft core.
     "super::",
@@ -116,8 +116,6 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
     // Only the Raft core and the node that drives it may access the node state.
     ("NodeState", "jraft-core/src/", &["jraft-core/src/raft/", "jraft-core/src/node/"]),
-    // Components of the node state must not depend on `NodeState` itself.
-    ("NodeState", "jraft-core/src/raft/state/", &["jraft-core/src/raft/state/node_state.rs"]),
     (
         "RwLock",
         "jraft-core/src/node/",
@@ -169,18 +167,17 @@ fn std_fs_uses(files: &[Source]) -> Vec<String> {
 }
 
 /// The layers of `jraft-core`. Each may import only those that follow it in this list.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 14] = [
     "client",
     "app",
-    "forwarding",
+    "command",
     "monitor",
-    "cli",
+    "admin",
     "service",
     "node",
     "worker",
     "raft",
-    "fsm",
-    "closure",
+    "state_machine",
     "explain",
     "memory",
     "timer",
@@ -288,14 +285,14 @@ fn raft_core_imports_only_value_types() {
     ] {
         assert_finds(
             count,
-            "jraft-core/src/raft/handler/election/vote.rs",
+            "jraft-core/src/raft/election/vote.rs",
             sample,
             forbidden_uses_in_raft_core,
         );
     }
     assert_finds(
         0,
-        "jraft-core/src/raft/state/effect.rs",
+        "jraft-core/src/raft/effect.rs",
         "use tokio::sync::oneshot;",
         forbidden_uses_in_raft_core,
     );
@@ -331,14 +328,10 @@ fn programs_use_fs_err() {
 fn core_modules_respect_layer_order() {
     assert_clean(&upward_imports(repository()));
     for (count, path, sample) in [
-        (1, "jraft-core/src/raft/handler/election/vote.rs", "use crate::node::view::ViewCell;"),
-        (
-            1,
-            "jraft-core/src/raft/handler/election/vote.rs",
-            "use crate::worker::{reader::ReadThread};",
-        ),
+        (1, "jraft-core/src/raft/election/vote.rs", "use crate::node::view::ViewCell;"),
+        (1, "jraft-core/src/raft/election/vote.rs", "use crate::worker::{reader::ReadThread};"),
         (1, "jraft-core/src/worker/log/mod.rs", "use crate::node::Node;"),
-        (0, "jraft-core/src/node/driver.rs", "use crate::raft::state::effect::Effect;"),
+        (0, "jraft-core/src/node/driver.rs", "use crate::raft::effect::Effect;"),
         (1, "jraft-core/src/attic/old.rs", "use std::fmt;"),
     ] {
         assert_finds(count, path, sample, upward_imports);

@@ -11,10 +11,10 @@ use jraft_spi::{LogIndex, RaftError, Status};
 use super::App;
 use super::codec::{decode_reply, encode_command_into};
 use super::state::State;
-use crate::error::{Error, Rejection};
-use crate::forwarding::{
+use crate::command::{
     AppliedReply, RawHandle, ReplyFuture, RequestId, RequestKey, envelope_header,
 };
+use crate::error::{Error, Rejection};
 use crate::node::Node;
 
 /// Proposes commands to an [`App`] and reads its state, on any member.

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use super::App;
 use super::codec::{decode, decode_state, encode_reply, encode_state};
 use super::state::State;
-use crate::fsm::{
+use crate::state_machine::{
     ApplyContext, ApplyError, Entries, ForwardingStateMachine, GroupTime, SaveSnapshot,
     SnapshotReader, StateMachine,
 };

@@ -24,7 +24,7 @@ use serde::de::DeserializeOwned;
 pub use self::handle::{AppHandle, AppProposal};
 #[cfg(feature = "sim")]
 pub use self::standalone::{StandaloneApp, decode_replicated, encode_command, required_version};
-use crate::fsm::{ApplyContext, GroupTime};
+use crate::state_machine::{ApplyContext, GroupTime};
 
 /// A replicated state machine whose state, commands and replies are serde types.
 ///

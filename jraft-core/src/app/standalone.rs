@@ -7,8 +7,8 @@ use super::codec::{decode_strictly, encode_command_into};
 use super::machine::AppMachine;
 use super::state::State;
 use super::{App, AppHandle};
-use crate::forwarding::RawHandle;
-use crate::fsm::{ForwardingStateMachine, GroupTime};
+use crate::command::RawHandle;
+use crate::state_machine::{ForwardingStateMachine, GroupTime};
 
 /// An app and its state machine, not attached to a node.
 pub struct StandaloneApp<A: App> {

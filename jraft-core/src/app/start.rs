@@ -5,7 +5,7 @@ use jraft_spi::message::StartMethod;
 use super::codec::decode;
 use super::machine::AppMachine;
 use super::{App, AppHandle};
-use crate::forwarding::AppInfo;
+use crate::command::AppInfo;
 use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
 
 impl RaftGroupBuilder {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jraft_spi::{RaftError, Status};
 
 use super::App;
-use crate::fsm::ApplyContext;
+use crate::state_machine::ApplyContext;
 use crate::sync::thread::{ThreadId, current};
 use crate::sync::{Mutex, MutexGuard};
 

@@ -5,7 +5,7 @@ use jraft_spi::{Endpoint, LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::protocol::{Call, too_large_message};
-use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
+use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// What a caller asks for.
 #[derive(Clone, Copy)]

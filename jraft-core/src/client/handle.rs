@@ -18,8 +18,8 @@ use super::call::{Kind, PendingCall};
 use super::route::{Route, endpoints};
 use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
+use crate::command::{AppliedReply, CommandResult, RequestId};
 use crate::error::{Error, Rejection};
-use crate::forwarding::{AppliedReply, CommandResult, RequestId};
 use crate::memory::Network;
 use crate::service::Runtime;
 

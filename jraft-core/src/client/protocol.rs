@@ -11,7 +11,7 @@
 //!           leader string, members string, then for each call: result string
 //! ```
 //!
-//! [`wire`](crate::forwarding::wire) describes the fields. Queries and commands are MessagePack. A
+//! [`wire`](crate::command::wire) describes the fields. Queries and commands are MessagePack. A
 //! result is a [`CommandResult`], whose reply is the answer in the case of a query. A request
 //! without calls only fetches the fields at the start of the response.
 
@@ -20,8 +20,8 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use jraft_spi::GroupId;
 
-use crate::forwarding::wire::{MalformedMessage, get_bytes, get_version, put_bytes};
-use crate::forwarding::{CommandResult, RequestId, RequestKey, SessionCall};
+use crate::command::wire::{MalformedMessage, get_bytes, get_version, put_bytes};
+use crate::command::{CommandResult, RequestId, RequestKey, SessionCall};
 
 /// The maximum number of calls in a request.
 pub(super) const MAX_CALLS: usize = 1024;

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use super::call::{Category, Kind, PendingCall, error_of, retry_reason};
 use super::protocol::{self, CALL_OVERHEAD, GroupInfo, MAX_CALLS, MAX_ERROR_BYTES, RequestHeader};
 use super::route::Route;
-use crate::forwarding::{Backoff, CommandResult, RequestId, WakeTimer};
+use crate::command::{Backoff, CommandResult, RequestId, WakeTimer};
 
 /// The maximum number of requests in flight per category. Calls that are made meanwhile form the
 /// next batch.

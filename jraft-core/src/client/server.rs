@@ -19,10 +19,10 @@ use super::api::{Api, Request};
 use super::protocol::{self, CALL_OVERHEAD, Call, GroupInfo, RequestHeader};
 use crate::app::codec::{decode, encode_reply};
 use crate::app::{App, AppHandle};
-use crate::error::{Error, Rejection};
-use crate::forwarding::{
+use crate::command::{
     CommandResult, Owner, RandomIds, RawHandle, ReplyFuture, RequestId, RequestKey,
 };
+use crate::error::{Error, Rejection};
 use crate::service::{RaftGroupService, StartError};
 
 /// The bytes of calls that the event loop decodes before it runs other tasks. A larger request is

@@ -10,8 +10,8 @@ use super::metrics::leader_change::LeaderChangeLogger;
 use super::metrics::load_sampler::LoadSampler;
 use super::node_impl::NodeImpl;
 use crate::node_status::Role;
-use crate::raft::state::event::Event;
-use crate::raft::state::health::fsm_watchdog::LONG_CALL_THRESHOLD;
+use crate::raft::event::Event;
+use crate::raft::health::LONG_CALL_THRESHOLD;
 use crate::sync::atomic::Ordering;
 
 /// How long a shutdown waits for the application and the disk, beyond `shutdown_timeout_ms`.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jraft_spi::env::{Env, Rng, SeededRng};
 
 use super::limits::ProcessLimits;
-use crate::raft::state::effect::Effect;
+use crate::raft::effect::Effect;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicUsize, Ordering};
 use crate::timer::Timer;

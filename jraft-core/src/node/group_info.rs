@@ -8,10 +8,10 @@
 use jraft_spi::Term;
 
 use super::node_impl::NodeImpl;
-use crate::fsm::GroupTime;
-use crate::raft::state::event::Event;
-use crate::raft::state::membership::cluster_version::ClusterVersion;
-use crate::raft::state::membership::group_clock::time_at;
+use crate::raft::event::Event;
+use crate::raft::peer_reports::group_clock::time_at;
+use crate::raft::peer_reports::versions::ClusterVersion;
+use crate::state_machine::GroupTime;
 
 impl NodeImpl {
     /// Returns the highest protocol and application versions that all members support. The versions
@@ -53,10 +53,10 @@ mod tests {
     use jraft_spi::PeerId;
 
     use super::*;
-    use crate::fsm::{ApplyError, Entries, StateMachine};
     use crate::harness::{in_virtual_time, runtime, wait_until};
     use crate::memory::Network;
     use crate::service::RaftGroupService;
+    use crate::state_machine::{ApplyError, Entries, StateMachine};
 
     struct NoopMachine;
 

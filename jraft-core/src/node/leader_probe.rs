@@ -19,7 +19,7 @@ use jraft_spi::{Endpoint, LogId, PeerId};
 use super::api::handle::Node;
 use super::event_loop::stable_hash;
 use super::node_impl::NodeImpl;
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
 use crate::sync::Mutex;
 use crate::timer::random_in;
 

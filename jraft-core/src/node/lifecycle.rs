@@ -8,34 +8,35 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::{Env, SpawnTarget};
+use jraft_spi::env::{Env, MonoTime, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
 use jraft_spi::{Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point};
 use tokio::sync::oneshot;
 
-use super::database::{OpenedMachine, open_machine};
 use super::driver::NodeDriver;
 use super::event_loop::{EventLoop, stable_hash};
-use super::file_service::FileService;
 use super::node_impl::{ExtractCommand, NodeImpl, NodeStorage};
-use super::recovery::{Stored, recover_meta};
-use super::start_method::check_start_method;
+use super::snapshot::file_service::FileService;
+use super::startup::database::{OpenedMachine, open_machine};
+use super::startup::recovery::{Stored, recover_meta};
+use super::startup::start_method::check_start_method;
 use super::view::StatusWatch;
 use crate::error::Rejection;
-use crate::fsm::{HostedMachine, Positions};
 use crate::node_status::{NodeStatus, Role};
-use crate::raft::state::checkpoints::DatabaseState;
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobId;
-use crate::raft::state::log::LogBudget;
-use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::setup::Setup;
-use crate::raft::state::snapshot::OpenedSnapshot;
-use crate::sync::atomic::Ordering;
-use crate::sync::thread;
+use crate::raft::event::Event;
+use crate::raft::ids::JobId;
+use crate::raft::log::LogBudget;
+use crate::raft::log_event::LogEvent;
+use crate::raft::node_state::{NodeState, RecoveredState};
+use crate::raft::setup::Setup;
+use crate::raft::snapshot::OpenedSnapshot;
+use crate::raft::snapshot::checkpoint::DatabaseState;
+use crate::state_machine::{HostedMachine, Positions};
+use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use crate::sync::thread::ThreadId;
+use crate::sync::{Mutex, thread};
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
@@ -374,4 +375,26 @@ impl FsmHost for NodeImpl {
             self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));
         }
     }
+}
+
+/// Lifecycle flags shared between threads.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// Whether the node driver, the task that handles the node's events, has been started.
+    pub(super) driver_started: AtomicBool,
+    /// Whether `prepare_shutdown` has run, which may save a final snapshot and transfer leadership.
+    /// That method holds this lock for its whole duration.
+    pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
+    /// The task that completes the pending commands of a forwarding group before a shutdown.
+    pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
+    pub(super) is_stopping: AtomicBool,
+    /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
+    pub(super) shutdown_deadline_nanos: AtomicU64,
+    /// The thread of the node's event loop. A blocking call to the node would deadlock there.
+    pub(super) loop_thread: Mutex<Option<ThreadId>>,
+    /// The thread on which the FSM worker is running right now, which must not block either.
+    pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
+    /// The name of the state machine method that the FSM worker is running, and when the call
+    /// started.
+    pub(super) running_fsm_call: Mutex<Option<(&'static str, MonoTime)>>,
 }

@@ -7,28 +7,22 @@
 
 pub(crate) mod api;
 mod applied;
-mod batches;
 mod batching;
 mod callback_watchdog;
-mod database;
 mod driver;
 mod event_loop;
-mod file_service;
+mod forwarded_batches;
 mod group_info;
 mod leader_probe;
 mod lifecycle;
 mod limits;
 pub(crate) mod metrics;
 mod node_impl;
-mod phase;
 mod proposal_queue;
 mod query;
-mod recovery;
-mod served_snapshot;
 mod slots;
-mod snapshot_slots;
-mod snapshots;
-mod start_method;
+mod snapshot;
+mod startup;
 mod timers;
 mod view;
 
@@ -48,4 +42,4 @@ pub(crate) use self::limits::{Charge, LimitSettings, ProcessLimits};
 pub(crate) use self::node_impl::{ExtractCommand, NodeImpl};
 pub use self::view::StatusWatch;
 #[cfg(feature = "sim")]
-pub use crate::raft::handler::inspect::{Inspector, PeerProgress};
+pub use crate::raft::inspect::{Inspector, PeerProgress};

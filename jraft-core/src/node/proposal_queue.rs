@@ -10,7 +10,7 @@ use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::{RaftError, Status};
 
 use super::limits::Charge;
-use crate::closure::{Callback, DoneQueue, Outcome, RejectedTask, Task};
+use crate::completion::{Callback, DoneQueue, Outcome, RejectedTask, Task};
 use crate::error::Rejection;
 use crate::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::sync::{Condvar, Mutex};

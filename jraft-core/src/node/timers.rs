@@ -16,9 +16,9 @@ use std::time::Duration;
 use jraft_spi::{NodeId, NodeOptions};
 
 use super::event_loop::{EventLoop, stable_hash};
-use crate::raft::state::effect::{TimerAction, TimerKind};
-use crate::raft::state::event::Event;
-use crate::raft::state::setup::Timing;
+use crate::raft::effect::{TimerAction, TimerKind};
+use crate::raft::event::Event;
+use crate::raft::setup::Timing;
 use crate::timer::{Adjust, LateWakeup, RepeatedTimer, Timer, random_in};
 use crate::worker::Inbox;
 

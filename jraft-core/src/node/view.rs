@@ -13,9 +13,9 @@ use jraft_spi::{ConfigurationEntry, LogIndex, PeerId, Status};
 
 use crate::error::Rejection;
 use crate::node_status::{NodeStatus, Role};
-use crate::raft::state::membership::cluster_version::ClusterVersion;
-use crate::raft::state::membership::group_clock::GroupClock;
-use crate::raft::state::node_state::NodeState;
+use crate::raft::node_state::NodeState;
+use crate::raft::peer_reports::group_clock::GroupClock;
+use crate::raft::peer_reports::versions::ClusterVersion;
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 

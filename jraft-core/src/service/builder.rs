@@ -14,9 +14,9 @@ use super::plan::{MakeProcessor, StartPlan, UnclaimedMember};
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use super::storages::Storages;
-use crate::fsm::{HostedMachine, StateMachine, hosted};
 use crate::memory::Network;
 use crate::node::{ExtractCommand, Node};
+use crate::state_machine::{HostedMachine, StateMachine, hosted};
 
 type ChangeOptions = Box<dyn FnOnce(&mut NodeOptions) + Send>;
 

@@ -13,8 +13,8 @@ use super::group_service::Member;
 use super::runtime::Runtime;
 use super::runtime::listeners::Transport;
 use super::storages::Storages;
-use crate::fsm::HostedMachine;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
+use crate::state_machine::HostedMachine;
 use crate::sync::Mutex;
 
 /// The application's factory for one request processor.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use jraft_spi::storage::StorageError;
 use jraft_spi::{RaftError, Status};
 
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
 use crate::sync::WorkQueue;
 
 /// The queue of events for the next iteration of a node's event loop. It needs no size limit,

@@ -1,4 +1,4 @@
-//! Each row of the table in `node/database.rs`.
+//! Each row of the table in `node/startup/database.rs`.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Fuzzes the decoders used by proposal forwarding and remote clients: those for envelopes (the
 //! headers of commands), requests, responses and the deduplication tables.
 //!
-//! These types are private, so the checks are in `jraft-core/src/forwarding/fuzz.rs` and
+//! These types are private, so the checks are in `jraft-core/src/command/fuzz.rs` and
 //! `jraft-core/src/client/fuzz.rs`.
 #![no_main]
 

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Counter, TestHost, in_virtual_time};
+use crate::admin::CliService;
 use crate::app::{App, AppHandle};
-use crate::cli::CliService;
 use crate::error::Rejection;
-use crate::fsm::{ApplyContext, GroupTime};
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
+use crate::state_machine::{ApplyContext, GroupTime};
 
 /// An application that grants locks, which expire after a given time.
 #[derive(Default, Serialize, Deserialize)]

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 
 use super::shape::MAX_DEPTH;
 use super::{App, AppHandle};
+use crate::command::tests::send_forward_request;
 use crate::error::{Error, Rejection};
-use crate::forwarding::tests::send_forward_request;
 pub(crate) use crate::harness::in_virtual_time;
 use crate::harness::{block, blocking_runtime, in_real_time, runtime};
 use crate::memory::Network;

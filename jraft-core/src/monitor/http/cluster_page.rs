@@ -2,7 +2,7 @@
 //! number.
 
 use super::page::{document_with_header, escape_html, format_count, percent_encode};
-use crate::cli::{ClusterOverview, GroupRow, ProcessRow, SharedProblem};
+use crate::admin::{ClusterOverview, GroupRow, ProcessRow, SharedProblem};
 
 /// The maximum number of groups in the page and in the JSON.
 const MAX_LISTED_GROUPS: usize = 50;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId};
 
-use crate::cli::{
+use crate::admin::{
     CliService, ClusterOverview, Inventory, LeaderLoad, MemberStatus, Overview, leader_load,
 };
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use super::group::History;
-use crate::cli::{LeaderLoad, MemberRole, MemberRow, Overview, format_duration};
+use crate::admin::{LeaderLoad, MemberRole, MemberRow, Overview, format_duration};
 use crate::explain::Diagnosis;
 
 pub(super) const STYLE: &str = include_str!("page.css");

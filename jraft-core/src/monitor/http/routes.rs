@@ -18,7 +18,7 @@ use super::cluster_page;
 use super::group::{Groups, Selection};
 use super::health::{check_group_readiness, check_liveness, check_readiness};
 use super::page;
-use crate::cli::ClusterOverview;
+use crate::admin::ClusterOverview;
 use crate::sync::Mutex;
 
 /// The state that all requests share.

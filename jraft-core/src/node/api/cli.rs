@@ -7,7 +7,7 @@ use jraft_spi::{Cause, Configuration, ConfigurationChange, PeerId, RaftError, St
 
 use super::handle::Node;
 use crate::error::Error;
-use crate::raft::state::log_event::LogEvent;
+use crate::raft::log_event::LogEvent;
 
 impl Node {
     /// Executes an administrative command, unless `disable_cli` is set.

@@ -14,20 +14,20 @@ use tokio::sync::oneshot;
 
 use super::proposal::{OutcomeFuture, Proposal};
 use super::reads::ReadIndex;
-use crate::closure::{Done, RejectedTask, Task};
+use crate::completion::{Done, RejectedTask, Task};
 use crate::error::{Error, Rejection};
 use crate::explain::Record;
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;
 use crate::node::view::StatusWatch;
 use crate::node_status::{NodeStatus, Role};
+use crate::raft::effect::ReplyTo;
+use crate::raft::event::Event;
 #[cfg(feature = "sim")]
-use crate::raft::handler::inspect::Inspector;
-use crate::raft::handler::replication::append::validate_append_entries;
-use crate::raft::handler::snapshot::job::validate_install_snapshot;
-use crate::raft::state::effect::ReplyTo;
-use crate::raft::state::event::Event;
-use crate::raft::state::snapshot::SnapshotPurpose;
+use crate::raft::inspect::Inspector;
+use crate::raft::replication::append::validate_append_entries;
+use crate::raft::snapshot::SnapshotPurpose;
+use crate::raft::snapshot::job::validate_install_snapshot;
 
 /// A handle to one member of a Raft group.
 ///

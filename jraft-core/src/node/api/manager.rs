@@ -10,10 +10,10 @@ use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 use smallvec::SmallVec;
 
 use super::handle::Node;
-use crate::node::file_service::FileService;
 use crate::node::leader_probe::LeaderProbes;
 use crate::node::metrics::recorder::RecorderBudget;
-use crate::raft::state::effect::ReplyTo;
+use crate::node::snapshot::file_service::FileService;
+use crate::raft::effect::ReplyTo;
 use crate::report::NodeReport;
 use crate::sync::RwLock;
 

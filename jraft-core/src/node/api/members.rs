@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 
 use super::handle::Node;
 use crate::error::{Error, NODE_SHUT_DOWN, Rejection};
-use crate::raft::state::effect::{ChangeError, ChangeResponder};
-use crate::raft::state::event::Event;
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{ChangeError, ChangeResponder};
+use crate::raft::event::Event;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 /// How often a membership change checks whether it can start; see `wait_until_conf_committed`.
 const CONF_COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(5);

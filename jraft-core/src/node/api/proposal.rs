@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use jraft_spi::{LogIndex, RaftError, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{Outcome, Task};
+use crate::completion::{Outcome, Task};
 use crate::error::{Error, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node::proposal_queue::WhenFull;

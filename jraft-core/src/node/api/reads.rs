@@ -1,6 +1,6 @@
 //! The caller's side of linearizable reads (SOFAJRaft's `ReadOnlyServiceImpl`).
 //!
-//! A read is queued for the event loop, where `raft::handler::read` determines its read index. It
+//! A read is queued for the event loop, where `raft::read` determines its read index. It
 //! is then parked until this node has applied that index. A lease read on the leader bypasses the
 //! event loop if the state lock is free and the index is already applied.
 
@@ -15,13 +15,13 @@ use jraft_spi::message::{RaftResponse, ReadIndexResponse};
 use jraft_spi::{LogIndex, RaftError, ReadOnlyOption, Status};
 use tokio::sync::oneshot;
 
-use crate::closure::{ReadResult, Reader};
+use crate::completion::{ReadResult, Reader};
 use crate::error::{NODE_SHUT_DOWN, Rejection};
 use crate::node::node_impl::NodeImpl;
-use crate::raft::state::effect::ReadResponder;
-use crate::raft::state::event::Event;
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::ReadResponder;
+use crate::raft::event::Event;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 use crate::worker::fsm::waiters::Limit;
 
 /// How long a read waits for its index to be applied.

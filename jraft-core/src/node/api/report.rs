@@ -5,7 +5,7 @@ use jraft_spi::LogIndex;
 use super::handle::Node;
 use crate::group_summary::GroupSummary;
 use crate::node::node_impl::NodeImpl;
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
 use crate::report::{NodeReport, in_millis};
 
 impl NodeImpl {

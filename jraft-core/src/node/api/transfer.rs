@@ -1,6 +1,6 @@
 //! Implements the `Node` methods that transfer leadership and wait for a leader.
 //!
-//! The transfer protocol itself is in `raft::handler::election::transfer`.
+//! The transfer protocol itself is in `raft::election::transfer`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Rejection};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
 
 /// The maximum time that a leader waits for its leadership transfer when it shuts down.
 const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);

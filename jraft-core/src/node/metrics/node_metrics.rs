@@ -12,8 +12,8 @@ use jraft_spi::metrics::{Counter, Histogram, HistogramSnapshot};
 
 use crate::error::Rejection;
 use crate::node_status::Role;
-use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::reason::Reason;
+use crate::raft::log_event::LogEvent;
+use crate::raft::reason::Reason;
 use crate::report::{NodeReport, ProposalReport};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};

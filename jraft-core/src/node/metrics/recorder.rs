@@ -15,9 +15,9 @@ use jraft_spi::rpc::RpcError;
 use super::load_sample::LoadSample;
 use crate::explain::{RecordKind, StepDown};
 use crate::node_status::Role;
-use crate::raft::state::health::peer_health::{PeerHealth, PeerHealthSummary};
-use crate::raft::state::log_event::{Level, LogEvent};
-use crate::raft::state::reason::Reason;
+use crate::raft::health::{PeerHealth, PeerHealthSummary};
+use crate::raft::log_event::{Level, LogEvent};
+use crate::raft::reason::Reason;
 use crate::report::in_millis;
 use crate::sync::Mutex;
 

@@ -10,7 +10,7 @@ use super::recorder::{MAX_EVENTS, event_text, record_kind, truncate_text};
 use crate::explain::{DateTime, Record, RecordKind};
 use crate::node::node_impl::NodeImpl;
 use crate::node_status::Role;
-use crate::raft::state::log_event::LogEvent;
+use crate::raft::log_event::LogEvent;
 use crate::report::in_millis;
 use crate::timer::LateWakeup;
 use crate::worker::snapshot::SnapshotCommand;

@@ -6,10 +6,8 @@ use jraft_spi::env::MonoTime;
 use jraft_spi::{ClusterId, LogId, NodeOptions};
 
 use super::support::{Group, peer};
-use crate::raft::state::event::Event;
-use crate::raft::state::replication::batch::{
-    BatchHeader, BatchOutcome, BatchResponder, CommandBatch,
-};
+use crate::raft::event::Event;
+use crate::raft::replication::batch::{BatchHeader, BatchOutcome, BatchResponder, CommandBatch};
 
 /// Submits a batch of node 1 to node 0. The receiver gets a value only if the batch is rejected.
 fn submit(group: &mut Group, cluster_id: ClusterId) -> Receiver<BatchOutcome> {

@@ -7,8 +7,8 @@ use jraft_spi::{ConfigurationChange, NodeOptions};
 use super::membership::{conf, rejection_status};
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::membership::cluster_version::PROTOCOL_VERSION;
+use crate::raft::effect::TimerKind;
+use crate::raft::peer_reports::versions::PROTOCOL_VERSION;
 
 impl Group {
     /// Creates a group in which node `i` has the application version `versions[i]`. Node 0 is the

@@ -4,7 +4,7 @@ use jraft_spi::{Configuration, ConfigurationChange, LogIndex, PeerId};
 
 use super::support::{Group, Member, NAMES, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 
 /// Asserts that each node runs exactly the timers of its role. Skips nodes whose outbox still holds
 /// effects that have not been executed.

@@ -17,8 +17,8 @@ use super::disk::Disk;
 use super::messages::vote_response;
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::TimerKind;
+use crate::raft::reason::Reason;
 
 impl Group {
     /// Creates `size` nodes, each with a directory ID, which serves as its incarnation. Node 0 is

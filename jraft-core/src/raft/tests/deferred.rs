@@ -13,8 +13,8 @@ use super::disk::{DiskImage, meta_with_vote};
 use super::messages::append;
 use super::support::{Group, at, data, log};
 use crate::node_status::Role;
-use crate::raft::state::ids::WriteId;
-use crate::raft::state::replication::after_persist::MAX_DEFERRED;
+use crate::raft::ids::WriteId;
+use crate::raft::replication::deferred::MAX_DEFERRED;
 
 /// Returns a group in which only node 0 runs, as a follower in term 1 with a paused disk. Its log
 /// entries have the given `terms`.

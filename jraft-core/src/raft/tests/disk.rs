@@ -6,8 +6,8 @@ use jraft_spi::message::StartMethod;
 use jraft_spi::storage::{RaftMeta, ReadLimit, Recovered};
 use jraft_spi::{LogEntry, LogIndex, PeerId, Term};
 
-use crate::raft::state::effect::{LogChange, Write};
-use crate::raft::state::ids::WriteId;
+use crate::raft::effect::{LogChange, Write};
+use crate::raft::ids::WriteId;
 
 /// The contents of a disk.
 #[derive(Clone, Debug, Default, PartialEq)]

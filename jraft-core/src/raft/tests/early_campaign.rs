@@ -11,7 +11,7 @@ use super::disk::DiskImage;
 use super::net::Payload;
 use super::support::{Group, peer, reply_to};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 
 /// Returns a group in which all members follow node 0.
 fn group_with_leader(size: usize, options: NodeOptions) -> Group {

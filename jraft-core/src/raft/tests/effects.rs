@@ -9,11 +9,11 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::net::{Packet, Payload};
 use super::support::{Group, LogRead};
-use crate::closure::{AcceptedTask, Committed, Done, Outcome, Reply};
+use crate::completion::{AcceptedTask, Committed, Done, Outcome, Reply};
 use crate::error::Rejection;
-use crate::raft::state::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
-use crate::raft::state::log::EntrySlice;
-use crate::raft::state::replication::batch::BatchOutcome;
+use crate::raft::effect::{Effect, LogChange, SentRequest, TimerAction, Write};
+use crate::raft::log::EntrySlice;
+use crate::raft::replication::batch::BatchOutcome;
 
 impl Group {
     pub(super) fn execute(&mut self, i: usize, effect: Effect) {

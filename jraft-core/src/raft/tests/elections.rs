@@ -14,8 +14,8 @@ use super::messages::vote_response;
 use super::net::{Packet, Payload};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{FsmNotice, TimerKind};
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{FsmNotice, TimerKind};
+use crate::raft::reason::Reason;
 
 fn options_without_step_down() -> NodeOptions {
     let mut options = NodeOptions::default();

@@ -18,10 +18,10 @@ use super::disk::{DiskImage, meta_with_vote};
 use super::messages::append;
 use super::support::{Group, at, data, log, peer, reply_to};
 use crate::node_status::Role;
-use crate::raft::handler::replication::append::validate_append_entries;
-use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::state::log_event::{Level, LogEvent};
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{Effect, FsmNotice, TimerKind};
+use crate::raft::log_event::{Level, LogEvent};
+use crate::raft::reason::Reason;
+use crate::raft::replication::append::validate_append_entries;
 
 /// Returns a group whose only running node, node 0, is a follower in `term` with log entries of the
 /// given `terms`.

@@ -17,9 +17,9 @@ use super::random::{
 };
 use super::support::{Group, at, data, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::TimerKind;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 /// Number of seeds for each randomized test.
 const SEEDS: u64 = 150;

@@ -9,10 +9,10 @@ use jraft_spi::{RaftError, Status};
 
 use super::messages::append;
 use super::support::{Group, at, data};
-use crate::closure::Outcome;
+use crate::completion::Outcome;
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::ids::WriteId;
+use crate::raft::effect::TimerKind;
+use crate::raft::ids::WriteId;
 
 const DISK_FULL_MESSAGE: &str = "no space left for /data/log: free some disk space";
 

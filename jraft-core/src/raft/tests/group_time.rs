@@ -7,8 +7,8 @@ use jraft_spi::message::{RaftRequest, StartMethod};
 use super::net::{Packet, Payload};
 use super::support::Group;
 use super::time::START_MS;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::event::Event;
+use crate::raft::effect::TimerKind;
+use crate::raft::event::Event;
 
 const HOUR_MS: i64 = 3_600_000;
 

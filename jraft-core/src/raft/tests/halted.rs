@@ -7,10 +7,10 @@ use jraft_spi::message::{AppliedHash, InstallSnapshotResponse, RaftResponse};
 use jraft_spi::{LogId, LogIndex, RaftError, Status};
 
 use super::support::{Group, at, peer};
-use crate::closure::Outcome;
+use crate::completion::Outcome;
 use crate::node_status::Halted;
-use crate::raft::state::effect::{Effect, SentRequest, TimerKind};
-use crate::raft::state::event::Event;
+use crate::raft::effect::{Effect, SentRequest, TimerKind};
+use crate::raft::event::Event;
 
 impl Group {
     /// Halts the state machine of node `i`, as if it could not apply the entry at `index`.

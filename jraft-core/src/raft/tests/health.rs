@@ -5,7 +5,7 @@ use jraft_spi::{ClusterId, ConfigurationChange};
 
 use super::net::{Packet, Payload};
 use super::support::{Group, peer};
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 use crate::report::NodeReport;
 
 impl Group {

@@ -7,7 +7,7 @@ use jraft_spi::{ClusterId, ConfigurationEntry, LogEntry, LogId, NodeOptions, Raf
 use super::disk::DiskImage;
 use super::messages::append;
 use super::support::{Group, PendingResponse, at, data, peer, reply_to};
-use crate::raft::state::effect::{Effect, TimerKind};
+use crate::raft::effect::{Effect, TimerKind};
 
 /// The term of the leader that the tests simulate. It is higher than all terms in the group.
 const LEADER_TERM: u64 = 50;

@@ -12,7 +12,7 @@ use jraft_spi::{LogEntry, LogId, LogIndex, PeerId, Term};
 
 use super::support::Member;
 use crate::node_status::Role;
-use crate::raft::state::node_state::NodeState;
+use crate::raft::node_state::NodeState;
 
 /// Event counts. Randomized tests use them to verify that the checks were exercised.
 #[derive(Clone, Copy, Debug, Default)]

@@ -20,8 +20,8 @@ use super::messages::append_response;
 use super::net::{Packet, Payload};
 use super::support::{Group, LogRead, at, data, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{RequestKind, TimerKind};
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{RequestKind, TimerKind};
+use crate::raft::reason::Reason;
 
 /// Returns a disk with the current term `term` and one log entry for each term in `terms`.
 fn image(term: u64, terms: &[u64]) -> DiskImage {

@@ -12,9 +12,9 @@ use super::net::{Packet, Payload};
 use super::support::{Group, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::TimerKind;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 fn options() -> NodeOptions {
     let mut options = NodeOptions::default();

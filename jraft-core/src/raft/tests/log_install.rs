@@ -4,7 +4,7 @@ use jraft_spi::storage::Recovered;
 use jraft_spi::{ConfigurationEntry, LogId, LogIndex};
 
 use super::support::{at, log};
-use crate::raft::state::log::Log;
+use crate::raft::log::Log;
 
 /// Installs a snapshot over a log whose three entries have the terms 1, 1 and 2. Returns whether
 /// the log was retained, the log's first index afterwards, and its last log ID.

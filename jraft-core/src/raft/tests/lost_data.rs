@@ -9,7 +9,7 @@ use jraft_spi::{ConfigurationChange, NodeOptions, RaftError, Status};
 use super::disk::Disk;
 use super::support::{Group, at, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 
 impl Group {
     /// Restarts node `i` with only the first `kept` entries of its log, and with the metadata that

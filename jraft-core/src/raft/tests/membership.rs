@@ -11,8 +11,8 @@ use super::disk::DiskImage;
 use super::net::{Packet, connection_lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{ChangeError, ChangeResponder, TimerKind};
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{ChangeError, ChangeResponder, TimerKind};
+use crate::raft::reason::Reason;
 
 /// Receives the result of a membership change.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<Configuration, ChangeError>>;

@@ -6,9 +6,9 @@ use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_spi::rpc::RpcError;
 
 use super::support::{Call, Group, reply_to};
-use crate::raft::handler::replication::append::validate_append_entries;
-use crate::raft::state::effect::{ReplyTo, RequestKind, SentRequest, Step};
-use crate::raft::state::node_state::NodeState;
+use crate::raft::effect::{ReplyTo, RequestKind, SentRequest, Step};
+use crate::raft::node_state::NodeState;
+use crate::raft::replication::append::validate_append_entries;
 
 /// A request or response in flight.
 #[derive(Clone, Debug)]

@@ -11,11 +11,11 @@ use jraft_spi::{LogId, LogIndex, NodeOptions, RaftError, Status, Term};
 
 use super::convergence::assert_timers_match_roles;
 use super::support::Group;
-use crate::closure::Outcome;
+use crate::completion::Outcome;
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, Step, TimerKind};
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{Effect, FsmNotice, Step, TimerKind};
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 pub(super) fn io_error() -> Status {
     Status::new(RaftError::EIO, "test")

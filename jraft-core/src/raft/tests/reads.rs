@@ -10,11 +10,11 @@ use tokio::sync::oneshot;
 use super::disk::{DiskImage, meta_with_vote};
 use super::net::{Packet, Payload};
 use super::support::{Group, NAMES, log, peer};
-use crate::closure::{ReadResult, Reader};
+use crate::completion::{ReadResult, Reader};
 use crate::node_status::Role;
-use crate::raft::state::effect::{ReadResponder, TimerKind};
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{ReadResponder, TimerKind};
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 use crate::sync::atomic::AtomicUsize;
 
 /// A read that waits for its read index.

@@ -7,9 +7,9 @@ use super::disk::DiskImage;
 use super::membership::{ResponseReceiver, conf, error_code, rejection_status};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{ChangeError, TimerKind};
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{ChangeError, TimerKind};
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 /// Commits `count` commands through `leader`.
 #[track_caller]

@@ -22,12 +22,12 @@ use super::net::{Packet, Payload, connection_lost};
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, RequestKind, SentRequest, Step, TimerKind};
-use crate::raft::state::ids::WriteId;
-use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::reason::Reason;
-use crate::raft::state::setup::Setup;
-use crate::raft::state::snapshot::OpenedSnapshot;
+use crate::raft::effect::{Effect, RequestKind, SentRequest, Step, TimerKind};
+use crate::raft::ids::WriteId;
+use crate::raft::node_state::{NodeState, RecoveredState};
+use crate::raft::reason::Reason;
+use crate::raft::setup::Setup;
+use crate::raft::snapshot::OpenedSnapshot;
 
 /// Returns a group in which node 0 has just won term 2. Every log had ten entries before the
 /// election, and the leader's first probes are in flight.

@@ -2,8 +2,8 @@
 
 use jraft_spi::PeerId;
 
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::replication::replicator::Replicator;
+use crate::raft::node_state::NodeState;
+use crate::raft::replication::replicator::Replicator;
 
 impl NodeState {
     /// Returns the replicators, of which only a leader has any.

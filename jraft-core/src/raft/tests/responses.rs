@@ -10,9 +10,9 @@ use super::messages::{append_response, vote_response};
 use super::net::Packet;
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, TimerKind};
-use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{Effect, TimerKind};
+use crate::raft::log_event::LogEvent;
+use crate::raft::reason::Reason;
 
 fn carries_entries(packet: &Packet) -> bool {
     packet.append_kind() == Some(AppendKind::Entries)

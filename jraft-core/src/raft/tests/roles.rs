@@ -22,9 +22,9 @@ use super::messages::{append_response, vote_response};
 use super::support::{Group, at, log, peer};
 use super::transfer::is_timeout_now;
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, TimerKind};
-use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{Effect, FsmNotice, TimerKind};
+use crate::raft::log_event::LogEvent;
+use crate::raft::reason::Reason;
 
 /// Returns a group without a leader, in which each log holds one entry. A majority can therefore
 /// elect a leader. With empty logs, the first election would have to be unanimous.

@@ -15,15 +15,15 @@ use tokio::sync::oneshot;
 
 use super::support::{at, data, peer, reply_to};
 use crate::node_status::{Halted, Role};
-use crate::raft::state::checkpoints::SnapshotKind;
-use crate::raft::state::effect::{
+use crate::raft::effect::{
     Effect, LogChange, SnapshotEvent, SnapshotResponder, SnapshotWork, Step, Write,
 };
-use crate::raft::state::ids::{JobId, WriteId};
-use crate::raft::state::log::EntrySlice;
-use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::setup::Setup;
-use crate::raft::state::snapshot::{OpenedSnapshot, SnapshotPurpose};
+use crate::raft::ids::{JobId, WriteId};
+use crate::raft::log::EntrySlice;
+use crate::raft::node_state::{NodeState, RecoveredState};
+use crate::raft::setup::Setup;
+use crate::raft::snapshot::checkpoint::SnapshotKind;
+use crate::raft::snapshot::{OpenedSnapshot, SnapshotPurpose};
 
 /// A single node whose effects the test inspects instead of executing them.
 struct SingleNode {
@@ -361,7 +361,7 @@ fn higher_term_interrupts_snapshot_fetch() {
     let mut node = SingleNode::with_log(&[1]);
     node.step(NodeState::on_start);
     let (_effects, _response) = node.install(5);
-    let reason = || crate::raft::state::reason::Reason::NewLeader(peer(2));
+    let reason = || crate::raft::reason::Reason::NewLeader(peer(2));
     assert_eq!(
         snapshot_actions(&node.step(|state, step| state.step_down(Term(3), reason(), step))),
         [""; 0]

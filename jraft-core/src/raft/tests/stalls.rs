@@ -13,7 +13,7 @@ use jraft_spi::{LogIndex, NodeOptions, RaftError, Status};
 use super::net::Packet;
 use super::support::Group;
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 
 /// Advances time by `millis`, with a heartbeat round and a quorum check every 100 ms.
 fn run_heartbeats(group: &mut Group, leader: usize, millis: u64) {

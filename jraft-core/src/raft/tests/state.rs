@@ -7,10 +7,10 @@ use jraft_spi::{NodeOptions, Term};
 use super::disk::{DiskImage, meta_with_vote};
 use super::support::{Group, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, Step};
-use crate::raft::state::log_event::LogEvent;
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{Effect, Step};
+use crate::raft::log_event::LogEvent;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 /// Applies `mutate` to a follower that voted for node 1 in term 3 and has entries of terms 1 and 3.
 /// Then calls `finish_step`, which checks the invariants.

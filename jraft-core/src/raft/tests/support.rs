@@ -22,12 +22,12 @@ use super::disk::{Disk, DiskImage};
 use super::invariants::{InvariantChecker, StateBeforeStep};
 use super::net::{Packet, connection_lost, dispatch_request};
 use super::reads::PendingRead;
-use crate::closure::{AcceptedTask, Outcome, Task};
+use crate::completion::{AcceptedTask, Outcome, Task};
 use crate::node_status::Role;
-use crate::raft::state::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
-use crate::raft::state::ids::Version;
-use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::setup::Setup;
+use crate::raft::effect::{Effect, FsmNotice, LogChange, ReplyTo, Step, TimerKind, Write};
+use crate::raft::ids::Version;
+use crate::raft::node_state::{NodeState, RecoveredState};
+use crate::raft::setup::Setup;
 use crate::sync::Mutex;
 
 /// A request that a node has not responded to yet.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 
 use super::support::{Group, Member};
-use crate::raft::state::effect::TimerKind;
+use crate::raft::effect::TimerKind;
 
 /// Wall-clock time at the start of each test, in milliseconds since the Unix epoch.
 pub(super) const START_MS: u64 = 1_800_000_000_000;

@@ -16,9 +16,9 @@ use tokio::sync::oneshot;
 use super::net::{Packet, connection_lost};
 use super::support::{Group, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::{FsmNotice, Responder, TimerKind};
-use crate::raft::state::node_state::NodeState;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::{FsmNotice, Responder, TimerKind};
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
 
 /// Receives the result of a transfer.
 pub(super) type ResponseReceiver = oneshot::Receiver<Result<(), Status>>;

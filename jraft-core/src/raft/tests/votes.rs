@@ -15,8 +15,8 @@ use super::disk::{DiskImage, meta_with_vote};
 use super::messages::{append, vote_request};
 use super::support::{Group, at, data, log, peer};
 use crate::node_status::Role;
-use crate::raft::state::effect::TimerKind;
-use crate::raft::state::reason::Reason;
+use crate::raft::effect::TimerKind;
+use crate::raft::reason::Reason;
 
 // The expected results for `check_vote`.
 const GRANTED: bool = true;

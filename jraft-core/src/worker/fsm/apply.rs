@@ -9,10 +9,10 @@ use jraft_spi::{ConfigurationEntry, EntryType, LogEntry, LogIndex, RaftError, St
 
 use super::queue::ApplyRange;
 use super::{FsmWorker, replaced_by_snapshot_status, shutdown_status, watched_call};
-use crate::closure::{AcceptedTask, Committed, Outcome, Reply};
-use crate::fsm::{ApplyError, Entries, Slot};
-use crate::raft::state::event::Event;
-use crate::raft::state::log::EntrySlice;
+use crate::completion::{AcceptedTask, Committed, Outcome, Reply};
+use crate::raft::event::Event;
+use crate::raft::log::EntrySlice;
+use crate::state_machine::{ApplyError, Entries, Slot};
 use crate::worker::{READ_RETRY_DELAY, read_error_status};
 
 /// Limit for one read of committed entries from disk.

@@ -1,5 +1,5 @@
 //! The FSM worker's part in running a state machine whose state is on disk: resuming at startup,
-//! and capturing checkpoints. `raft::handler::snapshot` describes checkpoints.
+//! and capturing checkpoints. `raft::snapshot` describes checkpoints.
 //!
 //! After a restart, the database is usually ahead of the latest checkpoint. The entries in between
 //! are *replayed*: they update the library state, but are not passed to the application again.
@@ -9,8 +9,8 @@ use std::sync::Arc;
 use jraft_spi::{LogId, LogIndex, RaftError, Status, sim_point};
 
 use super::FsmWorker;
-use crate::fsm::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
+use crate::state_machine::{ApplyError, SaveSnapshot, SnapshotReader, SyncState};
 use crate::worker::snapshot::SnapshotCommand;
 
 impl FsmWorker {

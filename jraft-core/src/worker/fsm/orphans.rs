@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use jraft_spi::{LogId, LogIndex, Term};
 
-use crate::closure::AcceptedTask;
+use crate::completion::AcceptedTask;
 
 /// The tasks that this node accepted as leader in earlier terms, and whose outcome is still
 /// unknown.

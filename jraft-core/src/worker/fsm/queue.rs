@@ -6,11 +6,11 @@ use jraft_spi::{LogIndex, Status, Term};
 use tokio::sync::oneshot;
 
 use super::waiters::Waiters;
-use crate::closure::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
-use crate::raft::state::checkpoints::SnapshotKind;
-use crate::raft::state::effect::FsmNotice;
-use crate::raft::state::ids::JobId;
-use crate::raft::state::log::EntrySlice;
+use crate::completion::{AcceptedTask, Callback, Context, Done, DoneQueue, Outcome};
+use crate::raft::effect::FsmNotice;
+use crate::raft::ids::JobId;
+use crate::raft::log::EntrySlice;
+use crate::raft::snapshot::checkpoint::SnapshotKind;
 use crate::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use crate::worker::thread::{Work, WorkerThread};
 
@@ -155,7 +155,7 @@ mod tests {
     use jraft_spi::RaftError;
 
     use super::*;
-    use crate::closure::Task;
+    use crate::completion::Task;
     use crate::error::Rejection;
     use crate::worker::thread::Worker;
 

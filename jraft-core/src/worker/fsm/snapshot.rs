@@ -12,11 +12,11 @@ use jraft_spi::snapshot::SnapshotFiles;
 use jraft_spi::{ConfigurationEntry, LogId, RaftError, Status, sim_point};
 
 use super::{FsmWorker, replaced_by_snapshot_status};
-use crate::fsm::{ApplyError, Position, SnapshotReader};
-use crate::raft::state::checkpoints::SnapshotKind;
-use crate::raft::state::effect::SnapshotEvent;
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobId;
+use crate::raft::effect::SnapshotEvent;
+use crate::raft::event::Event;
+use crate::raft::ids::JobId;
+use crate::raft::snapshot::checkpoint::SnapshotKind;
+use crate::state_machine::{ApplyError, Position, SnapshotReader};
 use crate::sync::panic_text;
 use crate::worker::snapshot::SnapshotCommand;
 use crate::worker::snapshot::load::LoadedSnapshot;

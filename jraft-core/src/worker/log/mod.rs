@@ -22,10 +22,10 @@ use tokio::sync::oneshot;
 use super::log::metrics::LogMetrics;
 use super::thread::{Work, WorkerThread};
 use super::{Inbox, storage_error_status};
-use crate::raft::state::effect::Write;
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::WriteId;
-use crate::raft::state::log::LogBudget;
+use crate::raft::effect::Write;
+use crate::raft::event::Event;
+use crate::raft::ids::WriteId;
+use crate::raft::log::LogBudget;
 use crate::sync::Mutex;
 
 /// The parameters for opening a group's log.

@@ -14,9 +14,9 @@ use jraft_spi::{LogEntry, LogIndex, PeerId, RaftError, Status};
 use tokio::sync::oneshot;
 
 use super::LogThread;
-use crate::raft::state::effect::ReplyTo;
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::Version;
+use crate::raft::effect::ReplyTo;
+use crate::raft::event::Event;
+use crate::raft::ids::Version;
 use crate::sync::panic_text;
 use crate::worker::snapshot::throttle::Throttle;
 use crate::worker::thread::{Work, Worker, WorkerThread};

@@ -13,10 +13,10 @@ use jraft_spi::{GroupId, LogIndex, sim_point};
 use tokio::sync::oneshot;
 
 use super::{Command, LogThread, Reply, closed_error};
-use crate::raft::state::effect::{LogChange, Write};
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::WriteId;
-use crate::raft::state::log::{LogBudget, LogShare};
+use crate::raft::effect::{LogChange, Write};
+use crate::raft::event::Event;
+use crate::raft::ids::WriteId;
+use crate::raft::log::{LogBudget, LogShare};
 use crate::sync::Mutex;
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::throttle::RateLimit;
 use super::{Draft, Fetcher, SnapshotThread};
-use crate::raft::state::ids::JobId;
+use crate::raft::ids::JobId;
 use crate::worker::storage_error_status;
 
 /// Resolves to the response to a GetFile request, or to `None` if the event loop has stopped.

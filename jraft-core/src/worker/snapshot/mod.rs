@@ -4,7 +4,7 @@
 //! machine captured or by downloading the leader's snapshot. The node then requests that the draft
 //! be published or discarded. Saving or installing one snapshot is a *job*. The node runs one job
 //! at a time, and requests each step only after the worker has reported the result of the previous
-//! step (`raft/handler/snapshot/job.rs`).
+//! step (`raft/snapshot/job.rs`).
 //!
 //! Snapshot writes are throttled while the log is busy, so that a large snapshot does not delay log
 //! fsyncs.
@@ -27,10 +27,10 @@ use super::log::LogThread;
 use super::snapshot::throttle::{RateLimit, Throttle};
 use super::thread::{Work, Worker, WorkerThread};
 use super::{Inbox, storage_error_status};
-use crate::fsm::{SaveSnapshot, SnapshotWriter};
-use crate::raft::state::effect::{SnapshotEvent, SnapshotWork};
-use crate::raft::state::event::Event;
-use crate::raft::state::ids::JobId;
+use crate::raft::effect::{SnapshotEvent, SnapshotWork};
+use crate::raft::event::Event;
+use crate::raft::ids::JobId;
+use crate::state_machine::{SaveSnapshot, SnapshotWriter};
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Mutex, Notify, panic_text};
 

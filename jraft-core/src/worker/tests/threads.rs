@@ -8,10 +8,10 @@ use jraft_spi::{LogId, LogIndex, RaftError, Status, Term};
 use shuttle::future::block_on;
 use tokio::sync::oneshot;
 
-use crate::closure::{AcceptedTask, Done, DoneQueue, Outcome};
+use crate::completion::{AcceptedTask, Done, DoneQueue, Outcome};
 use crate::error::Rejection;
-use crate::fsm::{ApplyError, Entries, Positions, StateMachine, hosted};
 use crate::memory::MemoryLogEngine;
+use crate::state_machine::{ApplyError, Entries, Positions, StateMachine, hosted};
 use crate::sync::tests::support::{Call, SharedCounter, explore, run_concurrently};
 use crate::sync::thread;
 use crate::worker::fsm::queue::{ApplyRange, FsmCommand, FsmThread};

@@ -9,11 +9,11 @@ use jraft_spi::{LogId, NodeOptions, Term};
 use shuttle::future::block_on;
 
 use super::{id, unreachable_client};
-use crate::closure::Task;
-use crate::fsm::{ApplyError, Entries, StateMachine, hosted};
+use crate::completion::Task;
 use crate::memory::MemoryLogEngine;
 use crate::node::{EventLoop, LimitSettings, Node, NodeImpl, NodeParts, ProcessLimits};
 use crate::node_status::Role;
+use crate::state_machine::{ApplyError, Entries, StateMachine, hosted};
 use crate::sync::tests::support::{Call, SharedCounter, env, explore, run_concurrently};
 use crate::worker::log::LogThread;
 use crate::worker::log::reader::{self, ReadThread};

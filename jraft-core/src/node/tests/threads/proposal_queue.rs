@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use shuttle::future::block_on;
 
-use crate::closure::{RejectedTask, Task};
+use crate::completion::{RejectedTask, Task};
 use crate::error::Rejection;
 use crate::node::batching::Batching;
 use crate::node::proposal_queue::{ProposalQueue, WhenFull};

@@ -11,8 +11,8 @@ use super::id;
 use crate::node::StatusWatch;
 use crate::node::view::ViewCell;
 use crate::node_status::NodeStatus;
-use crate::raft::state::node_state::{NodeState, RecoveredState};
-use crate::raft::state::setup::Setup;
+use crate::raft::node_state::{NodeState, RecoveredState};
+use crate::raft::setup::Setup;
 use crate::sync::tests::support::{Call, explore, run_concurrently};
 
 fn state_at_term(term: u64) -> NodeState {

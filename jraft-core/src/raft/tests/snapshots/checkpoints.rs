@@ -1,7 +1,7 @@
 //! When a node whose state machine is on disk saves checkpoints and full snapshots.
 
 use super::*;
-use crate::raft::state::checkpoints::{Database, DatabaseState};
+use crate::raft::snapshot::checkpoint::{Database, DatabaseState};
 
 /// Returns a follower with 20 committed entries of `mib` MiB, whose database holds `index`.
 fn follower(mib: u64, index: u64) -> SingleNode {

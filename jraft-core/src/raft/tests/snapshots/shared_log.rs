@@ -1,8 +1,8 @@
 //! Compaction in a log that is shared with other groups: the group's share, and corrupt entries.
 
 use super::*;
-use crate::raft::state::event::Event;
-use crate::raft::state::log::LogShare;
+use crate::raft::event::Event;
+use crate::raft::log::LogShare;
 
 /// Returns a follower with 20 committed entries of 1 MiB, and the default retention of 64 MiB.
 fn follower() -> SingleNode {

@@ -8,10 +8,10 @@ use jraft_spi::message::EntryBatch;
 use jraft_spi::storage::LogEngine;
 
 use super::*;
-use crate::closure::AcceptedTask;
-use crate::fsm::{ApplyError, Entries};
+use crate::completion::AcceptedTask;
 use crate::memory::MemoryLogEngine;
-use crate::raft::state::log::EntrySlice;
+use crate::raft::log::EntrySlice;
+use crate::state_machine::{ApplyError, Entries};
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 

@@ -8,12 +8,12 @@ use jraft_spi::storage::LogEngine;
 use jraft_spi::{Configuration, EntryPeers, LogEntry, LogId, Term};
 
 use super::*;
-use crate::closure::AcceptedTask;
-use crate::fsm::{ApplyError, Entries, SaveSnapshot, StateMachine, hosted};
+use crate::completion::AcceptedTask;
 use crate::memory::MemoryLogEngine;
-use crate::raft::state::checkpoints::SnapshotKind;
-use crate::raft::state::ids::JobId;
-use crate::raft::state::log::EntrySlice;
+use crate::raft::ids::JobId;
+use crate::raft::log::EntrySlice;
+use crate::raft::snapshot::checkpoint::SnapshotKind;
+use crate::state_machine::{ApplyError, Entries, SaveSnapshot, StateMachine, hosted};
 use crate::sync::Mutex;
 use crate::worker::fsm::queue::ApplyRange;
 

@@ -8,7 +8,7 @@ use jraft_spi::storage::{OpenedLog, RaftMeta, StorageError};
 use jraft_spi::{GroupId, sim_point};
 
 use super::{Group, LogWorker};
-use crate::raft::state::event::Event;
+use crate::raft::event::Event;
 use crate::worker::log::{OpenGroup, OpenedGroup, closed_error};
 use crate::worker::thread::Worker;
 use crate::worker::{Inbox, storage_error_status};

@@ -17,8 +17,8 @@ use jraft_spi::{GroupId, LogEntry, LogId, LogIndex, Term};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
-use crate::raft::state::effect::LogChange;
-use crate::raft::state::log::EntrySlice;
+use crate::raft::effect::LogChange;
+use crate::raft::log::EntrySlice;
 use crate::worker::log::{OpenGroup, WriteBatch};
 
 struct FrozenClock;

@@ -1,0 +1,122 @@
+//! Finds the leader of a group, even if some members hang.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+
+use super::cli_service::CliService;
+
+/// The total timeout for querying all members of a group.
+pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The delay between the initial queries to consecutive members. It gives priority to earlier
+/// addresses: if the list accidentally mixes two groups with the same name, the leader of the first
+/// address's group is usually returned.
+const STAGGER_DELAY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+impl CliService {
+    /// Returns the leader of the group, as confirmed by the leader itself.
+    ///
+    /// Queries the voters in `conf` concurrently. Takes at most 2 seconds, even if some of them
+    /// hang.
+    ///
+    /// # Errors
+    /// - `EAGAIN`: no reachable member knows a leader. The message includes each member's error.
+    /// - `EPERM`: none of the nodes in `conf` is a member. The message lists the known members.
+    /// - `ENOENT`: the group does not exist at these addresses.
+    pub async fn get_leader(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Result<PeerId, Status> {
+        let should_retry = false;
+        self.find_leader(group, conf, DISCOVERY_TIMEOUT, should_retry).await
+    }
+
+    /// Returns the leader of the group, retrying until one is elected or `timeout` expires.
+    ///
+    /// # Errors
+    /// Returns `EAGAIN` if there is still no leader at the timeout. Returns `EPERM` or `ENOENT`
+    /// without waiting, in the same cases as [`get_leader`](Self::get_leader).
+    pub async fn wait_for_leader(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        timeout: Duration,
+    ) -> Result<PeerId, Status> {
+        let should_retry = true;
+        self.find_leader(group, conf, timeout, should_retry).await
+    }
+
+    async fn find_leader(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+        timeout: Duration,
+        should_retry: bool,
+    ) -> Result<PeerId, Status> {
+        let clock = &self.env.clock;
+        let deadline = clock.now() + timeout;
+        // Waits for `delay`, and then asks `peer` which node is the leader.
+        let request = |peer: PeerId, delay: Duration| async move {
+            if !delay.is_zero() {
+                self.env.sleep(delay).await;
+            }
+            let response = self.request_leader(group, &peer, deadline.since(clock.now())).await;
+            (peer, response)
+        };
+        let mut requests = FuturesUnordered::new();
+        for (peer, position) in conf.peers().iter().zip(0..) {
+            requests.push(request(peer.clone(), STAGGER_DELAY * position));
+        }
+        let mut reported_leaders = BTreeSet::new();
+        let mut errors = BTreeMap::new();
+        while let Some((peer, response)) = requests.next().await {
+            let error = match response {
+                Ok(leader) if leader == peer => return Ok(leader),
+                // The peer's view may be stale, so query the reported leader for confirmation.
+                Ok(leader) => {
+                    let message =
+                        format!("{peer} follows {leader}, which did not confirm its leadership");
+                    if reported_leaders.insert(leader.clone()) {
+                        requests.push(request(leader, Duration::ZERO));
+                    }
+                    Status::new(RaftError::EAGAIN, message)
+                }
+                Err(error) => error,
+            };
+            if should_retry && !is_non_member(&error) && clock.now() + RETRY_INTERVAL < deadline {
+                requests.push(request(peer.clone(), RETRY_INTERVAL));
+            }
+            errors.insert(peer, error);
+        }
+        Err(no_leader_error(group, conf, &errors))
+    }
+}
+
+/// Combines the errors of all queried nodes.
+fn no_leader_error(
+    group: &GroupId,
+    conf: &Configuration,
+    errors: &BTreeMap<PeerId, Status>,
+) -> Status {
+    // Report the error of a non-member only if none of the queried nodes is a member.
+    let member_errors: Vec<&str> =
+        errors.values().filter(|error| !is_non_member(error)).map(Status::message).collect();
+    let first_error = conf.peers().first().and_then(|peer| errors.get(peer));
+    let (code, reason) = match first_error {
+        None => (RaftError::EAGAIN, "the configuration has no members".to_owned()),
+        Some(first_error) if member_errors.is_empty() => {
+            (first_error.error(), first_error.message().to_owned())
+        }
+        Some(_) => (RaftError::EAGAIN, member_errors.join("; ")),
+    };
+    Status::new(code, format!("Fail to get leader of group {group}: {reason}"))
+}
+
+/// Returns whether the error means that the node does not belong to the group.
+fn is_non_member(status: &Status) -> bool {
+    status.is(RaftError::EPERM) || status.is(RaftError::ENOENT)
+}

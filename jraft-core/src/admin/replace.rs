@@ -1,0 +1,227 @@
+//! Replaces a process in all of its groups.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::time::Duration;
+
+use jraft_spi::message::CliCommand;
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
+
+use super::cli_service::{CliService, REQUEST_TIMEOUT};
+use super::inventory::{GroupResults, Inventory};
+use super::members::all_members;
+use crate::error::{Error, Rejection};
+use crate::group_summary::GroupSummary;
+
+/// The maximum number of membership changes in flight.
+const CONCURRENT_CHANGES: usize = 16;
+/// How long to wait for the leader of a group. The old process may have just stopped.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of attempts per group, if the leader changes or another change is in progress.
+const MAX_ATTEMPTS: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+impl CliService {
+    /// Replaces the process at `old` with the one at `new`, in every group of which `old` is a
+    /// voter or learner. Returns the result for each of these groups.
+    ///
+    /// First start the groups on `new`, without an initial configuration. `old` may be down, and
+    /// may be a leader. The groups are found with [`list_groups`](Self::list_groups), starting from
+    /// `old` and `seeds`, the addresses of any other processes of the cluster.
+    ///
+    /// Up to 16 groups change at a time. A voter is replaced in one membership change, after the
+    /// new voter has caught up. A group that fails does not stop the others, and a second call
+    /// continues with the groups that remain. Afterwards, call
+    /// [`rebalance_everywhere`](Self::rebalance_everywhere) to give `new` its share of the leaders.
+    ///
+    /// Concurrent membership changes are preserved, because the leader rejects a change that is
+    /// based on an outdated configuration, and this call then retries. A leader that runs SOFAJRaft
+    /// does not check this. Groups whose nodes have the option `disable_cli` are not found.
+    ///
+    /// # Errors
+    /// Fails without any change if `old` equals `new`, if `new` is unreachable, or if no other
+    /// process lists its groups. Fails with `EINVAL` if `old` is in no group, unless the
+    /// replacement appears complete: `new` is a member, and none of its nodes waits to be added.
+    ///
+    /// The result for a group is a rejection with `ENOENT` if `new` does not run the group, and
+    /// with `EINVAL` if `new` is already a voter, because the group would lose a member, or if
+    /// nodes of the group have different cluster IDs. The errors of
+    /// [`change_peers`](Self::change_peers) are also possible.
+    ///
+    /// # Cancel safety
+    /// Dropping the future starts no further changes, and does not cancel those in flight.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(cli: jraft_core::admin::CliService)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let (seeds, old, new) = (["a:8081".parse()?], "c:8081".parse()?, "d:8081".parse()?);
+    /// for (group, result) in cli.replace_everywhere(&seeds, &old, &new).await? {
+    ///     if let Err(error) = result {
+    ///         eprintln!("{group}: {error}");
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn replace_everywhere(
+        &self,
+        seeds: &[Endpoint],
+        old: &Endpoint,
+        new: &Endpoint,
+    ) -> Result<GroupResults, Status> {
+        if old == new {
+            let message = format!("the old and the new address are both {old}");
+            return Err(Status::new(RaftError::EINVAL, message));
+        }
+        let new_nodes = match self.list_groups(new).await {
+            Ok(nodes) => Some(nodes),
+            Err(error) if error.is(RaftError::ENOENT) => None,
+            Err(error) => return Err(error),
+        };
+        let is_new_waiting = new_nodes.iter().flatten().any(|node| node.conf.is_empty());
+        let new_nodes =
+            new_nodes.map(|nodes| nodes.into_iter().map(|node| (node.group, node.id)).collect());
+        let seeds: Vec<_> =
+            seeds.iter().chain([old]).filter(|seed| *seed != new).cloned().collect();
+        let inventory = self.inventory(&seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed()?;
+        let replacement = &Replacement { cli: self, inventory: &inventory, old, new, new_nodes };
+        let mut changes = Vec::new();
+        for view in inventory.best_views() {
+            // The leader's configuration may be uncommitted, so also consider its followers.
+            let mut nodes = inventory.groups[&view.group].values();
+            if inventory.member_at(&view.group, old).is_some()
+                || nodes.any(|node| node.term == view.term && member_at(&node.conf, old).is_some())
+            {
+                changes.push(async move { (view.group.clone(), replacement.run(view).await) });
+            }
+        }
+        // A process that responds is recorded under the address of its nodes.
+        let is_alias = !inventory.processes.contains_key(old);
+        if changes.is_empty() && (is_alias || is_new_waiting || !inventory.has_member_at(new)) {
+            return Err(inventory.not_a_member(old));
+        }
+        Ok(self.run_for_groups(changes, CONCURRENT_CHANGES).await)
+    }
+}
+
+struct Replacement<'a> {
+    cli: &'a CliService,
+    inventory: &'a Inventory,
+    old: &'a Endpoint,
+    new: &'a Endpoint,
+    /// The node of each group on `new`, or `None` if that process cannot list its groups.
+    new_nodes: Option<BTreeMap<GroupId, PeerId>>,
+}
+
+impl Replacement<'_> {
+    /// Replaces the member in one group, with retries.
+    async fn run(&self, view: &GroupSummary) -> Result<(), Error> {
+        let group = &view.group;
+        self.inventory.check_same_group(group).map_err(Rejection::from_remote_status)?;
+        let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
+        // Members are queried in order, so start with the one that is most likely the leader.
+        let mut peers: Vec<PeerId> = view.members().cloned().collect();
+        peers.sort_by_key(|peer| *peer != view.id);
+        let conf = Configuration::new(peers, Vec::new());
+        let (mut attempts, mut unknown_outcome) = (0, None);
+        loop {
+            attempts += 1;
+            let leader = self.cli.wait_for_leader(group, &conf, LEADER_TIMEOUT).await;
+            let has_leader = leader.is_ok();
+            let result = match leader {
+                Ok(leader) => self.attempt(group, leader, &new).await,
+                Err(error) => Err(Rejection::from_remote_status(error).into()),
+            };
+            let Err(error) = result else { return Ok(()) };
+            if !error.is_rejected() {
+                unknown_outcome = Some(error.clone());
+            }
+            if attempts == MAX_ATTEMPTS || !has_leader || !is_transient(&error) {
+                // A rejection must not hide that an earlier attempt may still take effect.
+                return Err(unknown_outcome.unwrap_or(error));
+            }
+            self.cli.env.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn new_member(&self, group: &GroupId) -> Result<PeerId, Status> {
+        let new = self.new;
+        let Some(nodes) = &self.new_nodes else { return Ok(new.clone().into()) };
+        let not_started = || {
+            let message = format!("{new} does not run this group: start it there first");
+            Status::new(RaftError::ENOENT, message)
+        };
+        let node = nodes.get(group).ok_or_else(not_started)?;
+        if node.endpoint() != new {
+            let message =
+                format!("the node at {new} has the address {}: use that", node.endpoint());
+            return Err(Status::new(RaftError::EINVAL, message));
+        }
+        Ok(node.clone())
+    }
+
+    /// Makes the changes that remain, according to the leader's current configuration.
+    async fn attempt(&self, group: &GroupId, leader: PeerId, new: &PeerId) -> Result<(), Error> {
+        let cli = self.cli;
+        let read_members =
+            || cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT);
+        let members = read_members().await.map_err(Rejection::from_remote_status)?;
+        let result = self.change(group, &leader, &members, new).await;
+        // A failed condition has the same code as other invalid changes.
+        if result.as_ref().is_err_and(|error| error.status().is(RaftError::EINVAL))
+            && read_members().await.is_ok_and(|current| current != members)
+        {
+            let status = Status::new(RaftError::EAGAIN, "the members have changed concurrently");
+            return Err(Rejection::from_remote_status(status).into());
+        }
+        result
+    }
+
+    /// Replaces the member in `members`, the configuration that `leader` has just reported.
+    async fn change(
+        &self,
+        group: &GroupId,
+        leader: &PeerId,
+        members: &Configuration,
+        new: &PeerId,
+    ) -> Result<(), Error> {
+        let (cli, leader) = (self.cli, &Configuration::new(vec![leader.clone()], Vec::new()));
+        let set_voters = |peers, expected| {
+            cli.change_membership(group, leader, CliCommand::ChangePeersIf { peers, expected })
+        };
+        let Some(old) = member_at(members, self.old) else {
+            // The change may be uncommitted. The leader accepts a change only once it has
+            // committed.
+            return set_voters(members.peers().to_vec(), members.clone()).await.map(drop);
+        };
+        if members.contains(new) {
+            let message = format!("{new} is already a voter, so the group would lose a member");
+            return Err(
+                Rejection::from_remote_status(Status::new(RaftError::EINVAL, message)).into()
+            );
+        }
+        if members.is_learner(old) {
+            cli.add_learners(group, leader, slice::from_ref(new)).await?;
+            return cli.remove_learners(group, leader, slice::from_ref(old)).await.map(drop);
+        }
+        let mut learners = members.learners().to_vec();
+        if members.is_learner(new) {
+            learners = cli.remove_learners(group, leader, slice::from_ref(new)).await?;
+        }
+        let voters = members.peers().iter().map(|voter| if voter == old { new } else { voter });
+        let expected = Configuration::new(members.peers().to_vec(), learners);
+        set_voters(voters.cloned().collect(), expected).await.map(drop)
+    }
+}
+
+fn member_at<'a>(conf: &'a Configuration, endpoint: &Endpoint) -> Option<&'a PeerId> {
+    all_members(conf).find(|member| member.endpoint() == endpoint)
+}
+
+/// Returns whether the error can result from a leader change or from another membership change.
+fn is_transient(error: &Error) -> bool {
+    use RaftError::{EAGAIN, EBUSY, EHOSTDOWN, EPERM};
+    !error.is_rejected() || matches!(error.status().error(), EAGAIN | EBUSY | EHOSTDOWN | EPERM)
+}

@@ -1,0 +1,201 @@
+//! The request that carries a batch of commands to the leader, and its response.
+//!
+//! ```text
+//! request:  01, term u64, cluster ID u64, origin u64, epoch u64, sequence u64, sender string,
+//!           then for each command: number u64, envelope string
+//!           A request without commands is a fence.
+//! response: 00, index u64, term u64                  committed up to this entry
+//!           01, status                               rejected
+//!           02, status                               outcome unknown
+//!           03, then for each: number u64, status    rejected because of these commands
+//! ```
+//!
+//! [`wire`](super::wire) describes the fields.
+
+use bytes::{Buf, BufMut, Bytes};
+use jraft_spi::{ClusterId, GroupId, LogId, LogIndex, PeerId, Status, Term};
+
+use crate::command::wire::{
+    MalformedMessage, get_bytes, get_status, get_version, put_bytes, put_status,
+};
+use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
+
+/// The maximum number of commands in a batch.
+pub(crate) const MAX_COMMANDS: usize = 1024;
+/// The bytes that a request adds to each command.
+pub(crate) const COMMAND_OVERHEAD: usize = 12;
+const VERSION: u8 = 1;
+
+// The first byte of a response.
+const COMMITTED: u8 = 0;
+const REJECTED: u8 = 1;
+const UNKNOWN: u8 = 2;
+const INVALID: u8 = 3;
+
+/// Returns the name of the RPC that carries batches to `leader`.
+pub(crate) fn request_name(group: &GroupId, leader: &PeerId) -> String {
+    format!("jraft.Batch/{group}/{leader}")
+}
+
+/// One command of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BatchCommand<'a> {
+    /// Identifies the command among those of its origin.
+    pub(crate) number: u64,
+    /// The command, in an envelope without a timestamp or forward ID.
+    pub(crate) envelope: &'a [u8],
+    /// The application version that the command requires, if this process has validated it.
+    pub(crate) app_version: Option<u32>,
+}
+
+pub(crate) fn encode_request(header: &BatchHeader, commands: &[BatchCommand<'_>]) -> Vec<u8> {
+    let len: usize = commands.iter().map(|command| COMMAND_OVERHEAD + command.envelope.len()).sum();
+    let mut bytes = Vec::with_capacity(128 + len);
+    bytes.put_u8(VERSION);
+    let BatchHeader { term, cluster_id, sender, origin, epoch, sequence } = header;
+    for number in [term.0, cluster_id.current, *origin, *epoch, *sequence] {
+        bytes.put_u64(number);
+    }
+    put_bytes(&mut bytes, sender.to_string().as_bytes());
+    for command in commands {
+        bytes.put_u64(command.number);
+        put_bytes(&mut bytes, command.envelope);
+    }
+    bytes
+}
+
+pub(crate) fn decode_request(
+    mut bytes: &[u8],
+) -> Result<(BatchHeader, Vec<BatchCommand<'_>>), MalformedMessage> {
+    get_version(&mut bytes, VERSION)?;
+    let header = BatchHeader {
+        term: Term(bytes.try_get_u64()?),
+        cluster_id: ClusterId::new(bytes.try_get_u64()?),
+        origin: bytes.try_get_u64()?,
+        epoch: bytes.try_get_u64()?,
+        sequence: bytes.try_get_u64()?,
+        sender: String::from_utf8_lossy(get_bytes(&mut bytes)?).parse()?,
+    };
+    let mut commands = Vec::new();
+    while !bytes.is_empty() {
+        if commands.len() == MAX_COMMANDS {
+            return Err(MalformedMessage::TooManyItems(MAX_COMMANDS));
+        }
+        let (number, envelope) = (bytes.try_get_u64()?, get_bytes(&mut bytes)?);
+        commands.push(BatchCommand { number, envelope, app_version: None });
+    }
+    Ok((header, commands))
+}
+
+/// The leader's response to a batch.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum BatchResponse {
+    Outcome(BatchOutcome),
+    /// No command was appended, because the ones with these numbers must not be. The sender fails
+    /// those, and resends the others.
+    Invalid(Vec<(u64, Status)>),
+}
+
+impl BatchResponse {
+    pub(crate) const fn rejected(status: Status) -> Self {
+        Self::Outcome(BatchOutcome::Rejected(status))
+    }
+
+    pub(crate) const fn unknown(status: Status) -> Self {
+        Self::Outcome(BatchOutcome::Unknown(status))
+    }
+
+    pub(crate) fn encode(&self) -> Bytes {
+        let mut bytes = Vec::new();
+        match self {
+            Self::Outcome(BatchOutcome::Committed(last)) => {
+                bytes.put_u8(COMMITTED);
+                bytes.put_u64(last.index.0);
+                bytes.put_u64(last.term.0);
+            }
+            Self::Outcome(BatchOutcome::Rejected(status)) => {
+                bytes.put_u8(REJECTED);
+                put_status(&mut bytes, status);
+            }
+            Self::Outcome(BatchOutcome::Unknown(status)) => {
+                bytes.put_u8(UNKNOWN);
+                put_status(&mut bytes, status);
+            }
+            Self::Invalid(commands) => {
+                bytes.put_u8(INVALID);
+                for (number, status) in commands {
+                    bytes.put_u64(*number);
+                    put_status(&mut bytes, status);
+                }
+            }
+        }
+        bytes.into()
+    }
+
+    pub(crate) fn decode(mut bytes: &[u8]) -> Result<Self, MalformedMessage> {
+        Ok(match bytes.try_get_u8()? {
+            COMMITTED => {
+                let last = LogId::new(LogIndex(bytes.try_get_u64()?), Term(bytes.try_get_u64()?));
+                Self::Outcome(BatchOutcome::Committed(last))
+            }
+            REJECTED => Self::rejected(get_status(&mut bytes)?),
+            UNKNOWN => Self::unknown(get_status(&mut bytes)?),
+            INVALID => {
+                let mut commands = Vec::new();
+                while !bytes.is_empty() && commands.len() < MAX_COMMANDS {
+                    commands.push((bytes.try_get_u64()?, get_status(&mut bytes)?));
+                }
+                Self::Invalid(commands)
+            }
+            kind => return Err(MalformedMessage::Kind(kind)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jraft_spi::RaftError;
+
+    use super::*;
+
+    fn header() -> BatchHeader {
+        let (cluster_id, sender) = (ClusterId::new(2), "a:1".parse().unwrap());
+        BatchHeader { term: Term(1), cluster_id, sender, origin: 3, epoch: 4, sequence: 5 }
+    }
+
+    const COMMAND: BatchCommand<'_> =
+        BatchCommand { number: 6, envelope: b"\x01\x00body", app_version: None };
+
+    #[test]
+    fn request_encoding_is_stable() {
+        let numbers = [1_u64, 2, 3, 4, 5].map(u64::to_be_bytes).concat();
+        let rest = b"\0\0\0\x03a:1\0\0\0\0\0\0\0\x06\0\0\0\x06\x01\x00body";
+        let bytes = [&[1][..], &numbers, rest].concat();
+        assert_eq!(encode_request(&header(), &[COMMAND]), bytes);
+        assert_eq!(decode_request(&bytes).unwrap(), (header(), vec![COMMAND]));
+        let valid_prefixes = (0..bytes.len()).filter(|len| decode_request(&bytes[..*len]).is_ok());
+        assert_eq!(valid_prefixes.collect::<Vec<_>>(), [encode_request(&header(), &[]).len()]);
+    }
+
+    #[test]
+    fn rejects_too_many_commands() {
+        let request = |count| encode_request(&header(), &vec![COMMAND; count]);
+        assert!(decode_request(&request(MAX_COMMANDS)).is_ok());
+        assert!(decode_request(&request(MAX_COMMANDS + 1)).is_err());
+    }
+
+    #[test]
+    fn responses_round_trip() {
+        let status = Status::new(RaftError::EBUSY, "busy");
+        for response in [
+            BatchResponse::Outcome(BatchOutcome::Committed(LogId::new(LogIndex(7), Term(2)))),
+            BatchResponse::rejected(status.clone()),
+            BatchResponse::unknown(status.clone()),
+            BatchResponse::Invalid(vec![(3, status.clone()), (5, status)]),
+        ] {
+            let bytes = response.encode();
+            assert_eq!(BatchResponse::decode(&bytes).unwrap(), response);
+            assert!(BatchResponse::decode(&bytes[..bytes.len() - 1]).is_err());
+        }
+    }
+}

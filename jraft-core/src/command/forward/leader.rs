@@ -1,0 +1,157 @@
+//! Validates batches of commands on the leader, and submits them to its node. The leader's own
+//! batches take the same path as those of other members.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jraft_spi::identity::Access;
+use jraft_spi::rpc::{Replier, UserMessage, UserProcessor, UserRequest};
+use jraft_spi::{LogEntry, RaftError, Status};
+
+use super::batch::{self, BatchCommand, BatchResponse};
+use crate::command::envelope::{self, Content, Envelope, ForwardId};
+use crate::command::member::Member;
+use crate::command::versions::{self, Refusal};
+use crate::raft::replication::batch::{BatchHeader, BatchResponder, CommandBatch};
+use crate::state_machine::GroupTime;
+
+/// An upper bound on the encoded size of one invalid command in a response.
+const MAX_INVALID_COMMAND_BYTES: usize = 1024;
+
+/// Serves the batches of other members.
+pub(crate) struct BatchProcessor {
+    name: Arc<str>,
+    member: Member,
+}
+
+impl BatchProcessor {
+    pub(crate) fn new(member: Member) -> Self {
+        Self { name: batch::request_name(member.node.group(), member.node.id()).into(), member }
+    }
+}
+
+impl UserProcessor for BatchProcessor {
+    fn request_name(&self) -> &str {
+        &self.name
+    }
+
+    /// Only members may forward, because a forwarded command bypasses the application's own access
+    /// check.
+    fn access(&self) -> Access {
+        Access::Member
+    }
+
+    fn max_body_bytes(&self) -> usize {
+        self.member.node.options().rpc.max_frame_bytes as usize
+    }
+
+    fn handle(&self, request: UserRequest, reply: Replier) {
+        let name = Arc::clone(&self.name);
+        let respond = move |response: BatchResponse| {
+            reply.send(Ok(UserMessage::new(&*name, response.encode())));
+        };
+        let node = self.member.node.inner();
+        let prepared = batch::decode_request(&request.body)
+            .map_err(|error| {
+                let message = format!("{} cannot decode the batch: {error}", self.member.node.id());
+                BatchResponse::rejected(Status::new(RaftError::EINVAL, message))
+            })
+            .and_then(|(header, commands)| {
+                Ok((prepare_payloads(&self.member, &header, &commands)?, header))
+            });
+        let (payloads, header) = match prepared {
+            Ok(prepared) => prepared,
+            Err(response) => return respond(response),
+        };
+        let responder =
+            BatchResponder(Box::new(|outcome| respond(BatchResponse::Outcome(outcome))));
+        let queued_at = node.env.clock.now();
+        node.submit_batch(CommandBatch { header, payloads, queued_at, responder });
+    }
+}
+
+/// Validates a batch, and returns the payloads and checksums of its entries. A batch without
+/// commands becomes a fence.
+pub(crate) fn prepare_payloads(
+    leader: &Member,
+    header: &BatchHeader,
+    commands: &[BatchCommand<'_>],
+) -> Result<Vec<(Bytes, Option<u64>)>, BatchResponse> {
+    let payloads = if commands.is_empty() {
+        vec![envelope::fence(ForwardId { origin: header.origin, number: header.epoch }).into()]
+    } else {
+        let time = versions::timestamp(leader).map_err(BatchResponse::rejected)?;
+        validate_all(leader, commands, time)?;
+        to_payloads(commands, header.origin, time)
+    };
+    let has_checksums = leader.node.options().raft.enable_log_entry_checksum;
+    let with_checksum = |payload: Bytes| {
+        let checksum = has_checksums.then(|| LogEntry::data_checksum(&payload));
+        (payload, checksum)
+    };
+    Ok(payloads.into_iter().map(with_checksum).collect())
+}
+
+/// Rejects the whole batch if any command cannot be appended. The log therefore always holds a
+/// prefix of what a member has sent, which is what allows that member to resend the rest in order.
+fn validate_all(
+    leader: &Member,
+    commands: &[BatchCommand<'_>],
+    time: GroupTime,
+) -> Result<(), BatchResponse> {
+    let max_frame_bytes = leader.node.options().rpc.max_frame_bytes as usize;
+    let mut invalid = Vec::new();
+    for command in commands {
+        match validate(leader, command, time) {
+            Ok(()) => {}
+            Err(Refusal::Final(status)) => invalid.push((command.number, status)),
+            Err(Refusal::Temporary(status)) => return Err(BatchResponse::rejected(status)),
+        }
+    }
+    invalid.truncate(max_frame_bytes / MAX_INVALID_COMMAND_BYTES);
+    if invalid.is_empty() { Ok(()) } else { Err(BatchResponse::Invalid(invalid)) }
+}
+
+/// Checks that every member can apply a command.
+fn validate(leader: &Member, command: &BatchCommand<'_>, time: GroupTime) -> Result<(), Refusal> {
+    let Member { node, forwarding } = leader;
+    let invalid = |error: &dyn std::fmt::Display| {
+        let message = format!("{} cannot decode the command: {error}", node.id());
+        Refusal::Final(Status::new(RaftError::EINVAL, message))
+    };
+    let envelope = Envelope::decode(command.envelope).map_err(|error| invalid(&error))?;
+    let Envelope { content: Content::Command(start), time: None, forward_id: None, key, .. } =
+        envelope
+    else {
+        return Err(invalid(&"only the leader may write timestamps and control entries"));
+    };
+    let app_version = match command.app_version {
+        Some(version) => version,
+        None => {
+            (forwarding.app_info.required_version)(&command.envelope[start..]).map_err(|error| {
+                invalid(&format!(
+                    "{error}; if a newer version sent it, upgrade {} first",
+                    node.id()
+                ))
+            })?
+        }
+    };
+    node.inner().check_size(command.envelope).map_err(|error| Refusal::Final(error.into()))?;
+    if let Some(key) = key {
+        versions::check_key(key, time).map_err(Refusal::Final)?;
+    }
+    versions::check_app_version(leader, app_version)
+}
+
+/// Adds the timestamp and the forward ID to each command. The payloads share one allocation.
+fn to_payloads(commands: &[BatchCommand<'_>], origin: u64, time: GroupTime) -> Vec<Bytes> {
+    let payload_len =
+        |command: &BatchCommand<'_>| command.envelope.len() + envelope::LEADER_FIELDS_LEN;
+    let mut buffer = Vec::with_capacity(commands.iter().map(payload_len).sum());
+    for command in commands {
+        let forward_id = ForwardId { origin, number: command.number };
+        envelope::put_with_leader_fields(&mut buffer, command.envelope, time, forward_id);
+    }
+    let mut buffer = Bytes::from(buffer);
+    commands.iter().map(|command| buffer.split_to(payload_len(command))).collect()
+}

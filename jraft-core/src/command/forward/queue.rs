@@ -1,0 +1,218 @@
+//! The bounded FIFO queue between a member's handles and its sender task.
+//!
+//! A command counts towards the limits from its call until its result, so they also bound the
+//! commands that are in flight.
+
+use std::collections::BTreeMap;
+use std::task::{Context, Poll, Waker};
+
+use jraft_spi::ApplyTaskMode;
+use jraft_spi::env::MonoTime;
+use tokio::sync::oneshot;
+
+use crate::command::result::AppliedReply;
+use crate::error::Error;
+use crate::node::{Charge, NodeImpl};
+use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicUsize, Ordering};
+
+/// The maximum total size of a member's pending commands. The last one may exceed it.
+pub(crate) const MAX_PENDING_BYTES: usize = 64 << 20;
+
+/// The memory that a pending command takes besides its bytes: its slots in the queues, the channel
+/// for its result, and the unused capacity of a short envelope.
+const COMMAND_OVERHEAD_BYTES: usize = 256;
+
+pub(crate) type ProposeResult = Result<AppliedReply, Error>;
+
+/// A command whose caller has no result yet.
+pub(crate) struct Command {
+    /// The position in the order of calls, from 1. Assigned by the queue.
+    pub(crate) number: u64,
+    /// The command, in an envelope without a timestamp or forward ID.
+    pub(crate) envelope: Vec<u8>,
+    pub(crate) app_version: u32,
+    pub(crate) queued_at: MonoTime,
+    /// When retries end for the command of a remote client, which then retries by itself.
+    pub(crate) retry_until: Option<MonoTime>,
+    pub(crate) was_sent: bool,
+    /// Whether this member loaded a snapshot that may include the command.
+    pub(crate) may_be_applied: bool,
+    result: oneshot::Sender<ProposeResult>,
+}
+
+impl Command {
+    pub(crate) const fn new(
+        envelope: Vec<u8>,
+        app_version: u32,
+        queued_at: MonoTime,
+        result: oneshot::Sender<ProposeResult>,
+    ) -> Self {
+        let (retry_until, was_sent, may_be_applied) = (None, false, false);
+        Self {
+            number: 0,
+            envelope,
+            app_version,
+            queued_at,
+            retry_until,
+            was_sent,
+            may_be_applied,
+            result,
+        }
+    }
+
+    const fn bytes(&self) -> usize {
+        self.envelope.len() + COMMAND_OVERHEAD_BYTES
+    }
+}
+
+/// The result of [`CommandQueue::push`].
+pub(crate) enum Pushed {
+    Queued,
+    /// The command with this number waits for capacity.
+    Blocked(u64),
+    Full,
+    Closed,
+}
+
+/// The commands that the sender task has not taken yet, and the size of all pending commands.
+#[derive(Default)]
+pub(crate) struct CommandQueue {
+    state: Mutex<State>,
+    /// The length of `State::ready`. It can be read without the lock, which is contended.
+    ready_len: AtomicUsize,
+}
+
+#[derive(Default)]
+struct State {
+    ready: Vec<Command>,
+    /// Commands that wait for capacity, by number. Each is removed when its future is dropped, so
+    /// this map grows only with the number of futures that the callers keep.
+    blocked: BTreeMap<u64, Command>,
+    last_number: u64,
+    pending_commands: usize,
+    pending_bytes: usize,
+    /// Charges `pending_bytes` to the runtime's memory budget. Set by the first command.
+    charge: Option<Charge>,
+    sender_waker: Option<Waker>,
+    is_closed: bool,
+}
+
+impl State {
+    fn has_capacity(&self, node: &NodeImpl) -> bool {
+        self.pending_commands < node.options.raft.disruptor_buffer_size as usize
+            && self.pending_bytes < MAX_PENDING_BYTES
+            && node.event_loop.limits.memory.share().is_none_or(|share| self.pending_bytes <= share)
+    }
+
+    fn admit(&mut self, command: Command, node: &NodeImpl) {
+        self.pending_commands += 1;
+        self.set_pending_bytes(self.pending_bytes + command.bytes(), node);
+        self.ready.push(command);
+    }
+
+    fn set_pending_bytes(&mut self, bytes: usize, node: &NodeImpl) {
+        self.pending_bytes = bytes;
+        self.charge.get_or_insert_with(|| node.event_loop.limits.memory.charge()).set(bytes);
+    }
+}
+
+impl CommandQueue {
+    /// Queues a command behind all earlier ones. If the queue is full, `mode` determines whether
+    /// the command is dropped or waits.
+    pub(crate) fn push(
+        &self,
+        mut command: Command,
+        mode: ApplyTaskMode,
+        node: &NodeImpl,
+    ) -> Pushed {
+        self.update(|state| {
+            state.last_number += 1;
+            command.number = state.last_number;
+            if state.is_closed {
+                Pushed::Closed
+            } else if state.blocked.is_empty() && state.has_capacity(node) {
+                state.admit(command, node);
+                node.record_pending_commands(state.pending_commands);
+                Pushed::Queued
+            } else if mode == ApplyTaskMode::Blocking {
+                state.blocked.insert(command.number, command);
+                Pushed::Blocked(state.last_number)
+            } else {
+                Pushed::Full
+            }
+        })
+    }
+
+    /// Withdraws a command if it still waits for capacity.
+    pub(crate) fn cancel_if_blocked(&self, number: u64) {
+        let command = self.state.lock().blocked.remove(&number);
+        drop(command);
+    }
+
+    /// Frees the capacity of the commands, and then delivers their results, so that a caller that
+    /// proposes again finds room. The timeout of a blocked command starts once it has room.
+    pub(crate) fn complete(&self, results: Vec<(Command, ProposeResult)>, node: &NodeImpl) {
+        let bytes: usize = results.iter().map(|(command, _)| command.bytes()).sum();
+        self.update(|state| {
+            state.pending_commands -= results.len();
+            state.set_pending_bytes(state.pending_bytes - bytes, node);
+            while state.has_capacity(node)
+                && let Some((_, command)) = state.blocked.pop_first()
+            {
+                state.admit(Command { queued_at: node.env.clock.now(), ..command }, node);
+            }
+            node.record_pending_commands(state.pending_commands);
+        });
+        for (command, result) in results {
+            // The caller may have dropped its future.
+            drop(command.result.send(result));
+        }
+    }
+
+    /// Rejects further commands. The blocked ones become ready, so that they get a result.
+    pub(crate) fn close(&self, node: &NodeImpl) {
+        self.update(|state| {
+            state.is_closed = true;
+            while let Some((_, command)) = state.blocked.pop_first() {
+                state.admit(command, node);
+            }
+        });
+    }
+
+    /// Swaps the ready commands into `out`, which must be empty.
+    pub(crate) fn take(&self, out: &mut Vec<Command>) {
+        if self.ready_len() > 0 {
+            self.update(|state| std::mem::swap(&mut state.ready, out));
+        }
+    }
+
+    pub(crate) fn shrink_to_fit(&self) {
+        self.state.lock().ready.shrink_to_fit();
+    }
+
+    pub(crate) fn ready_len(&self) -> usize {
+        self.ready_len.load(Ordering::Acquire)
+    }
+
+    /// Waits until a command is ready.
+    pub(crate) fn poll_ready(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.state.lock();
+        if !state.ready.is_empty() {
+            return Poll::Ready(());
+        }
+        state.sender_waker.get_or_insert_with(|| context.waker().clone());
+        Poll::Pending
+    }
+
+    /// Runs `change` under the lock, and then wakes the sender task if a command is ready.
+    fn update<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
+        let mut state = self.state.lock();
+        let result = change(&mut state);
+        self.ready_len.store(state.ready.len(), Ordering::Release);
+        let waker = if state.ready.is_empty() { None } else { state.sender_waker.take() };
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
+        result
+    }
+}

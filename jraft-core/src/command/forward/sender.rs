@@ -1,0 +1,453 @@
+//! The sender task, which takes a member's commands from its queue and sends them to the leader.
+//!
+//! It keeps one [`Stream`] at a time. After a failure or a leader change it closes the stream, and
+//! waits until every command in flight is applied, rejected or dropped. It then opens a new stream
+//! and resends the rejected and dropped commands, in order and before any newer ones.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use jraft_spi::env::MonoTime;
+use jraft_spi::{RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::batch::BatchResponse;
+use super::queue::Command;
+use super::request::{REQUEST_TIMEOUT, Route};
+use super::stream::{Sent, Stream};
+use super::tracker::Progress;
+use crate::command::backoff::Backoff;
+use crate::command::envelope;
+use crate::command::member::Member;
+use crate::command::wake_timer::WakeTimer;
+use crate::error::{Error, Rejection};
+use crate::node::Batching;
+use crate::node_status::{NodeStatus, Role};
+use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
+use crate::worker::fsm::{replaced_by_snapshot_status, shutdown_status};
+
+/// Spawns the sender task of a started member. It runs until the node has shut down.
+pub(crate) fn spawn_sender(member: Member) {
+    let env = member.node.inner().env.clone();
+    env.spawn_on_loop("command sender", Sender::new(member).run());
+}
+
+struct Sender {
+    member: Member,
+    /// The node's status. It is refreshed in every step without an open stream.
+    status: NodeStatus,
+    progress: Progress,
+    /// The commands that are not in flight, ordered by number.
+    unsent: VecDeque<Command>,
+    /// At most the earliest `retry_until` in `unsent`.
+    first_retry_until: Option<MonoTime>,
+    /// Empty between steps, and kept only to reuse the allocation.
+    taken: Vec<Command>,
+    batching: Batching,
+    /// Whether several commands were pending when the last ones were taken from the queue.
+    has_concurrent_callers: bool,
+    stream: Option<Stream>,
+    /// The highest epoch that a stream or a fence has used.
+    last_epoch: u64,
+    backoff: Backoff,
+    /// No stream is opened and no fence is sent before this time.
+    retry_at: MonoTime,
+    /// Why the last attempt failed, unless a batch has committed since.
+    last_error: Option<Status>,
+    /// The commands up to this number do not time out, because they are committed on this member
+    /// and only wait for its state machine.
+    last_committed_number: u64,
+    timer: WakeTimer,
+    drain_request: Option<oneshot::Receiver<oneshot::Sender<()>>>,
+    /// Held during a graceful shutdown, which continues when this is dropped.
+    drain_guard: Option<oneshot::Sender<()>>,
+}
+
+impl Sender {
+    fn new(member: Member) -> Self {
+        Self {
+            status: member.node.status(),
+            progress: Progress::default(),
+            unsent: VecDeque::new(),
+            first_retry_until: None,
+            taken: Vec::new(),
+            batching: Batching::default(),
+            has_concurrent_callers: false,
+            stream: None,
+            last_epoch: 0,
+            backoff: Backoff::default(),
+            retry_at: MonoTime::ZERO,
+            last_error: None,
+            last_committed_number: 0,
+            timer: WakeTimer::default(),
+            drain_request: Some(member.node.inner().subscribe_to_drain()),
+            drain_guard: None,
+            member,
+        }
+    }
+
+    async fn run(mut self) {
+        let mut leadership = self.member.node.watch_leader();
+        loop {
+            let change = tokio::select! {
+                biased;
+                change = leadership.changed() => change,
+                never = poll_fn(|context| self.poll(context)) => match never {},
+            };
+            // An error means that the node has shut down.
+            let Ok(status) = change else { return };
+            self.status = status;
+            self.close_stream();
+            (self.backoff, self.retry_at) = (Backoff::default(), MonoTime::ZERO);
+        }
+    }
+
+    /// Takes one step per poll, so that a busy sender cannot starve the node driver.
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Infallible> {
+        self.poll_events(context);
+        self.step();
+        // This also sends the requests that the step has prepared.
+        if self.poll_events(context) || self.poll_shared_state(context) {
+            context.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Handles responses, the timer and a shutdown request. Returns whether there were any.
+    fn poll_events(&mut self, context: &mut Context<'_>) -> bool {
+        let mut has_events = false;
+        while let Some(stream) = &mut self.stream
+            && let Poll::Ready((sent, response)) = stream.poll_response(context)
+        {
+            self.on_response(sent, response);
+            has_events = true;
+        }
+        if let Some(request) = &mut self.drain_request
+            && let Poll::Ready(guard) = request.poll_unpin(context)
+        {
+            (self.drain_request, self.drain_guard, has_events) = (None, guard.ok(), true);
+            self.member.forwarding.queue.close(self.member.node.inner());
+        }
+        let has_fired = self.timer.poll_fired(context);
+        // The timer stays armed for the deadline of a command that has long completed.
+        if has_fired && self.is_idle() {
+            self.release_buffers();
+        }
+        has_events | has_fired
+    }
+
+    /// Frees the memory of the last burst of commands, which no budget is charged for.
+    fn release_buffers(&mut self) {
+        (self.unsent, self.taken) = (VecDeque::new(), Vec::new());
+        self.member.forwarding.queue.shrink_to_fit();
+        self.member.forwarding.tracker.shrink_to_fit();
+    }
+
+    /// Returns whether the queue or the tracker has a change that needs a step.
+    fn poll_shared_state(&self, context: &Context<'_>) -> bool {
+        let forwarding = &self.member.forwarding;
+        let until_empty = if self.unsent.is_empty() {
+            self.drain_guard.is_some()
+        } else {
+            !self.is_stream_open() && self.status.leader.is_some() && self.retry_at <= self.now()
+        };
+        // While older commands wait for room in the stream, new ones need not wake this task.
+        let needs_commands = self.unsent.is_empty() || !self.is_stream_open();
+        forwarding.tracker.poll_changed(context, until_empty).is_ready()
+            || (needs_commands && forwarding.queue.poll_ready(context).is_ready())
+    }
+
+    fn step(&mut self) {
+        self.take_commands();
+        if let Some(progress) = self.member.forwarding.tracker.take_progress() {
+            self.on_progress(progress);
+        }
+        let now = self.now();
+        if !self.is_stream_open() {
+            self.status = self.member.node.status();
+            self.fail_if_unavailable();
+        }
+        let next_deadline = self.expire(now);
+        if !self.is_stream_open() && self.retry_at <= now {
+            self.recover(now);
+        }
+        while let Some(stream) = self.stream.as_mut().filter(|stream| stream.can_send())
+            && !self.unsent.is_empty()
+        {
+            stream.send_batch(&self.member, &mut self.unsent);
+        }
+        let retry_deadline = if self.is_stream_open() { None } else { self.end_retries(now) };
+        self.set_timer(next_deadline.into_iter().chain(retry_deadline).min(), now);
+        if self.drain_guard.is_some() && (self.status.leader.is_none() || self.is_idle()) {
+            self.drain_guard = None;
+        }
+    }
+
+    /// Moves the queued commands to `unsent`.
+    fn take_commands(&mut self) {
+        let forwarding = &self.member.forwarding;
+        let may_poll =
+            forwarding.queue.ready_len() > 0 && self.member.node.inner().may_poll_for_proposals();
+        let can_send = self.stream.as_ref().is_some_and(Stream::can_send);
+        if may_poll && self.has_concurrent_callers && can_send {
+            let clock = &*self.member.node.inner().env.clock;
+            self.batching.wait(clock, || forwarding.queue.ready_len());
+        }
+        forwarding.queue.take(&mut self.taken);
+        if !self.taken.is_empty() {
+            self.has_concurrent_callers = self.taken.len() > 1 || !forwarding.tracker.is_empty();
+            self.first_retry_until = earliest_retry_until(self.first_retry_until, &self.taken);
+            self.unsent.extend(self.taken.drain(..));
+        }
+    }
+
+    fn on_response(&mut self, sent: Sent, response: BatchResponse) {
+        let now = self.now();
+        let Some(stream) = &mut self.stream else { return };
+        stream.is_fence_in_flight &= !matches!(sent, Sent::Fence);
+        let (status, is_rejected) = match (response, &sent) {
+            (BatchResponse::Outcome(BatchOutcome::Committed(last)), _) => {
+                match sent {
+                    Sent::Batch(numbers) => {
+                        stream.confirmed = stream.confirmed.max((*numbers.end(), last.index));
+                    }
+                    // Leave time for this member to apply the fence.
+                    Sent::Fence => self.retry_at = now + REQUEST_TIMEOUT,
+                }
+                if stream.route != Route::Local {
+                    self.member.node.inner().confirm_batch(last);
+                }
+                (self.backoff, self.last_error) = (Backoff::default(), None);
+                return;
+            }
+            (BatchResponse::Invalid(invalid), Sent::Batch(numbers)) => {
+                let commands = self.member.forwarding.tracker.take(numbers.clone());
+                return self.on_invalid_commands(commands, invalid);
+            }
+            (BatchResponse::Invalid(_), Sent::Fence) => return,
+            (BatchResponse::Outcome(BatchOutcome::Rejected(status)), _) => (status, true),
+            (BatchResponse::Outcome(BatchOutcome::Unknown(status)), _) => (status, false),
+        };
+        stream.needs_fence |= !is_rejected;
+        // The batches behind a failed one fail only because of it.
+        if std::mem::take(&mut stream.is_open) || matches!(sent, Sent::Fence) {
+            (self.retry_at, self.last_error) = (now + self.backoff.next_delay(), Some(status));
+        }
+        if let (Sent::Batch(numbers), true) = (sent, is_rejected) {
+            self.requeue(self.member.forwarding.tracker.take(numbers));
+        }
+    }
+
+    /// Fails the `invalid` commands of a rejected batch, and requeues the others.
+    fn on_invalid_commands(&mut self, mut commands: Vec<Command>, invalid: Vec<(u64, Status)>) {
+        self.close_stream();
+        for (number, status) in invalid {
+            let command = commands.extract_if(.., |command| command.number == number).collect();
+            self.reject(command, &self.member.node.inner().rejection(status));
+        }
+        self.requeue(commands);
+    }
+
+    fn on_progress(&mut self, progress: Progress) {
+        let has_loaded_snapshot = progress.snapshots_loaded > self.progress.snapshots_loaded;
+        self.progress = progress;
+        let Some(stream) = &mut self.stream else { return };
+        if has_loaded_snapshot {
+            // The snapshot may include commands in flight, or the fence that resolves them.
+            (stream.is_open, stream.needs_fence) = (false, true);
+            (stream.confirmed.0, self.last_committed_number) = (0, 0);
+            self.retry_at = MonoTime::ZERO;
+        }
+        stream.is_open &= self.progress.error.is_none();
+        if stream.term() < self.progress.term || stream.epoch() < self.progress.fence_epoch {
+            (self.stream, self.retry_at) = (None, MonoTime::ZERO);
+            // A command that a snapshot may include can be resent only if the group detects the
+            // duplicate.
+            let mut dropped = self.member.forwarding.tracker.take(..);
+            let is_unknown = |command: &mut Command| {
+                command.may_be_applied && !envelope::is_idempotent(&command.envelope)
+            };
+            let unknown = dropped.extract_if(.., is_unknown).collect();
+            self.abandon(unknown, &replaced_by_snapshot_status());
+            self.requeue(dropped);
+        }
+    }
+
+    /// Fails the commands that no retry on this member can help.
+    fn fail_if_unavailable(&mut self) {
+        if let Some(error) = &self.progress.error {
+            self.abandon(self.member.forwarding.tracker.take(..), error);
+        }
+        let status = &self.status;
+        let rejection = if matches!(status.role, Role::ShuttingDown | Role::Shutdown) {
+            Some(Rejection::shutting_down())
+        } else {
+            let error = status.error.as_ref().or(self.progress.error.as_ref());
+            Rejection::if_not_member(status).or_else(|| error.cloned().map(Rejection::Failed))
+        };
+        if let Some(rejection) = rejection {
+            let commands = self.unsent.drain(..).collect();
+            self.reject(commands, &rejection);
+        }
+    }
+
+    /// Fails the commands that have timed out, and returns the next deadline.
+    fn expire(&mut self, now: MonoTime) -> Option<MonoTime> {
+        let timeout = Duration::from_millis(self.member.node.options().request_timeout_ms);
+        // Send no command in the last tenth of its timeout. It would probably time out, and the
+        // caller would get an unknown outcome instead of a definite rejection.
+        let send_deadline = |command: &Command| command.queued_at + timeout / 10 * 9;
+        let expired =
+            self.unsent.iter().take_while(|command| send_deadline(command) <= now).count();
+        if expired > 0 {
+            let commands = self.unsent.drain(..expired).collect();
+            self.reject(commands, &self.member.node.inner().rejection(self.timeout_reason()));
+        }
+        let tracker = &self.member.forwarding.tracker;
+        let mut deadline = None;
+        while let Some((number, queued_at)) = tracker.first_after(self.last_committed_number) {
+            let (confirmed, index) =
+                self.stream.as_ref().map(|it| it.confirmed).unwrap_or_default();
+            if queued_at + timeout > now {
+                deadline = Some(queued_at + timeout);
+                break;
+            } else if number <= confirmed && index <= self.member.node.status().committed {
+                self.last_committed_number = confirmed;
+            } else {
+                let message =
+                    format!("the command was not committed on this member in {timeout:?}");
+                let timed_out = || Status::new(RaftError::ETIMEDOUT, message);
+                let status = self.last_error.clone().unwrap_or_else(timed_out);
+                self.abandon(tracker.take(number..=number), &status);
+            }
+        }
+        deadline.into_iter().chain(self.unsent.front().map(send_deadline)).min()
+    }
+
+    /// Rejects the commands whose `retry_until` has passed, and returns the next such time.
+    fn end_retries(&mut self, now: MonoTime) -> Option<MonoTime> {
+        if self.first_retry_until? <= now {
+            let has_ended = |command: &Command| command.retry_until.is_some_and(|at| at <= now);
+            let (ended, rest): (Vec<_>, Vec<_>) = self.unsent.drain(..).partition(has_ended);
+            self.first_retry_until = earliest_retry_until(None, &rest);
+            self.unsent = rest.into();
+            self.reject(ended, &self.member.node.inner().rejection(self.timeout_reason()));
+        }
+        self.first_retry_until
+    }
+
+    /// Returns why commands could not be sent before their deadline.
+    fn timeout_reason(&self) -> Status {
+        match (&self.status.leader, &self.last_error) {
+            (None, _) => Status::new(RaftError::EPERM, "no leader is known"),
+            (Some(_), Some(error)) => error.clone(),
+            (Some(_), None) => {
+                Status::new(RaftError::EBUSY, "earlier commands of this member are still in flight")
+            }
+        }
+    }
+
+    /// Opens a new stream if no command is in flight. Otherwise sends a fence, if one is needed and
+    /// the leader has not changed.
+    fn recover(&mut self, now: MonoTime) {
+        let Some(leader) = &self.status.leader else { return };
+        let (term, tracker) = (self.status.term, &self.member.forwarding.tracker);
+        if !tracker.is_empty() {
+            if let Some(stream) = &mut self.stream
+                && (stream.term(), &stream.leader) == (term, leader)
+                && stream.needs_fence
+                && !stream.is_fence_in_flight
+            {
+                self.last_epoch += 1;
+                stream.send_fence(&self.member, self.last_epoch, now);
+            }
+        } else if !self.unsent.is_empty() {
+            let sender = self.member.node.id().clone();
+            let route = if *leader == sender { Route::Local } else { Route::Remote };
+            self.last_epoch += 1;
+            let (cluster_id, origin, epoch) =
+                (self.status.cluster_id, tracker.origin(), self.last_epoch);
+            let header = BatchHeader { term, cluster_id, sender, origin, epoch, sequence: 0 };
+            self.stream = Some(Stream::open(leader.clone(), route, header));
+        }
+    }
+
+    /// Arms the timer for the next deadline or retry.
+    fn set_timer(&mut self, deadline: Option<MonoTime>, now: MonoTime) {
+        let retry_at = Some(self.retry_at).filter(|at| *at > now && !self.is_stream_open());
+        if let Some(wake_at) = deadline.into_iter().chain(retry_at).min() {
+            self.timer.wake_by(wake_at, &*self.member.node.inner().env.clock);
+        }
+    }
+
+    /// Returns commands that are certain not to be appended to `unsent`.
+    fn requeue(&mut self, commands: Vec<Command>) {
+        if !commands.is_empty() {
+            self.first_retry_until = earliest_retry_until(self.first_retry_until, &commands);
+            self.unsent.extend(commands);
+            // Rejected and dropped batches can alternate. This sort merges sorted runs in linear
+            // time.
+            self.unsent.make_contiguous().sort_by_key(|command| command.number);
+        }
+    }
+
+    /// Fails commands that are not in flight.
+    fn reject(&self, commands: Vec<Command>, rejection: &Rejection) {
+        self.fail(commands, |command| match command.may_be_applied {
+            true => Error::Unknown(replaced_by_snapshot_status()),
+            false => Error::Rejected(rejection.clone()),
+        });
+    }
+
+    /// Completes commands with an unknown outcome.
+    fn abandon(&self, commands: Vec<Command>, status: &Status) {
+        self.fail(commands, |_| Error::Unknown(status.clone()));
+    }
+
+    fn fail(&self, commands: Vec<Command>, to_error: impl Fn(&Command) -> Error) {
+        let node = self.member.node.inner();
+        let with_error = |command| {
+            let error = to_error(&command);
+            node.record_failed_command(&error);
+            (command, Err(error))
+        };
+        let results = commands.into_iter().map(with_error).collect();
+        self.member.forwarding.queue.complete(results, node);
+    }
+
+    fn close_stream(&mut self) {
+        self.stream.iter_mut().for_each(|stream| stream.is_open = false);
+    }
+
+    fn is_stream_open(&self) -> bool {
+        self.stream.as_ref().is_some_and(|stream| stream.is_open)
+    }
+
+    fn is_idle(&self) -> bool {
+        self.unsent.is_empty() && self.member.forwarding.tracker.is_empty()
+    }
+
+    fn now(&self) -> MonoTime {
+        self.member.node.inner().env.clock.now()
+    }
+}
+
+fn earliest_retry_until(earliest: Option<MonoTime>, commands: &[Command]) -> Option<MonoTime> {
+    commands.iter().filter_map(|command| command.retry_until).chain(earliest).min()
+}
+
+impl Drop for Sender {
+    /// Fails the remaining commands once the node has shut down, or its event loop has stopped.
+    fn drop(&mut self) {
+        let forwarding = &self.member.forwarding;
+        forwarding.queue.close(self.member.node.inner());
+        forwarding.queue.take(&mut self.taken);
+        self.abandon(forwarding.tracker.take(..), &shutdown_status());
+        let unsent = self.unsent.drain(..).chain(self.taken.drain(..)).collect();
+        self.reject(unsent, &Rejection::shutting_down());
+    }
+}

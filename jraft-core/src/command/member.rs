@@ -1,0 +1,191 @@
+//! The state that a member's FSM worker (which calls the state machine) shares with the
+//! application's handles (`AppHandle` and `RawHandle`) and with the processors of incoming
+//! requests.
+//!
+//! *Group time* is the time that the leader writes into log entries, so every member sees the same
+//! time when it applies an entry. In a *hash check*, all members hash their state at the same log
+//! index, and the leader compares the hashes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::LogIndex;
+use jraft_spi::env::{MonoTime, SpawnTarget};
+use jraft_spi::message::{StartMethod, SupportedVersions};
+
+use super::dedup::request_id::RequestId;
+use super::forward::queue::CommandQueue;
+use super::forward::tracker::Tracker;
+use super::hash_check::local_hashes::{LocalHashes, compute_hash};
+use super::time::LeaderClock;
+use crate::admin::StateHash;
+use crate::node::Node;
+use crate::state_machine::{GroupTime, SaveSnapshot};
+use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+/// Returns the application version that an encoded command requires, or an error if the command
+/// cannot be decoded.
+pub(crate) type RequiredVersionFn = fn(&[u8]) -> Result<u32, String>;
+
+/// Describes the application to the forwarding layer.
+#[derive(Clone, Copy)]
+pub(crate) struct AppInfo {
+    pub(crate) start_method: StartMethod,
+    pub(crate) required_version: RequiredVersionFn,
+    /// The application version of this binary.
+    pub(crate) version: u32,
+    /// Whether the leader periodically checks that all members have the same state hash. True only
+    /// if the application implements the `App` trait, because its state then has a canonical
+    /// encoding and can be hashed without disk I/O.
+    pub(crate) periodic_hash_check: bool,
+}
+
+/// State shared between the FSM worker, the handles and the request processors.
+pub(crate) struct ForwardingState {
+    pub(super) queue: CommandQueue,
+    pub(super) tracker: Tracker,
+    pub(super) clock: Arc<LeaderClock>,
+    pub(super) app_info: AppInfo,
+    /// The application version that all members run, according to the applied log.
+    recorded_app_version: AtomicU32,
+    /// The highest protocol version that a version entry in the applied log records, or 0.
+    recorded_protocol_version: AtomicU32,
+    pub(super) hashes: Arc<LocalHashes>,
+    /// The local node. Set just before the listener opens.
+    node: Mutex<Option<Node>>,
+    /// The counter for generated request IDs.
+    request_counter: AtomicU64,
+    /// How long the last call of `on_snapshot_save` took, in nanoseconds. No command is applied
+    /// during that call.
+    snapshot_encoding_nanos: AtomicU64,
+}
+
+impl ForwardingState {
+    pub(super) fn new(app_info: AppInfo) -> Arc<Self> {
+        Arc::new(Self {
+            queue: CommandQueue::default(),
+            tracker: Tracker::default(),
+            clock: Arc::new(LeaderClock::new()),
+            app_info,
+            recorded_app_version: AtomicU32::new(1),
+            recorded_protocol_version: AtomicU32::new(0),
+            hashes: Arc::default(),
+            node: Mutex::new(None),
+            request_counter: AtomicU64::new(0),
+            snapshot_encoding_nanos: AtomicU64::new(0),
+        })
+    }
+
+    /// Attaches the node and generates the *origin*: a random ID that identifies the commands that
+    /// this member forwards. It changes with every restart.
+    pub(super) fn attach(&self, node: &Node) {
+        let env = &node.inner().env;
+        let purpose = format!("origin of {} at {}", node.inner().id, env.clock.now().as_nanos());
+        self.tracker.set_origin(env.rng.stream(&purpose)());
+        *self.node.lock() = Some(node.clone());
+    }
+
+    /// Returns the application version that all members run, according to the applied log.
+    pub(super) fn recorded_app_version(&self) -> u32 {
+        self.recorded_app_version.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_recorded_app_version(&self, version: u32) {
+        self.recorded_app_version.store(version, Ordering::Relaxed);
+    }
+
+    /// Returns the versions that all members run, according to the applied log.
+    pub(super) fn recorded_versions(&self) -> SupportedVersions {
+        let protocol_version = self.recorded_protocol_version.load(Ordering::Relaxed);
+        SupportedVersions { protocol_version, app_version: self.recorded_app_version() }
+    }
+
+    pub(super) fn raise_recorded_protocol_version(&self, version: u32) {
+        self.recorded_protocol_version.fetch_max(version, Ordering::Relaxed);
+    }
+
+    pub(super) fn snapshot_encoding_time(&self) -> Duration {
+        Duration::from_nanos(self.snapshot_encoding_nanos.load(Ordering::Relaxed))
+    }
+
+    /// Runs `call`, in which the state machine encodes a snapshot, and records its duration.
+    pub(super) fn measure_snapshot_encoding<T>(&self, call: impl FnOnce() -> T) -> T {
+        let node = self.node.lock().clone();
+        let now = || node.as_ref().map_or(MonoTime::ZERO, |node| node.inner().env.clock.now());
+        let started = now();
+        let result = call();
+        let nanos = u64::try_from(now().since(started).as_nanos()).unwrap_or(u64::MAX);
+        self.snapshot_encoding_nanos.store(nanos, Ordering::Relaxed);
+        result
+    }
+
+    /// Returns this state together with its node, or `None` before the node is attached.
+    pub(super) fn member(self: &Arc<Self>) -> Option<Member> {
+        let node = self.node.lock().clone();
+        node.map(|node| Member { node, forwarding: Arc::clone(self) })
+    }
+
+    /// Returns whether `time`, the group time of an applied entry, is close to the current group
+    /// time. If it is not, this member is replaying old entries.
+    pub(super) fn is_recent(self: &Arc<Self>, time: GroupTime) -> bool {
+        self.member().is_some_and(|member| member.estimated_time() - time < MAX_HASH_CHECK_AGE)
+    }
+
+    /// On a follower, forgets any divergence that the previous hash check found. Called when a new
+    /// check starts, because the leader will report the new result.
+    pub(super) fn clear_state_divergence(&self) {
+        let node = self.node.lock().clone();
+        if let Some(node) = node.filter(|node| !node.status().role.is_leader_like()) {
+            node.inner().record_state_divergence(None);
+        }
+    }
+
+    /// Hashes the state in the worker pool. `save` writes the application's state, and `metadata`
+    /// is the replicated state that the library itself maintains.
+    pub(super) fn spawn_hashing(&self, index: LogIndex, save: SaveSnapshot, metadata: Vec<u8>) {
+        let node = self.node.lock().clone();
+        let Some(node) = node else { return };
+        let hashes = Arc::clone(&self.hashes);
+        hashes.put(index, StateHash::Pending);
+        let own_version = self.app_info.version;
+        let task = async move { hashes.put(index, compute_hash(save, own_version, &metadata)) };
+        node.inner().env.spawn.spawn("state hash", &SpawnTarget::Pool, Box::pin(task));
+    }
+
+    /// Sets the group time at which the state machine is woken, even if no command arrives, and
+    /// the time at which the next request ID expires.
+    pub(super) fn set_alarm(&self, wake_at: Option<GroupTime>, id_expiry: Option<GroupTime>) {
+        let needs_alarm_task = self.clock.set_alarm(wake_at, id_expiry);
+        if needs_alarm_task {
+            let node = self.node.lock().clone();
+            node.inspect(|node| self.clock.spawn_alarm_task(node));
+        }
+    }
+}
+
+/// A member does not hash its state for a hash check entry that is older than this.
+const MAX_HASH_CHECK_AGE: Duration = Duration::from_secs(600);
+
+/// The node and the shared state of one member of a group that forwards proposals to its leader.
+#[derive(Clone)]
+pub(super) struct Member {
+    pub(super) node: Node,
+    pub(super) forwarding: Arc<ForwardingState>,
+}
+
+impl Member {
+    /// Returns this member's estimate of the current group time, or its wall clock time if it has
+    /// no estimate yet.
+    pub(super) fn estimated_time(&self) -> GroupTime {
+        let node = self.node.inner();
+        node.group_time().unwrap_or_else(|| node.env.clock.wall().into())
+    }
+
+    /// Generates a request ID from this member's estimate of the group time, its origin and a
+    /// counter.
+    pub(super) fn new_request_id(&self) -> RequestId {
+        let sequence = self.forwarding.request_counter.fetch_add(1, Ordering::Relaxed);
+        RequestId::new(self.estimated_time(), self.forwarding.tracker.origin(), sequence as u16)
+    }
+}

@@ -1,0 +1,79 @@
+//! The snapshot file that holds the library's part of the replicated state.
+//!
+//! ```text
+//! format u8, group time u64, application version u32, protocol version u32, session table,
+//! dedup table
+//! ```
+//!
+//! Integers are big-endian.
+
+use bytes::{Buf, BufMut};
+use jraft_spi::message::SupportedVersions;
+
+use super::dedup::request_table::DedupTable;
+use super::dedup::sessions::SessionTable;
+use crate::state_machine::{ApplyError, GroupTime, SnapshotReader};
+
+/// The first byte of the file.
+const FORMAT: u8 = 5;
+
+/// The contents of the file.
+pub(super) struct Metadata {
+    pub(super) time: GroupTime,
+    pub(super) versions: SupportedVersions,
+    pub(super) dedup: DedupTable,
+    pub(super) sessions: SessionTable,
+}
+
+pub(super) fn encode(
+    time: GroupTime,
+    versions: SupportedVersions,
+    dedup: &DedupTable,
+    sessions: &SessionTable,
+) -> Vec<u8> {
+    let mut bytes = vec![FORMAT];
+    bytes.put_u64(time.0);
+    bytes.put_u32(versions.app_version);
+    bytes.put_u32(versions.protocol_version);
+    sessions.encode(&mut bytes, /* with_replies */ true);
+    dedup.encode(&mut bytes, /* with_replies */ true);
+    bytes
+}
+
+pub(super) fn load(snapshot: &SnapshotReader, file: &str) -> Result<Metadata, ApplyError> {
+    // The file is missing from a backup of a group that was started with `start`.
+    if !snapshot.names().any(|name| name == file) {
+        let (versions, dedup) = (SupportedVersions::MIN, DedupTable::default());
+        return Ok(Metadata {
+            time: GroupTime(0),
+            versions,
+            dedup,
+            sessions: SessionTable::default(),
+        });
+    }
+    let message = || format!("{file} is corrupt, or was written by another version of jraft");
+    decode(&snapshot.read(file)?).ok_or_else(|| ApplyError::new(message()))
+}
+
+fn decode(bytes: &[u8]) -> Option<Metadata> {
+    let mut bytes = bytes.strip_prefix(&[FORMAT])?;
+    let time = GroupTime(bytes.try_get_u64().ok()?);
+    let app_version = bytes.try_get_u32().ok()?;
+    let versions = SupportedVersions { app_version, protocol_version: bytes.try_get_u32().ok()? };
+    let sessions = SessionTable::decode(&mut bytes)?;
+    Some(Metadata { time, versions, dedup: DedupTable::decode(bytes, time)?, sessions })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoding_is_stable() {
+        let bytes = [&b"\x05\0\0\0\0\0\0\0\x09\0\0\0\x07\0\0\0\x01"[..], &[0; 24 + 20]].concat();
+        let Metadata { time, versions, dedup, sessions } = decode(&bytes).unwrap();
+        assert_eq!((time.0, versions), (9, SupportedVersions::from_numbers(1, 7)));
+        assert_eq!(encode(time, versions, &dedup, &sessions), bytes);
+        assert!(decode(&[&[FORMAT + 1][..], &bytes[1..]].concat()).is_none());
+    }
+}

@@ -1,0 +1,78 @@
+//! Forwarding groups, in which every member accepts commands and forwards them to the leader.
+//!
+//! Each command in the log is wrapped in an [`envelope`]. The envelope lets the *sender*, the
+//! member that accepted the command, find that command in the log. It also identifies client
+//! retries ([`dedup`]) and carries the group time, a timestamp on which all members
+//! agree ([`time`]). The application's state machine sees only the command inside. Every
+//! [`App`](crate::App) runs in a forwarding group. SOFAJRaft has no equivalent.
+//!
+//! # The path of a command
+//!
+//! 1. A handle pushes the command onto the member's bounded FIFO queue ([`forward::queue`]).
+//! 2. The member's [`forward::sender`] sends everything that is queued to the leader as one batch.
+//!    It waits only while the queue is growing, for at most 200 us, and keeps several batches in
+//!    flight. The leader's own commands take the same path, without the RPC.
+//! 3. The [`forward::leader`] validates the batch and appends it as a whole. It responds once the batch is
+//!    committed, which advances the sender's commit index.
+//! 4. The sender's own state machine applies the command and produces the reply ([`machine`],
+//!    [`forward::tracker`]).
+//!
+//! # Order and exactly-once forwarding
+//!
+//! A batch names the leader's term, the sender's *epoch*, and its position in that epoch. The
+//! leader appends it only if the term is current, and the batch directly follows the previous one
+//! or starts a later epoch. The log therefore holds a prefix of the commands of each epoch.
+//!
+//! After any failure the sender stops, and waits until each command in flight is rejected or until
+//! it applies one of the following:
+//!
+//! - The command itself.
+//! - An entry of a later term, or its own *fence*: an entry that starts a later epoch, which the
+//!   sender requests if a response is lost. Either proves that the command will never commit.
+//! - A snapshot, followed by such a proof. The snapshot may include the command, so the outcome is
+//!   unknown unless the command has a request ID or session, which makes it safe to resend.
+//!
+//! The sender then starts a new epoch and resends the remaining commands before any newer ones.
+
+mod backoff;
+mod dedup;
+mod envelope;
+mod forward;
+#[cfg(fuzzing)]
+pub(crate) mod fuzz;
+mod handle;
+pub(crate) mod hash_check;
+#[cfg(feature = "sim")]
+mod interceptor;
+mod machine;
+mod member;
+mod metadata;
+mod proposal;
+mod read;
+mod result;
+#[cfg(feature = "sim")]
+mod standalone;
+mod start;
+#[cfg(test)]
+pub(crate) mod tests;
+mod time;
+mod versions;
+mod wake_timer;
+mod watch;
+pub(crate) mod wire;
+
+pub(crate) use self::backoff::Backoff;
+pub(crate) use self::dedup::owner::Owner;
+pub(crate) use self::dedup::request_id::RandomIds;
+pub use self::dedup::request_id::RequestId;
+pub(crate) use self::envelope::{RequestKey, SessionCall, header as envelope_header};
+pub use self::handle::RawHandle;
+#[cfg(feature = "sim")]
+pub use self::interceptor::{ClientInterceptor, ProposalCallback};
+pub(crate) use self::member::AppInfo;
+pub use self::proposal::RawProposal;
+pub(crate) use self::proposal::ReplyFuture;
+pub(crate) use self::result::{AppliedReply, CommandResult};
+#[cfg(feature = "sim")]
+pub use self::standalone::{apply_standalone, state_hash};
+pub(crate) use self::wake_timer::WakeTimer;

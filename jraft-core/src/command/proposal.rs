@@ -1,0 +1,145 @@
+//! The futures of proposed commands, in a group whose members forward commands to the leader.
+
+use std::fmt;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ApplyTaskMode, LogIndex, RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::forward::queue::{Command, MAX_PENDING_BYTES, ProposeResult, Pushed};
+#[cfg(feature = "sim")]
+use super::interceptor::ProposalCallback;
+use super::member::{ForwardingState, Member};
+use super::result::AppliedReply;
+use crate::error::{Error, Rejection};
+use crate::worker::fsm::shutdown_status;
+
+/// The future of a proposed command. See [`RawHandle::propose`](super::RawHandle::propose).
+#[must_use = "dropping the future loses the result of the command"]
+#[derive(Debug)]
+pub struct RawProposal(ReplyFuture);
+
+impl RawProposal {
+    pub(super) const fn new(reply_future: ReplyFuture) -> Self {
+        Self(reply_future)
+    }
+
+    /// Waits for the reply and also returns the command's log index. The effect of the command is
+    /// visible on every member that has applied this index.
+    ///
+    /// # Errors
+    /// Returns the [`Error`] described at [`RawHandle::propose`](super::RawHandle::propose).
+    pub async fn with_index(self) -> Result<(Bytes, LogIndex), Error> {
+        self.0.await.map(|AppliedReply { index, reply }| (reply, index))
+    }
+}
+
+impl Future for RawProposal {
+    type Output = Result<Bytes, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.0)
+            .poll(context)
+            .map(|response| response.map(|AppliedReply { reply, .. }| reply))
+    }
+}
+
+/// The future of a command in the queue of a member.
+pub(crate) struct ReplyFuture {
+    result: oneshot::Receiver<ProposeResult>,
+    /// The queue and the command's number in it, if the command had to wait for capacity.
+    blocked_in: Option<(Arc<ForwardingState>, u64)>,
+}
+
+impl fmt::Debug for ReplyFuture {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ReplyFuture")
+    }
+}
+
+impl ReplyFuture {
+    /// Queues a command, which must start with an [`envelope::header`](super::envelope::header).
+    /// `app_version` is the application version that the command requires.
+    pub(super) fn start(
+        member: &Member,
+        envelope: Vec<u8>,
+        app_version: u32,
+        mode: ApplyTaskMode,
+        retry_until: Option<MonoTime>,
+    ) -> Self {
+        let node = member.node.inner();
+        let reject = |rejection: Rejection| {
+            node.record_failed_command(&rejection.clone().into());
+            Self::rejected(rejection)
+        };
+        if let Err(error) = node.check_size(&envelope) {
+            return reject(error);
+        }
+        let (sender, result) = oneshot::channel();
+        let mut command = Command::new(envelope, app_version, node.env.clock.now(), sender);
+        command.retry_until = retry_until;
+        match member.forwarding.queue.push(command, mode, node) {
+            Pushed::Queued => Self { result, blocked_in: None },
+            Pushed::Blocked(number) => {
+                Self { result, blocked_in: Some((Arc::clone(&member.forwarding), number)) }
+            }
+            Pushed::Closed => reject(Rejection::shutting_down()),
+            Pushed::Full => {
+                let (max_bytes, origin) = match node.event_loop.limits.memory.share() {
+                    Some(share) if share < MAX_PENDING_BYTES => {
+                        (share, ", which is its share of the runtime's `log_memory_bytes`")
+                    }
+                    _ => (MAX_PENDING_BYTES, ""),
+                };
+                let message = format!(
+                    "{} has too many pending commands (limits: {} commands, which is option \
+                     `disruptor_buffer_size`, and {max_bytes} bytes{origin})",
+                    member.node.id(),
+                    node.options.raft.disruptor_buffer_size
+                );
+                reject(Rejection::Busy(Status::new(RaftError::EBUSY, message)))
+            }
+        }
+    }
+
+    pub(crate) fn rejected(error: Rejection) -> Self {
+        let (sender, result) = oneshot::channel();
+        drop(sender.send(Err(Error::Rejected(error))));
+        Self { result, blocked_in: None }
+    }
+
+    /// Returns a future and the callback that completes it. Used when the simulator intercepts a
+    /// proposal instead of submitting it to the node.
+    #[cfg(feature = "sim")]
+    pub(super) fn intercepted() -> (Self, ProposalCallback) {
+        let (sender, result) = oneshot::channel();
+        let callback: ProposalCallback = Box::new(move |result| {
+            // The client may have dropped its future.
+            drop(sender.send(result.map(|(reply, index)| AppliedReply { index, reply })));
+        });
+        (Self { result, blocked_in: None }, callback)
+    }
+}
+
+impl Future for ReplyFuture {
+    type Output = ProposeResult;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(Pin::new(&mut self.result).poll(context));
+        self.blocked_in = None;
+        Poll::Ready(result.unwrap_or_else(|_| Err(Error::Unknown(shutdown_status()))))
+    }
+}
+
+impl Drop for ReplyFuture {
+    fn drop(&mut self) {
+        if let Some((forwarding, number)) = &self.blocked_in {
+            forwarding.queue.cancel_if_blocked(*number);
+        }
+    }
+}

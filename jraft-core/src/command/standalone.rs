@@ -1,0 +1,78 @@
+//! Entry points for the simulator. They run a [`ForwardingStateMachine`] without a node, or start a
+//! node with a chosen application version.
+
+use bytes::Bytes;
+use jraft_spi::message::StartMethod;
+use jraft_spi::{LogEntry, LogIndex};
+
+use super::handle::RawHandle;
+use super::hash_check::local_hashes::compute_hash;
+use super::member::AppInfo;
+use super::result::take_reply;
+use crate::admin::StateHash;
+use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
+use crate::state_machine::{
+    ApplyContext, ApplyError, CommandInfo, Commands, Entries, ForwardingStateMachine, Position,
+    Positions, Slot, StateMachine,
+};
+
+/// Applies a batch with at most one command, and returns the reply. A state machine on disk stores
+/// `position` with the batch.
+///
+/// # Errors
+/// Returns an [`ApplyError`] if the state machine fails or its reply is not [`Bytes`].
+pub fn apply_standalone(
+    machine: &mut dyn StateMachine,
+    context: ApplyContext,
+    command: Option<Bytes>,
+    position: Position,
+) -> Result<Bytes, ApplyError> {
+    let has_command = command.is_some();
+    let entry = [LogEntry::data(context.id, command.unwrap_or_default())];
+    // The slot receives the state machine's reply.
+    let mut slots = [Slot::default()];
+    // In a log, a command follows an envelope, which is the forwarding layer's header. This command
+    // has none, so it starts at offset 0.
+    let infos = [CommandInfo { start: 0, needs_reply: true, is_local: false }];
+    let commands = Commands { infos: &infos, time: context.time, version: context.version };
+    let (mut on_commit, is_past_shutdown_deadline) = (|_: LogIndex| {}, || false);
+    let positions = Positions::like(position);
+    let mut entries =
+        Entries::new(&entry, &mut slots, &positions, &mut on_commit, &is_past_shutdown_deadline);
+    if !has_command {
+        return machine.on_apply(&mut entries.empty_batch()).map(|()| Bytes::new());
+    }
+    machine.on_apply(&mut entries.without_envelopes(commands))?;
+    Ok(take_reply(&mut slots[0])?)
+}
+
+/// Returns the hash of the state, or `None` if the state machine does not support snapshots.
+pub fn state_hash(machine: &mut dyn StateMachine) -> Option<StateHash> {
+    // The state consists of the application's files only: there is no metadata from the forwarding
+    // layer.
+    let (app_version, metadata) = (1, &[]);
+    Some(compute_hash(machine.on_snapshot_save()?, app_version, metadata))
+}
+
+impl RaftGroupBuilder {
+    /// Starts a node like [`start_forwarding`](Self::start_forwarding), with the given [application
+    /// version](crate::App::VERSION). `required_version` returns the version that a command needs,
+    /// or an error if the command cannot be decoded.
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
+    pub async fn start_with_version(
+        self,
+        machine: impl ForwardingStateMachine,
+        version: u32,
+        required_version: fn(&[u8]) -> Result<u32, String>,
+    ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        let app_info = AppInfo {
+            start_method: StartMethod::StartForwarding,
+            required_version,
+            version,
+            periodic_hash_check: true,
+        };
+        self.start_forwarding_node(Box::new(machine), app_info).await
+    }
+}

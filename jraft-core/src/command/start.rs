@@ -1,0 +1,80 @@
+//! Starts a node of a forwarding group.
+
+use std::sync::Arc;
+
+use jraft_spi::message::StartMethod;
+
+use super::dedup::budget::TrimProcessor;
+use super::envelope::extract_command;
+use super::forward::leader::BatchProcessor;
+use super::forward::sender::spawn_sender;
+use super::handle::RawHandle;
+use super::hash_check::processor::HashCheckProcessor;
+use super::machine::EnvelopeMachine;
+use super::member::{AppInfo, ForwardingState, Member};
+use crate::node::Node;
+use crate::service::{RaftGroupBuilder, RaftGroupService, StartError};
+use crate::state_machine::ForwardingStateMachine;
+
+impl RaftGroupBuilder {
+    /// Starts a node of a forwarding group: every member accepts commands as bytes, and forwards
+    /// them to the leader.
+    ///
+    /// As with `start_app`, a command is applied at most once even if the leader fails, clients can
+    /// retry safely with [`RawHandle::propose_once`], and the log carries the group time.
+    ///
+    /// Each command is stored with a header that only this library understands, so all members must
+    /// be started with this method and none can run SOFAJRaft. The state machine sees the command
+    /// without the header. The state machine's reply, if any, must be [`Bytes`](bytes::Bytes).
+    ///
+    /// # Errors
+    /// Returns a [`StartError`] in the same cases as [`start`](Self::start).
+    pub async fn start_forwarding(
+        self,
+        machine: impl ForwardingStateMachine,
+    ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        // `required_version` validates a command and returns the application version needed to
+        // apply that command. These commands are opaque bytes, so each is valid and requires
+        // version 1.
+        let app_info = AppInfo {
+            start_method: StartMethod::StartForwarding,
+            required_version: |_| Ok(1),
+            version: 1,
+            periodic_hash_check: false,
+        };
+        self.start_forwarding_node(Box::new(machine), app_info).await
+    }
+
+    /// Starts a node of a forwarding group, whose log stores each command in an envelope (the
+    /// header that forwarding adds). Not generic, so it is compiled once rather than per
+    /// application type.
+    pub(crate) async fn start_forwarding_node(
+        self,
+        machine: Box<dyn ForwardingStateMachine>,
+        app_info: AppInfo,
+    ) -> Result<RaftGroupService<RawHandle>, StartError> {
+        let forwarding = ForwardingState::new(app_info);
+        let machine = EnvelopeMachine::new(machine, Arc::clone(&forwarding));
+        let member = |node: &Node, forwarding| Member { node: node.clone(), forwarding };
+        // Register the handlers for forwarded commands and for requests that compare the members'
+        // state hashes. Each closure runs at startup, before the node's listener opens.
+        let state_for_forwarding = Arc::clone(&forwarding);
+        let builder = self
+            .app_version(app_info.version)
+            .with_envelope(extract_command)
+            .user_processor(move |node: &Node| {
+                state_for_forwarding.attach(node);
+                BatchProcessor::new(member(node, state_for_forwarding))
+            });
+        let state_for_trims = Arc::clone(&forwarding);
+        let builder =
+            builder.user_processor(move |node| TrimProcessor::new(member(node, state_for_trims)));
+        let state_for_hash_check = Arc::clone(&forwarding);
+        let builder = builder.user_processor(move |node| {
+            HashCheckProcessor::new(member(node, state_for_hash_check))
+        });
+        let service = builder.start_boxed(Box::new(machine)).await?;
+        spawn_sender(member(service.node(), Arc::clone(&forwarding)));
+        Ok(service.map(|node| RawHandle::new(Member { node, forwarding })))
+    }
+}

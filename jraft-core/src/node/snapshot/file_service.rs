@@ -1,0 +1,113 @@
+//! Serves snapshot files to peers. Corresponds to SOFAJRaft's `FileService`.
+//!
+//! A *reader* gives one peer access to one snapshot. The peer identifies the reader in GetFile
+//! requests by a random ID that no other peer knows. A snapshot is not deleted while it has an open
+//! reader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jraft_spi::env::{Clock, Env, MonoTime};
+use jraft_spi::message::{GetFileRequest, GetFileResponse, RaftResponse};
+use jraft_spi::snapshot::{SnapshotFiles, TABLE_NAME};
+use jraft_spi::{RaftError, Status};
+
+use crate::raft::effect::ReplyTo;
+use crate::sync::Mutex;
+use crate::worker::log::reader::{FileJob, Job, ReadThread};
+
+/// A registry of the snapshots that peers may currently read.
+#[derive(Default)]
+pub(crate) struct FileService(Mutex<Readers>);
+
+#[derive(Default)]
+struct Readers {
+    open: BTreeMap<i64, Reader>,
+    /// Generates reader IDs. They are random so that a peer cannot guess another peer's ID.
+    generate_id: Option<Box<dyn FnMut() -> u64 + Send>>,
+}
+
+#[derive(Clone)]
+struct Reader {
+    files: Arc<dyn SnapshotFiles>,
+    read_thread: Arc<ReadThread>,
+    clock: Arc<dyn Clock>,
+    last_read_at: MonoTime,
+}
+
+/// Keeps a snapshot readable by a peer until dropped.
+pub(crate) struct OpenReader {
+    service: Arc<FileService>,
+    pub(crate) id: i64,
+}
+
+impl FileService {
+    /// Makes a snapshot readable by a peer. Its files are read on `read_thread`.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        files: Arc<dyn SnapshotFiles>,
+        read_thread: Arc<ReadThread>,
+        env: &Env,
+    ) -> OpenReader {
+        let mut readers = self.0.lock();
+        let id = loop {
+            let generate_id =
+                readers.generate_id.get_or_insert_with(|| env.rng.stream("snapshot readers"));
+            let id = (generate_id() >> 1).cast_signed();
+            if !readers.open.contains_key(&id) {
+                break id;
+            }
+        };
+        let clock = Arc::clone(&env.clock);
+        let last_read_at = clock.now();
+        readers.open.insert(id, Reader { files, read_thread, clock, last_read_at });
+        drop(readers);
+        OpenReader { service: Arc::clone(self), id }
+    }
+
+    /// Handles a request for a chunk of a snapshot file.
+    pub(crate) fn get_file(&self, request: GetFileRequest, reply: ReplyTo) {
+        let reader = self.0.lock().open.get_mut(&request.reader_id).map(|reader| {
+            reader.last_read_at = reader.clock.now();
+            reader.clone()
+        });
+        let Some(Reader { files, read_thread, .. }) = reader else {
+            let text = format!("Fail to find reader={}", request.reader_id);
+            return reply.send(Err(Status::new(RaftError::ENOENT, text)));
+        };
+        // The snapshot's table (its metadata and the list of its files) is served from memory.
+        if request.name == TABLE_NAME {
+            let data = files.table().encode().into();
+            let table = GetFileResponse { data, eof: true };
+            return reply.send(Ok(RaftResponse::GetFile(table)));
+        }
+        read_thread.push(Job::File(FileJob { files, request, reply }));
+    }
+}
+
+impl OpenReader {
+    /// Returns the time of the peer's last request for a chunk. Before the first request, returns
+    /// the time at which the reader was opened.
+    pub(crate) fn last_read_at(&self) -> MonoTime {
+        let readers = self.service.0.lock();
+        readers
+            .open
+            .get(&self.id)
+            .expect("a reader must stay registered until it is dropped")
+            .last_read_at
+    }
+}
+
+impl Drop for OpenReader {
+    fn drop(&mut self) {
+        let reader = self.service.0.lock().open.remove(&self.id);
+        // Drop outside the lock: this may be the last reference to the snapshot.
+        drop(reader);
+    }
+}
+
+impl std::fmt::Debug for FileService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "FileService of {} snapshots", self.0.lock().open.len())
+    }
+}

@@ -1,0 +1,6 @@
+//! The parts of snapshots that wait: slots, transfers to peers, and the serving of files.
+
+pub(crate) mod file_service;
+pub(crate) mod served;
+pub(crate) mod slots;
+pub(crate) mod transfer;

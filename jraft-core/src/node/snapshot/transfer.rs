@@ -1,0 +1,262 @@
+//! Snapshot operations that run outside the state lock: requesting a save, and sending
+//! InstallSnapshot. `snapshot_slots` describes the steps of a transfer.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jraft_spi::env::Env;
+use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
+use jraft_spi::rpc::RpcError;
+use jraft_spi::snapshot::SnapshotUri;
+use jraft_spi::{ClusterId, ConfigurationEntry, LogId, RaftError, Status};
+use tokio::sync::oneshot;
+
+use super::file_service::OpenReader;
+use super::served::ServedSnapshot;
+use crate::error::NODE_SHUT_DOWN;
+use crate::node::node_impl::NodeImpl;
+use crate::node::slots::Slot;
+use crate::raft::effect::{RequestKind, SentRequest, SnapshotResponder};
+use crate::raft::event::Event;
+use crate::raft::health::LONG_CALL_THRESHOLD;
+use crate::raft::snapshot::SnapshotPurpose;
+use crate::worker::snapshot::SnapshotCommand;
+
+impl NodeImpl {
+    /// Returns a snapshot that serves `purpose`, and saves it if necessary. See `Node::snapshot`.
+    pub(crate) async fn snapshot(&self, purpose: SnapshotPurpose) -> Result<LogId, Status> {
+        let applied = self.view.applied();
+        let (sender, receiver) = oneshot::channel();
+        self.inbox.send(Event::SaveSnapshot(purpose, SnapshotResponder(sender), applied));
+        let shutdown_error = |_| Err(Status::new(RaftError::ESHUTDOWN, NODE_SHUT_DOWN));
+        receiver.await.unwrap_or_else(shutdown_error)
+    }
+
+    /// Speeds up the next start of a state machine on disk. Does nothing if it is blocked in a long
+    /// call.
+    pub(crate) async fn save_final_checkpoint(&self) {
+        let is_blocked =
+            self.current_fsm_call().is_some_and(|(_, elapsed)| elapsed >= LONG_CALL_THRESHOLD);
+        if !self.view.role().is_active()
+            || is_blocked
+            || !self.with_state(|state| state.is_state_on_disk())
+        {
+            return;
+        }
+        let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
+        let result = tokio::select! {
+            biased;
+            result = self.snapshot(SnapshotPurpose::Shutdown) => result,
+            () = self.env.sleep(timeout) => Err(Status::new(RaftError::ETIMEDOUT, "timed out")),
+        };
+        if let Err(reason) = result {
+            slog::warn!(self.env.log, "failed to save a checkpoint before shutdown"; "reason" => %reason);
+        }
+    }
+}
+
+/// The transfer of a snapshot to one peer. See `Effect::SendSnapshot`.
+pub(crate) struct Transfer {
+    pub(crate) node: Arc<NodeImpl>,
+    pub(crate) sent: SentRequest,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) reserves_slot: bool,
+}
+
+impl Transfer {
+    /// Runs the transfer once a slot is free. The result returns to the driver as an event.
+    pub(crate) fn queue(mut self) {
+        let node = Arc::clone(&self.node);
+        node.env.spawn_on_loop("install response", async move {
+            let peer = self.sent.peer.endpoint();
+            let mut slot = self.node.event_loop.limits.sends.acquire(Some(peer)).await;
+            // The leader may have changed in the meantime, or the peer may have been removed.
+            if self.is_in_flight() {
+                let result = self.run(&mut slot).await;
+                self.node.inbox.send(Event::Response(self.sent, result));
+            }
+        });
+    }
+
+    async fn run(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
+        if self.reserves_slot {
+            match self.reserve().await? {
+                RaftResponse::InstallSnapshot(response) if response.success => {}
+                rejection => return Ok(rejection),
+            }
+        }
+        self.choose_snapshot(slot).await.map_err(RpcError::Remote)?;
+        self.send_newest(slot).await
+    }
+
+    fn is_in_flight(&self) -> bool {
+        self.node.with_state(|state| state.is_install_in_flight(&self.sent))
+    }
+
+    /// Waits until the peer has reserved a slot for the download, or rejects the transfer. A
+    /// repeated request keeps its place in the peer's queue.
+    async fn reserve(&self) -> Result<RaftResponse, RpcError> {
+        loop {
+            match self.send_reservation().await {
+                Err(RpcError::TimedOut { .. }) if self.is_in_flight() => {}
+                result => return result,
+            }
+        }
+    }
+
+    async fn send_reservation(&self) -> Result<RaftResponse, RpcError> {
+        // The peer ignores `last`, but it must be valid.
+        let (id, conf) = self
+            .node
+            .with_state(|state| (state.last_log(), ConfigurationEntry::clone(state.conf())));
+        let mut request = self.request(ConfigurationEntry { id, ..conf }, /* reader_id */ 0);
+        request.is_reservation = true;
+        let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
+        let request = RaftRequest::InstallSnapshot(request);
+        self.node.client.call(self.sent.peer.endpoint(), request, timeout).await
+    }
+
+    async fn renew_reservation_forever(&self) {
+        loop {
+            self.node.env.sleep(RENEWAL_INTERVAL).await;
+            // A failure shows again when the snapshot is sent.
+            drop(self.send_reservation().await);
+        }
+    }
+
+    /// Makes the node choose the snapshot, and save it if necessary. Keeps the slots of both sides
+    /// while that save progresses.
+    async fn choose_snapshot(&self, slot: &mut Slot) -> Result<LogId, Status> {
+        let node = &self.node;
+        let mut chosen = pin!(node.snapshot(SnapshotPurpose::Transfer(self.sent.clone().into())));
+        let worker = node.storage.snapshots.as_ref();
+        let progress = || worker.map_or(0, |worker| worker.processed_bytes());
+        tokio::select! {
+            biased;
+            result = &mut chosen => return result,
+            () = slot.release_when_stalled(&node.env, progress) => {}
+            () = self.renew_reservation_forever(), if self.reserves_slot => {}
+        }
+        chosen.await
+    }
+
+    fn request(&self, last: ConfigurationEntry, reader_id: i64) -> InstallSnapshotRequest {
+        let id = &self.node.id;
+        InstallSnapshotRequest {
+            group: id.group.clone(),
+            server: id.peer.clone(),
+            peer: self.sent.peer.clone(),
+            term: self.sent.term,
+            cluster_id: self.cluster_id,
+            last: last.into(),
+            uri: SnapshotUri { endpoint: id.peer.endpoint().clone(), reader_id },
+            is_reservation: false,
+        }
+    }
+
+    /// Sends InstallSnapshot for the latest snapshot. The request contains no snapshot data, but a
+    /// URI from which the peer downloads the snapshot's files. The files stay available until the
+    /// peer responds or stops downloading.
+    async fn send_newest(&mut self, slot: &mut Slot) -> Result<RaftResponse, RpcError> {
+        let node = &self.node;
+        let Some(files) = node.storage.snapshots.as_ref().and_then(|worker| worker.newest_full())
+        else {
+            return Err(RpcError::Remote(Status::new(RaftError::ENOENT, "there is no snapshot")));
+        };
+        // `table()` is the snapshot's manifest. Its `last` holds the ID of the last log entry that
+        // the snapshot covers, and the configuration at that entry.
+        let last = files.table().last.clone();
+        let index = last.id.index;
+        // Record which snapshot is actually sent, for the handler of the response.
+        if let RequestKind::Snapshot { last: last_index, .. } = &mut self.sent.kind {
+            *last_index = index;
+        }
+        let files = Arc::new(ServedSnapshot::new(files));
+        let read_thread = Arc::clone(&node.storage.file_read_thread);
+        // The peer can download the files until `reader` is dropped.
+        let reader = node.storage.file_service.open(files.clone(), read_thread, &node.env);
+        let result = {
+            let mut install =
+                pin!(self.install_with_retries(self.request(last, reader.id), &reader));
+            let progress = || reader.last_read_at().as_nanos();
+            tokio::select! {
+                biased;
+                result = &mut install => result,
+                () = slot.release_when_stalled(&node.env, progress) => install.await,
+            }
+        };
+        // If the peer installed the snapshot despite a read error, that error was transient.
+        let is_installed =
+            matches!(&result, Ok(RaftResponse::InstallSnapshot(response)) if response.success);
+        if let Some(reason) = files.first_error().filter(|_| !is_installed) {
+            node.inbox.send(Event::SnapshotCorrupt(index, reason.to_owned()));
+        }
+        drop((reader, files));
+        node.snapshot_worker().thread.push(SnapshotCommand::Prune);
+        result
+    }
+
+    /// Retries InstallSnapshot until the peer responds or has downloaded nothing for `timeout`. The
+    /// request is resent whenever the download has paused for `idle_timeout`. After a connection
+    /// failure, it is resent only if the peer downloaded something within the last `idle_timeout`.
+    ///
+    /// Retries use the same snapshot even if a newer one exists. On a slow link, a download that
+    /// started over with every new snapshot would never complete.
+    async fn install_with_retries(
+        &self,
+        request: InstallSnapshotRequest,
+        reader: &OpenReader,
+    ) -> Result<RaftResponse, RpcError> {
+        let (node, to) = (&self.node, self.sent.peer.endpoint());
+        let timeout = Duration::from_millis(node.options.rpc.rpc_install_snapshot_timeout);
+        let idle_timeout = Duration::from_millis(node.options.rpc.rpc_default_timeout);
+        loop {
+            let request = RaftRequest::InstallSnapshot(request.clone());
+            let result = tokio::select! {
+                biased;
+                result = node.client.call(to, request, timeout) => result,
+                () = wait_until_idle(&node.env, reader, idle_timeout) => {
+                    Err(RpcError::TimedOut { to: to.clone(), after: idle_timeout })
+                }
+            };
+            let idle_time = node.env.clock.now().since(reader.last_read_at());
+            match result {
+                Err(RpcError::TimedOut { .. }) if idle_time < timeout => {}
+                // The peer resumes the download after it reconnects.
+                Err(
+                    RpcError::ConnectionLost { .. }
+                    | RpcError::NotConnected { .. }
+                    | RpcError::Certificate { .. },
+                ) if idle_time < idle_timeout => {
+                    node.env.sleep(RECONNECT_INTERVAL).await;
+                }
+                _ => return result,
+            }
+            if !self.is_in_flight() {
+                return result;
+            }
+        }
+    }
+}
+
+/// Resolves once the peer has downloaded nothing for `idle_timeout`.
+///
+/// The caller then resends InstallSnapshot, because the peer may have restarted and lost the
+/// request. The caller must not resend while the download is progressing, because a SOFAJRaft peer
+/// blocks one thread for each such request until the download completes.
+async fn wait_until_idle(env: &Env, reader: &OpenReader, idle_timeout: Duration) {
+    let sent_at = env.clock.now();
+    loop {
+        let deadline = reader.last_read_at().max(sent_at) + idle_timeout;
+        if env.clock.now() >= deadline {
+            return;
+        }
+        env.clock.sleep_until(deadline).await;
+    }
+}
+
+/// How often a reservation is repeated during a save. It expires after `STALL_TIMEOUT`.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before InstallSnapshot is retried after a connection failure.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,163 @@
+//! Decides at startup how a state machine whose state is on disk continues.
+//!
+//! The position that the database holds is compared with the latest checkpoint or snapshot, and
+//! with the log. The first matching row applies.
+//!
+//! | the database | action |
+//! | --- | --- |
+//! | holds the position that the checkpoint or snapshot records | resume |
+//! | holds a later entry of the log | commit that entry, and resume |
+//! | belongs to another group or cluster | refuse to start |
+//! | holds entries that the group lost in a recovery | refuse to start |
+//! | is behind a full snapshot | load the snapshot |
+//! | is behind a checkpoint | keep the log, and wait for a snapshot from a leader |
+//! | is ahead of a log that has lost data | resume as the entries arrive |
+//! | anything else | refuse to start |
+//!
+//! None of these actions deletes anything that could be the last copy.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use jraft_spi::env::{Env, SpawnTarget};
+use jraft_spi::snapshot::{CHECKPOINT_FILE, SnapshotFiles};
+use jraft_spi::storage::{RaftMeta, StorageError};
+use jraft_spi::{LogIndex, NodeId, NodeOptions};
+use tokio::sync::oneshot;
+
+use super::recovery::Stored;
+use crate::raft::snapshot::checkpoint::{Database, DatabaseState};
+use crate::state_machine::{ApplyError, HostedMachine, Position, SnapshotReader};
+
+const GUIDE: &str = "See \"Lost and swapped databases\" in docs/operations.md";
+
+/// A state machine whose `on_open` has returned.
+pub(crate) struct OpenedMachine {
+    pub(crate) machine: Box<dyn HostedMachine>,
+    /// What the database holds, or `None` if the state is in memory.
+    pub(crate) position: Option<Position>,
+    /// The position that the latest checkpoint records, unless a full snapshot is newer.
+    checkpoint: Option<Position>,
+}
+
+/// Calls `on_open` in the worker pool, because it may block. `newest` is the latest checkpoint or
+/// snapshot.
+pub(crate) async fn open_machine(
+    env: &Env,
+    machine: Box<dyn HostedMachine>,
+    newest: Option<Arc<dyn SnapshotFiles>>,
+) -> Result<OpenedMachine, StorageError> {
+    let (sender, receiver) = oneshot::channel();
+    let task = async move {
+        let result = catch_unwind(AssertUnwindSafe(|| open_blocking(machine, newest)));
+        let on_panic = |panic: Box<_>| Err(ApplyError::from_panic("on_open", &*panic));
+        drop(sender.send(result.unwrap_or_else(on_panic)));
+    };
+    env.spawn.spawn("fsm", &SpawnTarget::Pool, Box::pin(task));
+    let result = receiver.await.unwrap_or_else(|_| Err(ApplyError::new("the runtime has stopped")));
+    result.map_err(|error| StorageError::Other(format!("cannot open the state machine: {error}")))
+}
+
+fn open_blocking(
+    mut machine: Box<dyn HostedMachine>,
+    newest: Option<Arc<dyn SnapshotFiles>>,
+) -> Result<OpenedMachine, ApplyError> {
+    let position = machine.on_open()?;
+    if position.is_some() {
+        // A missing `on_sync` would otherwise stop the node at its first checkpoint, hours later.
+        machine.on_sync(LogIndex::ZERO).run()?;
+    }
+    let read_position = |files| {
+        Position::from_bytes(&SnapshotReader::new(files, Position::NONE).read(CHECKPOINT_FILE)?)
+    };
+    let checkpoint = newest.filter(|files| files.table().is_checkpoint());
+    Ok(OpenedMachine { machine, position, checkpoint: checkpoint.map(read_position).transpose()? })
+}
+
+impl OpenedMachine {
+    /// Compares the database with what the node has stored. Returns `None` if the state is in
+    /// memory. `meta` is the metadata with which the node starts.
+    pub(crate) fn check(
+        &self,
+        id: &NodeId,
+        options: &NodeOptions,
+        stored: &Stored<'_>,
+        meta: &RaftMeta,
+    ) -> Result<Option<Database>, StorageError> {
+        let refuse = |text: &str| Err(StorageError::Other(format!("cannot start {id}: {text}")));
+        let Some(position) = self.position else {
+            return match self.checkpoint {
+                None => Ok(None),
+                Some(_) => refuse(
+                    "its data directory was written by a state machine on disk, and has no copy \
+                     of the state, but `on_open` returned `None`",
+                ),
+            };
+        };
+        if !options.raft.sync {
+            return refuse("a state machine on disk needs the option `sync`, which is off");
+        }
+        let state = match compare(id, position, self.checkpoint, stored, meta) {
+            Ok(state) => state,
+            Err(text) => return refuse(&format!("{text}. Nothing was deleted. {GUIDE}")),
+        };
+        if let DatabaseState::Lost(description) = &state {
+            stored.check_repairable(id, description)?;
+        }
+        let has_checkpoint = self.checkpoint.is_some();
+        Ok(Some(Database { index: position.id().index, state, has_checkpoint }))
+    }
+}
+
+/// Applies the table in the module documentation to a database at `found`.
+fn compare(
+    id: &NodeId,
+    found: Position,
+    checkpoint: Option<Position>,
+    stored: &Stored<'_>,
+    meta: &RaftMeta,
+) -> Result<DatabaseState, String> {
+    let last = &stored.snapshot.last;
+    let snapshot = Position::new(&id.group, last);
+    let expected = checkpoint.unwrap_or(if last.id.index == LogIndex::ZERO {
+        Position::NONE
+    } else {
+        snapshot
+    });
+    let is_after_snapshot = found.id().index > last.id.index;
+    let mut conf = stored.conf_at(found.id().index);
+    conf.id = found.id();
+    let is_in_log = is_after_snapshot
+        && stored.log.continues(last.id)
+        && stored.log.continues(found.id())
+        && found.matches(Position::new(&id.group, &conf));
+    if found.matches(expected) || is_in_log {
+        return Ok(DatabaseState::Current);
+    }
+    if found != Position::NONE && !found.is_in_group_of(snapshot) {
+        return Err(format!("its database belongs to another group, and holds {found}"));
+    }
+    let own_ids = [stored.latest_conf().cluster_id, meta.cluster_id];
+    own_ids.iter().try_for_each(|own_id| found.check_not_after_fork(*own_id))?;
+    let own_ids: Vec<u64> =
+        own_ids.iter().flat_map(|id| [id.current, id.parent]).filter(|id| *id != 0).collect();
+    if let Some(own_id) = own_ids.first()
+        && found.cluster_id() != 0
+        && !own_ids.contains(&found.cluster_id())
+    {
+        return Err(format!("its database holds {found}, but it is in cluster {own_id:016x}"));
+    }
+    let is_behind = found.id().index < expected.id().index;
+    match checkpoint {
+        None if is_behind => Ok(DatabaseState::BehindSnapshot),
+        Some(_) if is_behind => Ok(DatabaseState::Lost(format!(
+            "the database is lost or stale: it holds {found}, but it has held {expected}"
+        ))),
+        _ if is_after_snapshot && meta.lost_data => Ok(DatabaseState::AheadOfLog),
+        _ => Err(format!(
+            "its database holds {found}, which its data directory does not have: the latest \
+             checkpoint or snapshot records {expected}, and the log ends at index {}",
+            stored.log.last
+        )),
+    }
+}

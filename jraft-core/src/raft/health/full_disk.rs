@@ -1,0 +1,114 @@
+//! Handles a full disk: new entries are rejected until there is space, and the node keeps running.
+//!
+//! `LogStorage::append` returns `StorageError::Full` with the number of entries that it accepted.
+//! The log worker keeps the rest of that write and all later writes, and retries them every second.
+//! Meanwhile, the node still responds to heartbeats, pre-votes and other requests that need no
+//! write. A response that depends on a new term or a vote is delayed, because those must be
+//! persisted first.
+//!
+//! An operation is retried only if its failure leaves the storage unchanged, as when a file cannot
+//! be created or renamed, for whatever reason. A failed write or fsync of the current log segment
+//! is fatal, even if the cause is a full disk.
+//!
+//! A group that does not compact would eventually fill the disk for all groups that share its log.
+//! It therefore behaves as if the disk were full while the log is over budget and the group has far
+//! more entries after its latest snapshot than its share allows (`raft::log::LogShare`). The
+//! cause does not matter. Compaction itself limits the entries that a snapshot covers.
+
+use jraft_spi::{LogIndex, RaftError, Status};
+
+use super::disk_watchdog::FullDisk;
+use crate::raft::effect::Step;
+use crate::raft::ids::WriteId;
+use crate::raft::log_event::LogEvent;
+use crate::raft::node_state::NodeState;
+use crate::raft::reason::Reason;
+
+impl NodeState {
+    /// Handles a write that failed for lack of space. The log worker retries `blocked_write` and
+    /// all later writes.
+    pub(in crate::raft) fn on_full_disk(
+        &mut self,
+        blocked_write: WriteId,
+        reason: &str,
+        step: &mut Step,
+    ) {
+        if !self.role.is_active() || self.persist.writes.is_durable(blocked_write) {
+            return;
+        }
+        if let Some(full_disk) = &mut self.health.disk.full {
+            full_disk.blocked_write = full_disk.blocked_write.max(blocked_write);
+            return;
+        }
+        let message = format!("{reason}; this node rejects new entries until it can write");
+        let reason = Status::new(RaftError::EBUSY, message);
+        step.record(LogEvent::DiskFull(reason.clone()));
+        self.health.disk.full = Some(FullDisk { blocked_write, reason });
+    }
+
+    /// Clears the disk-full condition if the blocked write has become durable.
+    pub(in crate::raft) fn clear_disk_full_if_unblocked(&mut self, step: &mut Step) {
+        if self
+            .health
+            .disk
+            .full
+            .as_ref()
+            .is_some_and(|full_disk| self.persist.writes.is_durable(full_disk.blocked_write))
+        {
+            self.health.disk.full = None;
+            step.record(LogEvent::DiskSpaceAvailable);
+        }
+    }
+
+    /// Starts or stops rejecting entries, depending on whether the log exceeds its share.
+    pub(in crate::raft) fn enforce_log_share(&mut self, applied: LogIndex, step: &mut Step) {
+        let was_rejecting = self.health.disk.over_share.is_some();
+        // The compactions of other groups do not end the backpressure while the log is over budget.
+        let share = self.snapshots.log_share.filter(|share| share.is_exhausted || was_rejecting);
+        let max_bytes = share.map(|share| share.max_bytes_after_snapshot(self.snapshots.bytes));
+        match max_bytes.filter(|max_bytes| self.bytes_awaiting_snapshot(applied) > *max_bytes) {
+            Some(max_bytes) if !was_rejecting => {
+                let message = format!(
+                    "the data directory exceeds `log_dir_bytes`, and this group has more than \
+                     {max_bytes} bytes of entries that no snapshot covers; this node rejects new \
+                     entries until it has one"
+                );
+                let reason = Status::new(RaftError::EBUSY, message);
+                step.record(LogEvent::DiskFull(reason.clone()));
+                self.health.disk.over_share = Some(reason);
+            }
+            None if was_rejecting => {
+                self.health.disk.over_share = None;
+                step.record(LogEvent::DiskSpaceAvailable);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the size of the entries that a snapshot could free without any further entry.
+    /// Backpressure for the others could deadlock: uncommitted entries may need an entry of a later
+    /// term, and a database that is ahead of the log needs the entries up to its position.
+    fn bytes_awaiting_snapshot(&self, applied: LogIndex) -> u64 {
+        if !self.snapshots.can_capture(self.committed()) {
+            return 0;
+        }
+        let covered = self.snapshots.last.index.min(applied).max(self.log.first().prev());
+        let retention = &self.snapshots.retention;
+        // A node without its database commits nothing, and gets its snapshot from the leader.
+        let leader = self.health.leader_commit.filter(|_| self.membership.lost_database.is_some());
+        let committed = leader.map_or(self.committed(), |commit| commit.index);
+        retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))
+    }
+
+    /// Returns the error if the disk is currently full, or this group has used up its share of it.
+    pub(crate) fn disk_full_status(&self) -> Option<&Status> {
+        let disk = &self.health.disk;
+        disk.full.as_ref().map(|full_disk| &full_disk.reason).or(disk.over_share.as_ref())
+    }
+
+    /// Returns the reason for rejecting new entries: a full disk, or an exhausted memory budget.
+    pub(in crate::raft) fn log_full_reason(&self) -> Reason {
+        let disk_reason = self.disk_full_status().cloned().map(Reason::DiskFull);
+        disk_reason.unwrap_or_else(|| Reason::LogFull(self.id().clone()))
+    }
+}

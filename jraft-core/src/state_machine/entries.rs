@@ -1,0 +1,309 @@
+//! The batch of committed entries that is passed to a state machine.
+//!
+//! Corresponds to SOFAJRaft's `Iterator`, except that the library runs the completion callbacks. A
+//! state machine therefore cannot forget to run one.
+
+use std::any::Any;
+use std::mem;
+
+use bytes::Bytes;
+use jraft_spi::{LogEntry, LogId, LogIndex};
+
+use super::error::ApplyError;
+use super::position::{Position, Positions};
+use super::time::{ApplyContext, GroupTime};
+use crate::completion::AcceptedTask;
+
+/// The per-entry state while a batch is applied: the proposal (`task`), if the entry was proposed
+/// on this node, and the state machine's reply.
+#[derive(Default)]
+pub(crate) struct Slot {
+    pub(crate) task: Option<AcceptedTask>,
+    pub(crate) reply: Option<Box<dyn Any + Send>>,
+    /// The reply of an `App`, which needs no `Box`.
+    pub(crate) encoded_reply: Option<Bytes>,
+}
+
+/// An iterator over a batch of committed commands, in log order.
+///
+/// Internal entries, such as configuration changes, are not included. The iterator ends early if
+/// the node is shutting down and its deadline for applying entries has passed.
+pub struct Entries<'a> {
+    entries: &'a [LogEntry],
+    slots: &'a mut [Slot],
+    last_yielded: Option<LogId>,
+    /// The entry whose position a state machine on disk must store. Unlike `last_yielded`, it does
+    /// not advance past the entries that the library handles.
+    position_id: Option<LogId>,
+    /// The number of entries yielded since the last [`Self::commit`].
+    uncommitted: usize,
+    positions: &'a Positions,
+    /// Called by [`Self::commit`] with the index of the last entry yielded.
+    on_commit: &'a mut dyn FnMut(LogIndex),
+    is_past_shutdown_deadline: &'a dyn Fn() -> bool,
+    /// Where each command starts in its entry. Set only in a forwarding group, which is a group
+    /// that accepts proposals on any member. In such a group, each command is preceded by a header
+    /// called the envelope.
+    commands: Option<Commands<'a>>,
+}
+
+impl std::fmt::Debug for Entries<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entries").field("last_yielded", &self.last_yielded).finish_non_exhaustive()
+    }
+}
+
+/// Describes a run of consecutive commands in a forwarding group. All of them have the same
+/// [group time](Entry::time) and application version.
+#[derive(Clone, Copy)]
+pub(crate) struct Commands<'a> {
+    pub(crate) infos: &'a [CommandInfo],
+    pub(crate) time: GroupTime,
+    pub(crate) version: u32,
+}
+
+/// Describes one command in a forwarding group.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct CommandInfo {
+    /// The offset of the command in the payload.
+    pub(crate) start: usize,
+    /// Whether a local caller or a deduplication table needs the reply.
+    pub(crate) needs_reply: bool,
+    /// Whether the command was proposed on this member since it started.
+    pub(crate) is_local: bool,
+}
+
+impl<'a> Entries<'a> {
+    pub(crate) fn new(
+        entries: &'a [LogEntry],
+        slots: &'a mut [Slot],
+        positions: &'a Positions,
+        on_commit: &'a mut dyn FnMut(LogIndex),
+        is_past_shutdown_deadline: &'a dyn Fn() -> bool,
+    ) -> Self {
+        Self {
+            entries,
+            slots,
+            last_yielded: None,
+            position_id: None,
+            uncommitted: 0,
+            positions,
+            on_commit,
+            is_past_shutdown_deadline,
+            commands: None,
+        }
+    }
+
+    /// Marks the entries yielded so far as applied, so that [`Node::status`](crate::Node::status)
+    /// shows progress during a long batch. Named as in SOFAJRaft; the commit index is unaffected.
+    ///
+    /// These entries can no longer be [rolled back](crate::ApplyError::roll_back). Completion
+    /// callbacks and waiting reads still run after the whole batch. A state machine on disk may
+    /// call this only after it has stored these entries and their [position](Self::position).
+    pub fn commit(&mut self) {
+        self.uncommitted = 0;
+        if let Some(id) = self.last_yielded {
+            (self.on_commit)(id.index);
+        }
+    }
+
+    /// Returns the position of the last entry yielded, which a state machine
+    /// [on disk](crate::guide::on_disk) stores together with its changes.
+    ///
+    /// Call this after taking the entries, and iterate with `&mut *entries` to keep the iterator.
+    /// In an empty batch, this is the position of the entry that advanced the group time.
+    ///
+    /// A state machine halts if it calls this although `on_open` has returned `None`.
+    // With `&self`, a call on `&mut Entries` would resolve to `Iterator::position` instead.
+    pub fn position(&mut self) -> Position {
+        if let Some(id) = self.position_id {
+            self.positions.stored.set(self.positions.of_entry(id));
+        }
+        self.positions.stored.get()
+    }
+
+    pub(crate) const fn is_on_disk(&self) -> bool {
+        self.positions.is_on_disk
+    }
+
+    /// Returns how many of the yielded entries are not applied after `error`.
+    pub(crate) const fn rolled_back(&self, error: &ApplyError) -> usize {
+        if self.is_on_disk() { self.uncommitted } else { error.rolled_back() }
+    }
+
+    /// Describes `error`. If it aborts a transaction of several entries, also names the last one,
+    /// which is the likely cause.
+    pub(crate) fn describe(&self, error: &ApplyError) -> String {
+        match self.last_yielded.filter(|_| self.is_on_disk() && self.uncommitted > 1) {
+            Some(last) => format!("{error} (after taking the entries up to {})", last.index),
+            None => error.to_string(),
+        }
+    }
+
+    pub(crate) const fn last_yielded(&self) -> Option<LogId> {
+        self.last_yielded
+    }
+
+    /// Returns the entries not yet yielded, or none if the shutdown deadline has passed.
+    pub(crate) fn remaining(&self) -> &'a [LogEntry] {
+        if (self.is_past_shutdown_deadline)() { &[] } else { self.entries }
+    }
+
+    /// Fails if the state machine returned without consuming all available entries, or if it uses
+    /// their position although it is in memory, or does not although it is on disk.
+    pub(crate) fn check_consumed(&self) -> Result<(), ApplyError> {
+        if !self.entries.is_empty() && !(self.is_past_shutdown_deadline)() {
+            let message = format!("on_apply returned with {} entries left", self.entries.len());
+            return Err(ApplyError::new(message).roll_back(0));
+        }
+        let Some(last) = self.position_id else { return Ok(()) };
+        match (self.is_on_disk(), self.positions.stored.get().id() == last) {
+            (true, false) => Err(ApplyError::new(
+                "on_apply did not call `entries.position()` after taking the last entry",
+            )),
+            (false, true) => Err(ApplyError::new(
+                "on_apply called `entries.position()`, but `on_open` returned `None`, so a restart \
+                 would apply the entries again",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns an iterator over the next commands, without their envelopes. Does not advance
+    /// `self`.
+    pub(crate) fn without_envelopes<'b>(&'b mut self, commands: Commands<'b>) -> Entries<'b> {
+        let count = commands.infos.len();
+        // After `on_time`, a database has no valid position to store until it has taken a command.
+        let is_past_deadline: &dyn Fn() -> bool =
+            if self.is_on_disk() { &|| false } else { self.is_past_shutdown_deadline };
+        let (entries, slots) = (&self.entries[..count], &mut self.slots[..count]);
+        let batch =
+            Entries::new(entries, slots, self.positions, &mut *self.on_commit, is_past_deadline);
+        Entries { commands: Some(commands), ..batch }
+    }
+
+    /// Returns an empty batch with the position of the next entry. Does not advance `self`.
+    pub(crate) fn empty_batch(&mut self) -> Entries<'_> {
+        let position_id = self.entries.first().map(|entry| entry.id);
+        let batch = Entries::new(&[], &mut [], self.positions, &mut *self.on_commit, &|| false);
+        Entries { position_id, ..batch }
+    }
+
+    /// Returns the slots of the remaining entries. A caller that handles entries through their
+    /// slots must then call [`Self::skip_applied`] to advance past them.
+    pub(crate) fn slots(&mut self) -> &mut [Slot] {
+        self.slots
+    }
+
+    /// Advances past `count` entries that have been applied.
+    pub(crate) fn skip_applied(&mut self, count: usize) {
+        let (skipped, rest) = self.entries.split_at(count);
+        self.entries = rest;
+        self.slots = &mut mem::take(&mut self.slots)[count..];
+        self.last_yielded = skipped.last().map(|entry| entry.id).or(self.last_yielded);
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = Entry<'a>;
+
+    fn next(&mut self) -> Option<Entry<'a>> {
+        let (entry, rest) = self.remaining().split_first()?;
+        let (slot, slots) = mem::take(&mut self.slots).split_first_mut()?;
+        self.entries = rest;
+        self.slots = slots;
+        (self.last_yielded, self.position_id) = (Some(entry.id), Some(entry.id));
+        self.uncommitted += 1;
+        let Some(commands) = &mut self.commands else {
+            // Outside a forwarding group, the group time is always 0 and the application version 1.
+            let apply_context = ApplyContext::new(entry.id, GroupTime(0), 1);
+            let info = CommandInfo { is_local: slot.task.is_some(), ..CommandInfo::default() };
+            return Some(Entry { entry, slot, command: None, apply_context, info });
+        };
+        let (&info, infos) = commands.infos.split_first()?;
+        commands.infos = infos;
+        let command = Some(entry.data.slice(info.start..));
+        let apply_context = ApplyContext::new(entry.id, commands.time, commands.version);
+        Some(Entry { entry, slot, command, apply_context, info })
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.entries.len(), Some(self.entries.len()))
+    }
+}
+
+impl ExactSizeIterator for Entries<'_> {}
+
+/// A committed command, yielded by [`Entries`].
+pub struct Entry<'a> {
+    entry: &'a LogEntry,
+    slot: &'a mut Slot,
+    /// The payload without its envelope, in a forwarding group.
+    command: Option<Bytes>,
+    apply_context: ApplyContext,
+    info: CommandInfo,
+}
+
+impl std::fmt::Debug for Entry<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Entry").field("entry", &self.entry).finish_non_exhaustive()
+    }
+}
+
+impl Entry<'_> {
+    /// Returns the index and term of the entry.
+    pub const fn id(&self) -> LogId {
+        self.entry.id
+    }
+
+    /// Returns the command, as it was proposed.
+    pub fn data(&self) -> &Bytes {
+        self.command.as_ref().unwrap_or(&self.entry.data)
+    }
+
+    /// Returns the group time at this entry. It is the same on every member.
+    ///
+    /// Only a forwarding group, which accepts proposals on any member, has a group time. In a
+    /// group from [`RaftGroupBuilder::start`](crate::RaftGroupBuilder::start), it is always zero.
+    pub const fn time(&self) -> GroupTime {
+        self.apply_context.time
+    }
+
+    /// Returns the log position, the group time and the application version of this entry.
+    pub const fn apply_context(&self) -> ApplyContext {
+        self.apply_context
+    }
+
+    /// Returns `true` if the command was proposed on this node, which has not restarted since.
+    pub const fn is_local(&self) -> bool {
+        self.info.is_local
+    }
+
+    /// Returns `true` if the reply is needed: by a completion callback, by the member that
+    /// forwarded the command, or by the deduplication table.
+    pub(crate) fn needs_reply(&self) -> bool {
+        self.info.needs_reply || self.slot.task.as_ref().is_some_and(|task| task.done.is_some())
+    }
+
+    /// Sets the reply of a command in a forwarding group, without an allocation.
+    pub(crate) fn set_encoded_reply(self, reply: Bytes) {
+        self.slot.encoded_reply = Some(reply);
+    }
+
+    /// Returns the value attached with [`Task::context`](crate::task::Task::context), if the entry
+    /// was proposed on this node and the value is a `T`.
+    pub fn context<T: 'static>(&self) -> Option<&T> {
+        self.slot.task.as_ref()?.context.as_ref()?.downcast_ref()
+    }
+
+    /// Sets the reply that the proposer receives after the batch is applied.
+    ///
+    /// In a group started with [`start`](crate::RaftGroupBuilder::start), the reply can have any
+    /// type, and is discarded unless the entry was proposed on this node. In a forwarding group it
+    /// must be [`Bytes`], and it reaches the proposer on any member.
+    pub fn reply<T: Send + 'static>(self, value: T) {
+        if self.needs_reply() {
+            self.slot.reply = Some(Box::new(value));
+        }
+    }
+}
