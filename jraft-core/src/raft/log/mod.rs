@@ -190,6 +190,8 @@ impl Log {
 
     /// Records that the log will be durable up to `last` when `write_id` completes.
     pub(crate) fn record_write(&mut self, write_id: WriteId, last: LogIndex) {
+        let is_latest = self.writes.back().is_none_or(|(previous, _)| *previous < write_id);
+        assert!(is_latest, "writes must be recorded in the order of their IDs");
         self.writes.push_back((write_id, last));
     }
 

@@ -41,8 +41,13 @@ impl BallotBox {
         self.committed
     }
 
+    fn last_index(&self) -> LogIndex {
+        self.ranges.back().map_or(self.pending_index.prev(), |range| range.last)
+    }
+
     /// Adds the entries up to `last`, which need a quorum of `conf`.
     pub(crate) fn append_pending(&mut self, last: LogIndex, conf: &Arc<ConfigurationEntry>) {
+        assert!(last > self.last_index(), "pending entries must be added in index order");
         match self.ranges.back_mut() {
             Some(range) if Arc::ptr_eq(&range.conf, conf) => range.last = last,
             _ => self.ranges.push_back(PendingRange { last, conf: Arc::clone(conf) }),
@@ -52,6 +57,7 @@ impl BallotBox {
     /// Records that `peer` has persisted the log up to `last`. Returns the commit index if it
     /// advanced. The name is from SOFAJRaft's `BallotBox#commitAt`.
     pub(crate) fn commit_at(&mut self, last: LogIndex, peer: &PeerId) -> Option<LogIndex> {
+        assert!(last <= self.last_index(), "an acknowledged entry must be in the leader's log");
         match self.match_indexes.get_mut(peer) {
             Some(match_index) if *match_index >= last => return None,
             Some(match_index) => *match_index = last,

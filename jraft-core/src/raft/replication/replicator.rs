@@ -325,6 +325,7 @@ impl Replicator {
 
     /// Records that the snapshot transfer `id` is queued, where it waits for a slot or for a save.
     pub(crate) fn queue_transfer(&mut self, id: Version) {
+        assert!(self.transfer.is_none(), "a peer must have at most one transfer");
         if self.needs_snapshot() {
             self.drop_requests(id);
         }
@@ -344,6 +345,7 @@ impl Replicator {
     /// Records that a snapshot ending at `last` is sent, and moves the next index past `last`. If
     /// the response is lost, the next probe then shows whether the peer has installed the snapshot.
     pub(crate) fn start_install(&mut self, last: LogIndex, last_log: LogIndex, version: Version) {
+        assert!(self.transfer.is_some(), "a transfer must be queued before it starts");
         self.drop_requests(version);
         self.next_index = last.next().max(self.matched.next());
         self.state = ReplicatorState::Installing(last);
@@ -435,6 +437,11 @@ impl Replicator {
     /// Records that a request with `count` entries (0 for a probe) is in flight, and advances the
     /// next index. Returns the request's sequence number.
     pub(crate) fn record_sent(&mut self, count: u64, bytes: usize) -> u64 {
+        assert!(!self.is_installing(), "a peer that installs a snapshot must get only heartbeats");
+        assert!(
+            self.state == ReplicatorState::Replicate || count == 0,
+            "entries must be sent only after a probe has succeeded"
+        );
         let seq = self.next_seq;
         self.next_seq += 1;
         let first = self.next_index;
@@ -468,6 +475,7 @@ impl Replicator {
     }
 
     pub(crate) const fn start_log_read(&mut self) {
+        assert!(!self.is_reading, "a peer must have at most one log read in flight");
         self.is_reading = true;
     }
 
