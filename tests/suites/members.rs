@@ -144,7 +144,7 @@ impl<const N: usize> TestGroup<N> {
 }
 
 /// SOFAJRaft's version of this test uses replicator listeners. This library has no such listeners,
-/// so the test uses `list_members`, which succeeds only on the leader.
+/// so the test uses `members`, which succeeds only on the leader.
 #[test]
 fn only_leader_replicates_to_peers() {
     let group = TestGroup::<3>::start();
