@@ -166,9 +166,10 @@ impl Admin {
         let members = self.members().await?;
         // `contains` matches only voters, not learners.
         if !members.contains(old) {
-            return match members.contains(new) {
-                true => self.check_change_committed().await.map(|()| members.peers().to_vec()),
-                false => Err(Failure::invalid(format!("{old} is not a voter of {group}"))),
+            return if members.contains(new) {
+                self.check_change_committed().await.map(|()| members.peers().to_vec())
+            } else {
+                Err(Failure::invalid(format!("{old} is not a voter of {group}")))
             };
         }
         if old != new && members.contains(new) {

@@ -82,7 +82,9 @@ fn format_table(overview: &Overview) -> String {
     for (line, warnings) in align(&rows, |column| column >= 2).iter().zip(warnings) {
         text += line;
         text.push('\n');
-        warnings.iter().for_each(|warning| text += &format!("    {warning}\n"));
+        for warning in &warnings {
+            text += &format!("    {warning}\n");
+        }
     }
     text.trim_end().to_owned()
 }

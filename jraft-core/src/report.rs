@@ -149,7 +149,9 @@ impl NodeReport {
     /// Adds the counters and histograms of `other`, the report of another node.
     pub(crate) fn add_counters(&mut self, other: &Self) {
         let add_counts = |sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>| {
-            counts.iter().for_each(|(name, count)| *sums.entry(name.clone()).or_default() += count);
+            for (name, count) in counts {
+                *sums.entry(name.clone()).or_default() += count;
+            }
         };
         add_counts(&mut self.elections.step_downs, &other.elections.step_downs);
         add_counts(&mut self.proposals.rejected, &other.proposals.rejected);

@@ -1,5 +1,5 @@
 #![allow(clippy::print_stdout, missing_docs, reason = "an example that the README lists in full")]
-use jraft_core::{App, RaftGroupService};
+use jraft_core::{App, AppHandle, RaftGroupService};
 use serde::{Deserialize, Serialize};
 use std::{env::args, error::Error, io::stdin};
 
@@ -21,15 +21,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let builder = RaftGroupService::builder("counter", me).initial_conf(peers).data_dir(data);
     let service = builder.start_app(Counter::default()).await?;
     for line in stdin().lines() {
-        let result = match line?.trim() {
-            "get" => service.handle().read(|counter| counter.0).await.map_err(|e| e.to_string()),
-            number => match number.parse() {
-                Ok(delta) => service.handle().propose(delta).await.map_err(|e| e.to_string()),
-                Err(error) => Err(error.to_string()),
-            },
-        };
-        result.map_or_else(|error| println!("{error}"), |total| println!("{total}"));
+        match execute(service.handle(), line?.trim()).await {
+            Ok(total) => println!("{total}"),
+            Err(error) => println!("{error}"),
+        }
     }
     service.shutdown().await?;
     Ok(())
+}
+
+async fn execute(counter: &AppHandle<Counter>, line: &str) -> Result<i64, Box<dyn Error>> {
+    match line {
+        "get" => Ok(counter.read(|counter| counter.0).await?),
+        number => Ok(counter.propose(number.parse()?).await?),
+    }
 }

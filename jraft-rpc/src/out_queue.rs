@@ -62,7 +62,9 @@ impl OutQueue {
     /// Removes all queued data and returns it as one buffer.
     pub(crate) fn concat(&mut self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.unsent_bytes());
-        self.take().iter().for_each(|chunk| buffer.extend_from_slice(chunk));
+        for chunk in &self.take() {
+            buffer.extend_from_slice(chunk);
+        }
         buffer.freeze()
     }
 

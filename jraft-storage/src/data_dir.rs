@@ -164,11 +164,17 @@ impl LogEngine for DataDirEngine {
     }
 
     fn flush(&mut self) -> Result<(), StorageError> {
-        self.0.dir_if_open().map_or(Ok(()), |dir| dir.wal.flush())
+        match self.0.dir_if_open() {
+            Some(dir) => dir.wal.flush(),
+            None => Ok(()),
+        }
     }
 
     fn check_files(&mut self) -> Result<(), StorageError> {
-        self.0.dir_if_open().map_or(Ok(()), |dir| dir.check_files(&self.0))
+        match self.0.dir_if_open() {
+            Some(dir) => dir.check_files(&self.0),
+            None => Ok(()),
+        }
     }
 
     fn maintain(&mut self) -> Result<Vec<(GroupId, LogIndex)>, StorageError> {
@@ -185,7 +191,10 @@ impl LogEngine for DataDirEngine {
 
     fn close(&mut self) -> Result<(), StorageError> {
         let dir = self.0.dir.lock().take();
-        dir.map_or(Ok(()), |dir| dir.delete_removed_snapshots(Wal::close))
+        match dir {
+            Some(dir) => dir.delete_removed_snapshots(Wal::close),
+            None => Ok(()),
+        }
     }
 }
 
@@ -219,7 +228,10 @@ impl DataDir {
     ///
     /// Returns [`StorageError::Io`] if the log has failed or a file cannot be deleted.
     pub fn delete_removed_snapshots(&self) -> Result<(), StorageError> {
-        self.dir_if_open().map_or(Ok(()), |dir| dir.delete_removed_snapshots(Wal::sync_now))
+        match self.dir_if_open() {
+            Some(dir) => dir.delete_removed_snapshots(Wal::sync_now),
+            None => Ok(()),
+        }
     }
 
     fn dir_if_open(&self) -> Option<Arc<OpenDir>> {

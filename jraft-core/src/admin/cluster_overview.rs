@@ -197,7 +197,9 @@ fn assess(
     let is_certain = view.is_leader() && problems.is_empty();
     let nodes = inventory.groups[&view.group].values();
     for node in nodes.filter(|node| is_certain && is_removed(node, view)) {
-        processes.get_mut(node.id.endpoint()).into_iter().for_each(|row| row.removed += 1);
+        if let Some(row) = processes.get_mut(node.id.endpoint()) {
+            row.removed += 1;
+        }
     }
     let mut healthy = Vec::new();
     for member in view.members() {
@@ -355,7 +357,9 @@ mod tests {
         fail_process(&mut inventory, "c:1", RaftError::ETIMEDOUT);
         let summary = ClusterOverview::new(&inventory, MonoTime::ZERO, None).summary;
         assert!(summary.ends_with("2 of 3 processes reachable; one more failure loses a quorum."));
-        ["a:1", "b:1"].into_iter().for_each(|peer| node(&mut inventory, "g2", peer).leader = None);
+        for peer in ["a:1", "b:1"] {
+            node(&mut inventory, "g2", peer).leader = None;
+        }
         node(&mut inventory, "g3", "b:1").cluster_id = ClusterId::new(2);
         node(&mut inventory, "g1", "b:1").failed_check =
             Some(Check::new("disk", Some("full".into())));
@@ -402,7 +406,9 @@ mod tests {
         for group in ["g0", "g1", "g2"] {
             node(&mut inventory, group, "a:1").conf = "a:1,b:1".parse().unwrap();
         }
-        ["g0", "g1"].into_iter().for_each(|group| node(&mut inventory, group, "c:1").leader = None);
+        for group in ["g0", "g1"] {
+            node(&mut inventory, group, "c:1").leader = None;
+        }
         node(&mut inventory, "g1", "c:1").last_index = LogIndex::ZERO;
         let row = &ClusterOverview::new(&inventory, MonoTime::ZERO, None).processes[2];
         assert_eq!((row.groups, row.unhealthy, row.removed), (1, 0, 1));

@@ -63,7 +63,10 @@ impl CliService {
             }
         }
         // An unknown outcome takes precedence, because a rejection implies that nothing changed.
-        errors.into_iter().min_by_key(Error::is_rejected).map_or(Ok(()), Err)
+        match errors.into_iter().min_by_key(Error::is_rejected) {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Transfers leadership so that the leaders of all groups are spread evenly over the processes.

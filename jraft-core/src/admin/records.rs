@@ -130,9 +130,10 @@ impl CliService {
             let peer = member.peer.clone();
             let is_in_other_group = leader.is_some_and(|leader| is_in_other_group(member, leader));
             requests.push(async move {
-                let records = match is_in_other_group {
-                    true => Err(Status::new(RaftError::EINVAL, OTHER_GROUP_ERROR)),
-                    false => self.request_records(group, &peer, deadline).await,
+                let records = if is_in_other_group {
+                    Err(Status::new(RaftError::EINVAL, OTHER_GROUP_ERROR))
+                } else {
+                    self.request_records(group, &peer, deadline).await
                 };
                 MemberRecords { peer, records }
             });

@@ -131,7 +131,9 @@ mod tests {
         // Change the header of the 4-tuple to that of a 15-element list. The 11 added elements are
         // the nine raw values, the integer 7, and the argument of `ending_with`.
         bytes[0] = 0x9f;
-        raw_values.iter().for_each(|value| bytes.extend_from_slice(value));
+        for value in &raw_values {
+            bytes.extend_from_slice(value);
+        }
         bytes.push(7);
         let ending_with = |last: &[u8]| [&bytes, last].concat();
         assert_eq!(check_depth_and_length(&ending_with(&nested_lists(MAX_DEPTH - 1))), Ok(()));

@@ -289,7 +289,9 @@ impl Sender {
                 continue;
             }
             if call.body.len() > max_bytes {
-                waiting.pop_front().into_iter().for_each(|call| call.reject_size(max_bytes));
+                if let Some(call) = waiting.pop_front() {
+                    call.reject_size(max_bytes);
+                }
                 continue;
             }
             bytes += CALL_OVERHEAD + call.body.len();

@@ -280,7 +280,9 @@ where
         results.reverse();
         // Replies get space before answers, because a query can always be repeated. Older calls get
         // it before newer ones, so that none starves.
-        results.iter_mut().for_each(|result| space.fit_reply(result));
+        for result in &mut results {
+            space.fit_reply(result);
+        }
         let mut buffer = BytesMut::new();
         while let Some((position, query)) = queries.pop().filter(|_| !space.is_full) {
             let answer = match &barrier {

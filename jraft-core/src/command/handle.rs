@@ -186,7 +186,9 @@ impl RawHandle {
     /// Returns a future that fails with `error`, for a command that was rejected before submission.
     pub(crate) fn reject(&self, error: Rejection) -> ReplyFuture {
         #[cfg(feature = "sim")]
-        self.interceptor.iter().for_each(|interceptor| interceptor.rejected(&error));
+        if let Some(interceptor) = &self.interceptor {
+            interceptor.rejected(&error);
+        }
         ReplyFuture::rejected(error)
     }
 }

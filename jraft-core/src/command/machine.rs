@@ -442,7 +442,10 @@ impl StateMachine for EnvelopeMachine {
         let library_state = self.save_library_state();
         Some(SaveSnapshot::new(move |writer| {
             save.run(writer)?;
-            library_state.map_or(Ok(()), |library_state| library_state.run(writer))
+            match library_state {
+                Some(library_state) => library_state.run(writer),
+                None => Ok(()),
+            }
         }))
     }
 

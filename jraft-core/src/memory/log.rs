@@ -82,7 +82,9 @@ impl MemoryLog {
         let mut recovered = Recovered::empty();
         recovered.first = log.first;
         recovered.last = log.first.prev();
-        log.entries.iter().for_each(|entry| recovered.push(entry));
+        for entry in &log.entries {
+            recovered.push(entry);
+        }
         recovered
     }
 }

@@ -175,7 +175,9 @@ fn write_metric(text: &mut String, metric: &Metric, reports: &[Labelled]) {
             Reader::Histogram(read) => write_histogram(text, name, labels, read(report)),
         }
     }
-    samples.iter().for_each(|(labels, value)| write_sample(text, name, labels, *value));
+    for (labels, value) in samples {
+        write_sample(text, name, labels, *value);
+    }
 }
 
 /// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.

@@ -124,5 +124,7 @@ pub(super) fn write_rpc_failures(text: &mut String, clients: &[(String, &Node)])
             }
         }
     }
-    sums.iter().for_each(|(labels, sum)| write_sample(text, name, labels, *sum as f64));
+    for (labels, sum) in &sums {
+        write_sample(text, name, labels, *sum as f64);
+    }
 }

@@ -350,7 +350,9 @@ impl NodeDriver {
     }
 
     fn cancel_snapshot_job(&self, job_id: JobId) {
-        self.snapshot_job.iter().for_each(JobGuard::cancel_if_waiting);
+        if let Some(job) = &self.snapshot_job {
+            job.cancel_if_waiting();
+        }
         self.node.snapshot_worker().cancel_download(job_id);
     }
 

@@ -117,18 +117,24 @@ fn delay_adjuster(
         // With many groups, most commits are followed by a pause, and a broadcast for each would
         // double the number of messages. Broadcast at most once per heartbeat interval instead.
         TimerKind::CommitBroadcast => {
-            return Box::new(move |delay| match event_loop.has_many_nodes() {
-                true => heartbeats.extend(Duration::ZERO, &event_loop),
-                false => delay,
+            return Box::new(move |delay| {
+                if event_loop.has_many_nodes() {
+                    heartbeats.extend(Duration::ZERO, &event_loop)
+                } else {
+                    delay
+                }
             });
         }
     };
     let max_jitter = Duration::from_millis(options.raft.max_election_delay_ms);
     let grid = Grid { step: max_jitter / JITTER_STEPS, offset: Duration::ZERO };
     let mut stream = event_loop.env.rng.stream(&format!("{purpose} of {id}"));
-    Box::new(move |period| match event_loop.is_shared() {
-        true => grid.extend(random_in(period, max_jitter - grid.step, &mut stream), &event_loop),
-        false => random_in(period, max_jitter, &mut stream),
+    Box::new(move |period| {
+        if event_loop.is_shared() {
+            grid.extend(random_in(period, max_jitter - grid.step, &mut stream), &event_loop)
+        } else {
+            random_in(period, max_jitter, &mut stream)
+        }
     })
 }
 

@@ -75,7 +75,9 @@ pub(crate) struct Wakers(Vec<(u64, Waker)>);
 
 impl Wakers {
     pub(crate) fn wake(self) {
-        self.0.into_iter().for_each(|(_, waker)| waker.wake());
+        for (_, waker) in self.0 {
+            waker.wake();
+        }
     }
 }
 

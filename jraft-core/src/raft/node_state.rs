@@ -13,7 +13,7 @@ use jraft_spi::{
     Term,
 };
 
-use super::effect::{Effect, FsmNotice, ReplyTo, Step, TimerAction, TimerKind};
+use super::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
 use super::election::ElectionState;
 use super::election::priority::Priority;
 use super::health::HealthState;
@@ -352,13 +352,11 @@ impl NodeState {
         );
     }
 
-    /// Returns `reply` if this node is active. Otherwise rejects the request and returns `None`.
-    pub(super) fn reject_if_inactive(&self, reply: ReplyTo, step: &mut Step) -> Option<ReplyTo> {
-        if self.role.is_active() {
-            return Some(reply);
+    pub(super) fn check_active(&self) -> Result<(), Reason> {
+        if !self.role.is_active() {
+            return Err(Reason::NotActive(self.id().clone(), self.role));
         }
-        step.reject(reply, Reason::NotActive(self.id().clone(), self.role));
-        None
+        Ok(())
     }
 
     /// Advances the commit index, and passes the newly committed entries to the state machine. If

@@ -365,7 +365,9 @@ impl RaftGroupBuilder {
         }
         let listen = self.listen.transpose()?;
         let mut options = self.options;
-        self.option_changes.into_iter().for_each(|change| change(&mut options));
+        for change in self.option_changes {
+            change(&mut options);
+        }
         options.validate()?;
         let event_loop = Arc::clone(&runtime.next_loop().shared);
         let mut env = event_loop.env.clone();

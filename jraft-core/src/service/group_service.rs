@@ -79,7 +79,10 @@ impl<H> RaftGroupService<H> {
         &self,
         processor: Arc<dyn UserProcessor>,
     ) -> Result<(), StartError> {
-        self.member.0.listener.lock().as_mut().map_or(Ok(()), |listener| listener.add(processor))
+        match self.member.0.listener.lock().as_mut() {
+            Some(listener) => listener.add(processor),
+            None => Ok(()),
+        }
     }
 
     /// Registers an async handler for the application request `name` on the node's port. It

@@ -80,7 +80,9 @@ impl Encoder<Frame> for BoltCodec {
         let fixed_header = FixedHeader { kind, id, codec, lens };
         out.reserve(fixed_header.frame_len());
         fixed_header.put(out);
-        parts.iter().for_each(|part| out.extend_from_slice(part));
+        for part in parts {
+            out.extend_from_slice(part);
+        }
         Ok(())
     }
 }

@@ -29,9 +29,10 @@ impl Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        match error.get_ref().is_some_and(|inner| inner.is::<RejectedCertificate>()) {
-            true => Self::Certificate(error.to_string()),
-            false => Self::Other(error.to_string()),
+        if error.get_ref().is_some_and(|inner| inner.is::<RejectedCertificate>()) {
+            Self::Certificate(error.to_string())
+        } else {
+            Self::Other(error.to_string())
         }
     }
 }

@@ -280,7 +280,9 @@ impl Connection {
     /// without waiting for its own timeout.
     fn mark_suspect(&self) {
         self.signals.suspect.notify_one();
-        self.sibling_signals.iter().for_each(|sibling| sibling.suspect.notify_one());
+        for sibling in &self.sibling_signals {
+            sibling.suspect.notify_one();
+        }
     }
 
     /// Sends heartbeats while nothing is received. Returns the reason for closing the connection
@@ -320,7 +322,9 @@ impl Connection {
             // A peer that is merely slow to handle a request still acknowledges heartbeats, so its
             // connection stays open.
             if !has_recent_read && !self.check_liveness().await {
-                self.sibling_signals.iter().for_each(|sibling| sibling.sibling_dead.notify_one());
+                for sibling in &self.sibling_signals {
+                    sibling.sibling_dead.notify_one();
+                }
                 return "no response to calls or heartbeats".to_owned();
             }
         }

@@ -103,7 +103,9 @@ pub fn encode_batch(entries: &[LogEntry]) -> EncodedBatch {
         (Some(entry), None) => entry.data.clone(),
         _ => {
             let mut data = Vec::with_capacity(total_len);
-            entries.iter().for_each(|entry| data.extend_from_slice(&entry.data));
+            for entry in entries {
+                data.extend_from_slice(&entry.data);
+            }
             data.into()
         }
     };
@@ -132,7 +134,9 @@ fn put_meta(out: &mut Vec<u8>, entry: &LogEntry) {
 fn put_meta_fields(out: &mut Vec<u8>, entry: &LogEntry) {
     let put_peers = |out: &mut Vec<u8>, key, select_list: fn(&EntryPeers) -> &[PeerId]| {
         let peers = entry.conf.as_deref().map_or(&[][..], select_list);
-        peers.iter().for_each(|peer| put_string(out, key, &peer.to_string()));
+        for peer in peers {
+            put_string(out, key, &peer.to_string());
+        }
     };
     put_varint_field(out, 0x08, entry.id.term.0);
     put_varint_field(out, 0x10, entry.kind as u64);

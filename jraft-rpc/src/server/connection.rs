@@ -160,7 +160,9 @@ impl Connection {
             state.accepted_bytes = 0;
             std::mem::take(&mut state.leaders)
         });
-        leaders.iter().for_each(|leader| self.context.raft.on_leader_disconnected(leader));
+        for leader in &leaders {
+            self.context.raft.on_leader_disconnected(leader);
+        }
     }
 
     /// Calls `f` with the locked state, then updates the memory budget and the backpressure flag

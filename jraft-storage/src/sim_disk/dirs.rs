@@ -99,7 +99,9 @@ impl Image {
 
     /// Rolls back unsynced directory changes in a power loss. `survives` decides which are kept.
     pub(super) fn roll_back_dir_changes(&mut self, survives: &mut dyn FnMut() -> bool) {
-        self.dir_changes.iter_mut().for_each(|change| change.survives = survives());
+        for change in &mut self.dir_changes {
+            change.survives = survives();
+        }
         // Newest first, so that each change is undone in the state it produced.
         while let Some(change) = self.dir_changes.pop() {
             match change.old_path {

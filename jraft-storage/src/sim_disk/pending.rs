@@ -35,8 +35,12 @@ impl UnsyncedOps {
     /// Replaces the number of a file's oldest unsynced operation. `None` means that the file has no
     /// unsynced operation.
     pub(super) fn replace(&mut self, dir: &Path, old_number: Option<u64>, new_number: Option<u64>) {
-        old_number.into_iter().for_each(|number| self.remove(dir, number));
-        new_number.into_iter().for_each(|number| self.insert(dir, number));
+        if let Some(number) = old_number {
+            self.remove(dir, number);
+        }
+        if let Some(number) = new_number {
+            self.insert(dir, number);
+        }
     }
 
     /// Updates the paths after a directory was renamed.

@@ -215,7 +215,9 @@ impl Groups {
 
     pub(super) fn mark_all_lost(&mut self, reason: &str) {
         let numbers: Vec<u32> = self.by_number.keys().copied().collect();
-        numbers.into_iter().for_each(|number| self.mark_lost(number, reason));
+        for number in numbers {
+            self.mark_lost(number, reason);
+        }
     }
 
     /// Returns the records of the first batch of the segment that follows `previous_segment`.

@@ -349,7 +349,9 @@ fn peers_length(peers: &EntryPeers) -> usize {
 fn encode_peers(out: &mut Vec<u8>, peers: &EntryPeers) {
     for list in peer_lists(peers) {
         out.extend_from_slice(&to_u32(list.len()).to_le_bytes());
-        list.iter().for_each(|peer| push_bytes(out, peer.to_string().as_bytes()));
+        for peer in list {
+            push_bytes(out, peer.to_string().as_bytes());
+        }
     }
     for incarnation in &peers.incarnations {
         out.extend_from_slice(&incarnation.to_le_bytes());

@@ -79,7 +79,10 @@ impl Shared {
 impl State {
     #[inline]
     pub(super) fn check_not_failed(&self) -> Result<(), StorageError> {
-        self.failure.as_ref().map_or(Ok(()), |error| Err(error.clone()))
+        match &self.failure {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Encodes entries into the pending batch until the segment is full or [`MAX_PENDING_BYTES`]
@@ -110,7 +113,9 @@ impl State {
             let header = Header { kind, group, count, a, b };
             let at = Position::new(self.tail.segment.sequence(), self.tail.end());
             self.tail.push_with(&header, |out| {
-                run.iter().for_each(|entry| record::encode_entry(out, entry));
+                for entry in run {
+                    record::encode_entry(out, entry);
+                }
             });
             let record = (&header, at, self.tail.end() - at.offset);
             if kind == Kind::Copy {

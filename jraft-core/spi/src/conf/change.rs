@@ -162,13 +162,17 @@ fn validate(conf: Configuration) -> Result<Configuration, ConfigurationError> {
 }
 
 fn check_absent(peers: &[PeerId], members: &[PeerId]) -> Result<(), ConfigurationError> {
-    let existing = peers.iter().find(|peer| members.contains(peer));
-    existing.map_or(Ok(()), |peer| Err(ConfigurationError::AlreadyExists(peer.clone())))
+    match peers.iter().find(|peer| members.contains(peer)) {
+        Some(peer) => Err(ConfigurationError::AlreadyExists(peer.clone())),
+        None => Ok(()),
+    }
 }
 
 fn check_present(peers: &[PeerId], members: &[PeerId]) -> Result<(), ConfigurationError> {
-    let missing = peers.iter().find(|peer| !members.contains(peer));
-    missing.map_or(Ok(()), |peer| Err(ConfigurationError::NotFound(peer.clone())))
+    match peers.iter().find(|peer| !members.contains(peer)) {
+        Some(peer) => Err(ConfigurationError::NotFound(peer.clone())),
+        None => Ok(()),
+    }
 }
 
 impl fmt::Display for ConfigurationChange {

@@ -125,7 +125,9 @@ impl DedupTable {
         index: LogIndex,
         fingerprint: Fingerprint,
     ) -> Result<(), CommandResult> {
-        self.lookup(id, fingerprint).map_or(Ok(()), Err)?;
+        if let Some(result) = self.lookup(id, fingerprint) {
+            return Err(result);
+        }
         self.insert(id, index, fingerprint);
         Ok(())
     }

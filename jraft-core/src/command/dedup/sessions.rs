@@ -281,7 +281,9 @@ impl SessionTable {
                 bytes.put_u64(*fingerprint);
                 let reply = reply.as_ref().filter(|_| with_replies);
                 bytes.put_u8(u8::from(reply.is_some()));
-                reply.into_iter().for_each(|reply| put_bytes(bytes, reply));
+                if let Some(reply) = reply {
+                    put_bytes(bytes, reply);
+                }
             }
         }
     }

@@ -212,7 +212,9 @@ impl CommandQueue {
         self.ready_len.store(state.ready.len(), Ordering::Release);
         let waker = if state.ready.is_empty() { None } else { state.sender_waker.take() };
         drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
         result
     }
 }

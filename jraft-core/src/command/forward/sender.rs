@@ -397,9 +397,12 @@ impl Sender {
 
     /// Fails commands that are not in flight.
     fn reject(&self, commands: Vec<Command>, rejection: &Rejection) {
-        self.fail(commands, |command| match command.may_be_applied {
-            true => Error::Unknown(replaced_by_snapshot_status()),
-            false => Error::Rejected(rejection.clone()),
+        self.fail(commands, |command| {
+            if command.may_be_applied {
+                Error::Unknown(replaced_by_snapshot_status())
+            } else {
+                Error::Rejected(rejection.clone())
+            }
         });
     }
 
@@ -420,7 +423,9 @@ impl Sender {
     }
 
     fn close_stream(&mut self) {
-        self.stream.iter_mut().for_each(|stream| stream.is_open = false);
+        if let Some(stream) = &mut self.stream {
+            stream.is_open = false;
+        }
     }
 
     fn is_stream_open(&self) -> bool {

@@ -104,7 +104,9 @@ impl Tracker {
     /// Records that a snapshot has replaced entries, which may include commands in flight.
     pub(crate) fn on_snapshot_loaded(&self) {
         self.update(|state| {
-            state.commands.iter_mut().for_each(|command| command.may_be_applied = true);
+            for command in &mut state.commands {
+                command.may_be_applied = true;
+            }
             state.progress.snapshots_loaded += 1;
             state.has_progressed = true;
         });
@@ -123,7 +125,9 @@ impl Tracker {
         change(&mut state);
         let waker = if state.is_sender_ready() { state.sender_waker.take() } else { None };
         drop(state);
-        waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 

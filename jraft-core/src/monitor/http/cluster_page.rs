@@ -91,10 +91,12 @@ const GROUP_TABLE_HEAD: &str = "<table aria-label=\"Groups\"><thead><tr>\
 
 fn group_table(cluster: &ClusterOverview, search: &str) -> String {
     let (groups, matches) = select_groups(cluster, search);
-    let mut title = match groups.len() < matches {
-        true => format!("The {} worst or busiest of {} groups", groups.len(), count(matches)),
-        false if matches == 0 => "No groups".to_owned(),
-        false => "Groups".to_owned(),
+    let mut title = if groups.len() < matches {
+        format!("The {} worst or busiest of {} groups", groups.len(), count(matches))
+    } else if matches == 0 {
+        "No groups".to_owned()
+    } else {
+        "Groups".to_owned()
     };
     if !search.is_empty() {
         title += &format!(" that match “{}”", escape_html(search));
@@ -105,9 +107,10 @@ fn group_table(cluster: &ClusterOverview, search: &str) -> String {
 
 fn group_row(group: &GroupRow) -> String {
     let causes: Vec<&str> = group.problems.iter().map(|problem| &*problem.cause).collect();
-    let status = match causes.is_empty() {
-        true => "<td>healthy</td>".to_owned(),
-        false => format!("<td class=\"bad\">✕ {}</td>", escape_html(&causes.join("; "))),
+    let status = if causes.is_empty() {
+        "<td>healthy</td>".to_owned()
+    } else {
+        format!("<td class=\"bad\">✕ {}</td>", escape_html(&causes.join("; ")))
     };
     format!(
         "<tr><th scope=\"row\">{}</th><td class=\"wide\">{}</td><td class=\"number\">{}</td>{status}</tr>",

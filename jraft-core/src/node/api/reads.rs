@@ -160,5 +160,7 @@ impl NodeImpl {
 }
 
 fn complete_all(readers: Vec<Reader>, result: &ReadResult) {
-    readers.into_iter().for_each(|reader| reader.complete(result.clone()));
+    for reader in readers {
+        reader.complete(result.clone());
+    }
 }

@@ -130,7 +130,9 @@ impl NodeImpl {
                 slot = &mut acquire => break slot,
             }
         };
-        latest_request.into_iter().for_each(ReservationRequest::grant);
+        if let Some(request) = latest_request {
+            request.grant();
+        }
         loop {
             tokio::select! {
                 biased;

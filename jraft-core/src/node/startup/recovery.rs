@@ -37,9 +37,10 @@ pub(crate) async fn recover_meta(
     let purpose = format!("incarnation of {id} at {}", env.clock.now().as_nanos());
     let meta = stored.meta_after_loss(id, &loss, env.rng.stream(&purpose)())?;
     log.record_data_loss(opened.slot, meta.clone()).await?;
-    let consequence = match meta.lost_data {
-        true => "has lost data, and does not vote until a leader has repaired it",
-        false => "may have lost data and has none left, so it starts as on a new disk",
+    let consequence = if meta.lost_data {
+        "has lost data, and does not vote until a leader has repaired it"
+    } else {
+        "may have lost data and has none left, so it starts as on a new disk"
     };
     slog::warn!(
         env.log, "this node {consequence}. See \"Corrupt files\" in docs/operations.md";

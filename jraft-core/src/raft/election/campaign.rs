@@ -185,13 +185,14 @@ impl NodeState {
         let has_same_incarnation = self.conf.matches_incarnation(&sent.peer, response.incarnation);
         self.election.no_leader.record(
             &sent.peer,
-            match response.granted {
-                false => VoteResult::rejected(response.rejection),
-                true if has_same_incarnation => VoteResult::Granted,
-                true => match self.directory_owner(&sent.peer, response.incarnation) {
-                    Some(owner) => VoteResult::GrantedWithDirectoryOf(owner),
-                    None => VoteResult::LostData,
-                },
+            if !response.granted {
+                VoteResult::rejected(response.rejection)
+            } else if has_same_incarnation {
+                VoteResult::Granted
+            } else if let Some(owner) = self.directory_owner(&sent.peer, response.incarnation) {
+                VoteResult::GrantedWithDirectoryOf(owner)
+            } else {
+                VoteResult::LostData
             },
         );
         let Some(pre_vote) =

@@ -142,13 +142,14 @@ impl NoLeader {
         {
             return diagnosis.clone();
         }
-        let message = match self.was_removed(context) {
-            true => format!(
+        let message = if self.was_removed(context) {
+            format!(
                 "{} was removed from the group; stop it, or add it again with `jraft-admin \
                  .. add`",
                 context.me
-            ),
-            false => self.explain(context),
+            )
+        } else {
+            self.explain(context)
         };
         let reason = Status::new(RaftError::EAGAIN, message);
         self.diagnosis = Some(reason.clone());
@@ -191,13 +192,14 @@ impl NoLeader {
                 _ => false,
             })
         };
-        match () {
-            () if is_rejected_for(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) => {
-                Cause::StaleLog
-            }
-            () if is_rejected_for(&[VoteRejection::LeaseActive]) => Cause::WaitingForLease,
-            () if is_rejected_for(&[VoteRejection::AlreadyVoted]) => Cause::SplitVote,
-            () => Cause::Unknown,
+        if is_rejected_for(&[VoteRejection::NewerLog, VoteRejection::BootstrapDenied]) {
+            Cause::StaleLog
+        } else if is_rejected_for(&[VoteRejection::LeaseActive]) {
+            Cause::WaitingForLease
+        } else if is_rejected_for(&[VoteRejection::AlreadyVoted]) {
+            Cause::SplitVote
+        } else {
+            Cause::Unknown
         }
     }
 
@@ -243,23 +245,28 @@ impl NoLeader {
             return format!("{}. {}", parts.join("; "), self.bootstrap_advice(context));
         }
         let has_stale_log = self.voter_that_rejected(VoteRejection::NewerLog).is_some();
-        let advice = match () {
-            () if context.blocker == Some(CampaignBlocker::DatabaseLost) => DATABASE_ADVICE,
-            () if context.has_forced_conf && self.results.values().any(is_other_cluster) => {
-                OTHER_BACKUP_ADVICE
-            }
-            () if context.has_forced_conf && has_stale_log => STALE_LOG_ADVICE,
-            () if context.has_forced_conf => FORCED_CONF_ADVICE,
-            () if context.directory_owner.is_some()
-                || self.results.values().any(has_swapped_directory) =>
-            {
-                SWAP_ADVICE
-            }
-            () if self.results.values().any(has_lost_data) => DATA_LOSS_ADVICE,
-            () if context.blocker == Some(CampaignBlocker::DataLoss) => DATA_LOSS_ADVICE,
-            () if self.is_rejected_as_non_member() => REMOVED_ADVICE,
-            () if self.results.values().any(is_other_cluster) => CLUSTER_ID_ADVICE,
-            () => "",
+        let advice = if context.blocker == Some(CampaignBlocker::DatabaseLost) {
+            DATABASE_ADVICE
+        } else if context.has_forced_conf && self.results.values().any(is_other_cluster) {
+            OTHER_BACKUP_ADVICE
+        } else if context.has_forced_conf && has_stale_log {
+            STALE_LOG_ADVICE
+        } else if context.has_forced_conf {
+            FORCED_CONF_ADVICE
+        } else if context.directory_owner.is_some()
+            || self.results.values().any(has_swapped_directory)
+        {
+            SWAP_ADVICE
+        } else if self.results.values().any(has_lost_data)
+            || context.blocker == Some(CampaignBlocker::DataLoss)
+        {
+            DATA_LOSS_ADVICE
+        } else if self.is_rejected_as_non_member() {
+            REMOVED_ADVICE
+        } else if self.results.values().any(is_other_cluster) {
+            CLUSTER_ID_ADVICE
+        } else {
+            ""
         };
         parts.join("; ") + advice
     }

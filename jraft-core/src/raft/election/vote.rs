@@ -25,10 +25,9 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.cluster_id);
-        // `check_cluster_id` rejects the request and returns `None` if the sender belongs to
-        // another cluster, or if this node cannot process requests.
-        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
+        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
         if request.last_log != LogId::NONE {
             self.election.candidate_with_log = Some((request.server.clone(), step.now));
         }
@@ -220,8 +219,9 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.cluster_id);
-        let Some(reply) = self.check_cluster_id(sender, reply, step) else { return };
+        if let Err(reason) = self.check_sender(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
         if request.term > self.term {
             let reason = Reason::HigherTermRequest(request.server.clone());
             self.step_down(request.term, reason, step);

@@ -116,7 +116,9 @@ mod tests {
 
     fn history(hashes: &[AppliedHash]) -> AppliedHashes {
         let mut history = AppliedHashes::default();
-        hashes.iter().for_each(|hash| history.add(*hash));
+        for hash in hashes {
+            history.add(*hash);
+        }
         history
     }
 

@@ -92,28 +92,26 @@ impl NodeState {
             return Some(reason.to_string());
         }
         let (conf, me) = (&self.conf, self.me());
-        let problem = match () {
-            () if !self.role.is_active() => return Some(format!("node is in state {}", self.role)),
-            () if self.is_removed(now) => {
-                "node was removed from the group: destroy the group on this process, or add it again"
-            }
-            () if !conf.contains(me) && !conf.is_learner(me) => {
-                "node is waiting to be added to a group"
-            }
-            () if self.has_lost_data() => {
-                if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
-                    return Some(format!(
-                        "node is excluded from the quorum because it has the data directory of \
+        let problem = if !self.role.is_active() {
+            return Some(format!("node is in state {}", self.role));
+        } else if self.is_removed(now) {
+            "node was removed from the group: destroy the group on this process, or add it again"
+        } else if !conf.contains(me) && !conf.is_learner(me) {
+            "node is waiting to be added to a group"
+        } else if self.has_lost_data() {
+            if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
+                return Some(format!(
+                    "node is excluded from the quorum because it has the data directory of \
                          {owner}"
-                    ));
-                }
-                "node lost its data and is excluded from the quorum until the leader readmits it"
+                ));
             }
+            "node lost its data and is excluded from the quorum until the leader readmits it"
+        } else if !conf.is_stable() && conf.contains(me) && !conf.old_conf.contains(me) {
             // The old voters must still form a quorum without this node.
-            () if !conf.is_stable() && conf.contains(me) && !conf.old_conf.contains(me) => {
-                "the membership change that makes this node a voter has not committed yet"
-            }
-            () => self.halted()?.reason.message(),
+
+            "the membership change that makes this node a voter has not committed yet"
+        } else {
+            self.halted()?.reason.message()
         };
         Some(problem.to_owned())
     }

@@ -39,8 +39,10 @@ impl Leadership {
     /// Fails if a membership change is in progress, during which neither another change nor a
     /// transfer may start.
     pub(in crate::raft) fn check_no_membership_change(&self) -> Result<(), Reason> {
-        let pending_conf = self.change.as_ref().map(|change| change.new_conf.clone());
-        pending_conf.map_or(Ok(()), |new_conf| Err(Reason::ChangeInProgress(Some(new_conf))))
+        match &self.change {
+            Some(change) => Err(Reason::ChangeInProgress(Some(change.new_conf.clone()))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -85,17 +87,15 @@ impl NodeState {
         // change that alters nothing succeeds as soon as all voters that lost their data are
         // readmitted.
         if new_conf == self.conf.conf && new_conf.to_string() == self.conf.conf.to_string() {
-            return match leadership.awaiting_readmission.is_empty() {
-                true => respond_to_change(responder, Ok(new_conf), step),
-                false if leadership.readmission_waiters.len() < MAX_READMISSION_WAITERS => {
-                    leadership.readmission_waiters.push(responder);
-                }
-                false => respond_to_change(
-                    responder,
-                    Err(ChangeError::Rejected(Reason::ChangeInProgress(None))),
-                    step,
-                ),
-            };
+            if leadership.awaiting_readmission.is_empty() {
+                respond_to_change(responder, Ok(new_conf), step);
+            } else if leadership.readmission_waiters.len() < MAX_READMISSION_WAITERS {
+                leadership.readmission_waiters.push(responder);
+            } else {
+                let error = ChangeError::Rejected(Reason::ChangeInProgress(None));
+                respond_to_change(responder, Err(error), step);
+            }
+            return;
         }
         leadership.add_replicators(
             [new_conf.peers(), new_conf.learners()].concat(),
@@ -365,13 +365,13 @@ impl NodeState {
         conf: Configuration,
         step: &mut Step,
     ) -> Result<(), Reason> {
-        if !self.role.is_active() {
-            return Err(Reason::NotActive(self.id().clone(), self.role));
+        self.check_active()?;
+        if let Some(reason) = self.lost_database_reason() {
+            return Err(reason);
         }
-        self.lost_database_reason().map_or(Ok(()), Err)?;
-        self.leadership
-            .as_ref()
-            .map_or(Ok(()), |leadership| leadership.check_no_membership_change())?;
+        if let Some(leadership) = &self.leadership {
+            leadership.check_no_membership_change()?;
+        }
         if !conf.is_valid() {
             return Err(Reason::InvalidChange(format!(
                 "{conf:?} has no voters, or lists a voter as a learner"

@@ -126,8 +126,9 @@ impl NodeState {
         reply: ReplyTo,
         step: &mut Step,
     ) {
-        // `reject_if_inactive` gives `reply` back if the node is active.
-        let Some(reply) = self.reject_if_inactive(reply, step) else { return };
+        if let Err(reason) = self.check_active() {
+            return step.reject(reply, reason);
+        }
         let sender = &request.server;
         if self.leadership.is_none() {
             return step.reject(reply, Reason::NotLeader);

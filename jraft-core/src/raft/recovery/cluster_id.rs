@@ -36,7 +36,7 @@
 use jraft_spi::env::MonoTime;
 use jraft_spi::{ClusterId, LogId, LogIndex, PeerId, Term};
 
-use crate::raft::effect::{ReplyTo, Step};
+use crate::raft::effect::Step;
 use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
@@ -78,9 +78,10 @@ pub(in crate::raft) fn check_history(
         // Accept the request: the up-to-date check of RequestVote compares the logs.
         let is_before_fork =
             sender.current == 0 || (last <= sender.fork && committed <= sender.fork.index);
-        return match is_before_fork {
-            true => Ok(()),
-            false => Err(HistoryMismatch::EntriesAfterFork(sender.fork.index)),
+        return if is_before_fork {
+            Ok(())
+        } else {
+            Err(HistoryMismatch::EntriesAfterFork(sender.fork.index))
         };
     }
     let has_forked = own.parent != 0 && [sender.current, sender.parent].contains(&own.parent);
@@ -100,8 +101,7 @@ pub(in crate::raft) fn supersedes(logged: ClusterId, stored: ClusterId) -> bool 
 }
 
 impl NodeState {
-    /// Returns `reply` if the request may be processed. Rejects the request and returns `None` in
-    /// each of these cases:
+    /// Checks that this node may process a request from `sender`. Fails in each of these cases:
     ///
     /// - This node is inactive.
     /// - Its log diverges from a leader's log at a committed entry.
@@ -110,37 +110,37 @@ impl NodeState {
     /// - The cluster IDs are incompatible.
     ///
     /// Must precede the term check, because another cluster's terms are meaningless here.
-    pub(in crate::raft) fn check_cluster_id(
+    pub(in crate::raft) fn check_sender(
         &mut self,
-        (sender, sender_id): (&PeerId, ClusterId),
-        reply: ReplyTo,
+        sender: &PeerId,
+        sender_id: ClusterId,
         step: &mut Step,
-    ) -> Option<ReplyTo> {
-        let reply = self.reject_if_inactive(reply, step)?;
-        let reply = self.reject_if_log_diverged(reply, step)?;
-        if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
-            step.reject(reply, Reason::RenewingIncarnation);
-            return None;
+    ) -> Result<(), Reason> {
+        self.check_active()?;
+        if self.membership.divergence.is_some() {
+            return Err(Reason::LogDiverged(self.id().clone()));
         }
-        let Err(mismatch) = self.check_sender_history(sender_id) else { return Some(reply) };
+        if !self.persist.writes.is_durable(self.membership.incarnation_write_id) {
+            return Err(Reason::RenewingIncarnation);
+        }
+        let Err(mismatch) = self.check_sender_history(sender_id) else { return Ok(()) };
         self.membership.cluster_id_mismatches += 1;
         // Limit the log volume: log only the 1st, 2nd, 4th, 8th mismatch and so on.
         if self.membership.cluster_id_mismatches.is_power_of_two() {
             step.record(LogEvent::ClusterIdMismatch(sender.clone(), mismatch));
         }
-        step.reject(reply, Reason::ClusterIdMismatch(self.id().clone(), mismatch));
-        None
+        Err(Reason::ClusterIdMismatch(self.id().clone(), mismatch))
     }
 
-    /// Like [`Self::check_cluster_id`], for a request from a leader. If this node rejects that
+    /// Like [`Self::check_sender`], for a request from a leader. If this node rejects that
     /// leader's history and has no live leader of its own, it reports the rejection as the reason
     /// for having no leader.
-    pub(in crate::raft) fn check_leader_cluster_id(
+    pub(in crate::raft) fn check_leader(
         &mut self,
-        (sender, sender_id): (&PeerId, ClusterId),
-        reply: ReplyTo,
+        sender: &PeerId,
+        sender_id: ClusterId,
         step: &mut Step,
-    ) -> Option<ReplyTo> {
+    ) -> Result<(), Reason> {
         if let Err(mismatch) = self.check_sender_history(sender_id)
             && self.role.is_active()
             && self.leadership.is_none()
@@ -154,7 +154,7 @@ impl NodeState {
             let reason = Reason::ClusterIdMismatch(self.id().clone(), mismatch);
             self.election.no_leader.on_leader_rejected(sender, &reason.status());
         }
-        self.check_cluster_id((sender, sender_id), reply, step)
+        self.check_sender(sender, sender_id, step)
     }
 
     fn check_sender_history(&self, sender_id: ClusterId) -> Result<(), HistoryMismatch> {

@@ -35,20 +35,6 @@ impl NodeState {
         step.reject(reply, Reason::CommittedConflict(divergence));
     }
 
-    /// If the log has diverged, rejects the request and returns `None`. Otherwise hands `reply`
-    /// back, so that the caller can respond to the request.
-    pub(in crate::raft) fn reject_if_log_diverged(
-        &self,
-        reply: ReplyTo,
-        step: &mut Step,
-    ) -> Option<ReplyTo> {
-        if self.membership.divergence.is_none() {
-            return Some(reply);
-        }
-        step.reject(reply, Reason::LogDiverged(self.id().clone()));
-        None
-    }
-
     /// Reports a persisted divergence at startup. Returns whether there is one.
     pub(in crate::raft) fn report_if_log_diverged(&mut self, step: &mut Step) -> bool {
         let Some(divergence) = &self.membership.divergence else { return false };

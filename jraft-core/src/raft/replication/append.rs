@@ -61,9 +61,9 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.cluster_id);
-        // `check_leader_cluster_id` returns `None` if it has rejected the request.
-        let Some(reply) = self.check_leader_cluster_id(sender, reply, step) else { return };
+        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
         if let Err(reason) = self.check_start_method(request) {
             return step.reject(reply, reason);
         }

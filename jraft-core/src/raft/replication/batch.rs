@@ -160,7 +160,9 @@ impl NodeState {
     }
 
     fn admit_batch(&mut self, header: &BatchHeader, step: &Step) -> Result<(), Reason> {
-        self.proposal_rejection_reason().map_or(Ok(()), Err)?;
+        if let Some(reason) = self.proposal_rejection_reason() {
+            return Err(reason);
+        }
         if header.term != self.term {
             return Err(Reason::TermMismatch { expected: header.term, current: self.term });
         }

@@ -46,10 +46,12 @@ impl NodeState {
         // A change of the cluster ID or of the forced configuration (set by `reset_peers`) must
         // also be written. No message waits for such a change, so its write has no ID yet.
         let membership_changed = std::mem::take(&mut self.persist.membership_changed);
-        let write_id = match std::mem::take(&mut self.persist.meta_changed) {
-            true => self.persist.writes.meta_write_id(),
-            false if membership_changed => self.persist.writes.allocate_write_id(),
-            false => return,
+        let write_id = if std::mem::take(&mut self.persist.meta_changed) {
+            self.persist.writes.meta_write_id()
+        } else if membership_changed {
+            self.persist.writes.allocate_write_id()
+        } else {
+            return;
         };
         // Once the leases granted before the restart have expired, the persisted duration can be
         // lowered to that of the longest lease granted since.

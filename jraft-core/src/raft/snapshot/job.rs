@@ -172,9 +172,9 @@ impl NodeState {
         arrived_at: MonoTime,
         step: &mut Step,
     ) {
-        let sender = (&request.server, request.cluster_id);
-        // `check_leader_cluster_id` returns `None` if it has rejected the request.
-        let Some(reply) = self.check_leader_cluster_id(sender, reply, step) else { return };
+        if let Err(reason) = self.check_leader(&request.server, request.cluster_id, step) {
+            return step.reject(reply, reason);
+        }
         // `check_step_down` makes this node follow the sender. It returns `false` if the node
         // already knows another leader in that term.
         if request.term < self.term || !self.check_step_down(request.term, &request.server, step) {

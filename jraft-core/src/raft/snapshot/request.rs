@@ -87,9 +87,7 @@ impl NodeState {
         if let Some(reason) = self.halt_reason().or_else(|| self.lost_database_reason()) {
             return Err(reason);
         }
-        if !self.role.is_active() {
-            return Err(Reason::NotActive(self.id().clone(), self.role));
-        }
+        self.check_active()?;
         if self.snapshots.supported { Ok(()) } else { Err(Reason::SnapshotsUnsupported) }
     }
 

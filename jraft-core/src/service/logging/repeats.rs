@@ -104,7 +104,9 @@ impl Repeats {
             self.env.spawn_on_loop("suppressed log lines", async move {
                 window_end.await;
                 let window = repeats.windows.lock().remove(&key);
-                window.into_iter().for_each(|window| repeats.report(window));
+                if let Some(window) = window {
+                    repeats.report(window);
+                }
             });
         }
         false

@@ -81,9 +81,10 @@ impl Members {
         let groups = ids.chunk_by(|a, b| a.group == b.group);
         let stops: Vec<_> = groups.map(|ids| self.stop_group(ids, env)).collect();
         let errors = join_all(stops).await.concat();
-        match errors.is_empty() {
-            true => Ok(()),
-            false => Err(Status::new(RaftError::ETIMEDOUT, errors.join("; "))),
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(Status::new(RaftError::ETIMEDOUT, errors.join("; ")))
         }
     }
 

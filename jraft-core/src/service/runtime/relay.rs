@@ -120,7 +120,9 @@ struct CloseOnDrop(Arc<Relay>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        self.0.queue.close_and_drain().into_iter().for_each(Waker::wake);
+        for waker in self.0.queue.close_and_drain() {
+            waker.wake();
+        }
     }
 }
 

@@ -191,9 +191,8 @@ impl FsmWorker {
             Entries::new(batch, &mut slots, positions, &mut publish, &is_past_shutdown_deadline);
         sim_point!("before apply batch");
         let machine = &mut self.machine;
-        let result = watched_call(&*host, "on_apply", || match is_replaying {
-            true => machine.replay(&mut entries),
-            false => machine.on_apply(&mut entries),
+        let result = watched_call(&*host, "on_apply", || {
+            if is_replaying { machine.replay(&mut entries) } else { machine.on_apply(&mut entries) }
         });
         sim_point!("after apply batch");
         // The state machine has consumed the entries up to index `yielded`. If it fails, its error
@@ -219,7 +218,10 @@ impl FsmWorker {
         if let Some(halted) = failure {
             self.halt(halted);
         }
-        status.map_or(Ok(()), Err)
+        match status {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Completes the tasks of a batch. If `error` is set, the tasks after index `applied` get an

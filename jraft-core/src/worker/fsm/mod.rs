@@ -288,10 +288,11 @@ impl FsmWorker {
 
     /// Describes a halt at `index`, with the ways to recover from it.
     pub(super) fn halted_at_entry(&self, index: LogIndex, cause: &str) -> Halted {
-        let reset = match self.positions.is_on_disk {
+        let reset = if self.positions.is_on_disk {
             // With its log, the member could replay the entry and halt again.
-            true => "without its data for this group, and with an empty database",
-            false => "without its data for this group",
+            "without its data for this group, and with an empty database"
+        } else {
+            "without its data for this group"
         };
         let text = format!(
             "the state machine has halted at entry {index}: {cause}. Restart this member with a \
@@ -318,7 +319,10 @@ impl FsmWorker {
     /// waits for an index, if that index has been applied or never will be.
     pub(super) fn resolve_orphans_and_applied_callbacks(&mut self) {
         self.resolve_orphans();
-        let result = self.stop_reason().map_or(Ok(()), Err);
+        let result = match self.stop_reason() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        };
         let last_index = if result.is_ok() { self.applied } else { LogIndex(u64::MAX) };
         for callback in self.handle.waiters.take_up_to(last_index) {
             sim_point!("before apply waiter");

@@ -79,7 +79,10 @@ impl FsmWorker {
             }
             sim_point!("after database sync");
             writer.write_checkpoint_file(position)?;
-            library_state.map_or(Ok(()), |save| save.run(writer))
+            match library_state {
+                Some(save) => save.run(writer),
+                None => Ok(()),
+            }
         })
     }
 }

@@ -96,7 +96,9 @@ pub(crate) struct WriteBatch {
 impl WriteBatch {
     fn new(slot: u64, writes: Writes) -> Self {
         let mut batch = Self { writes: Vec::with_capacity(writes.len()), ..Self::default() };
-        writes.into_iter().for_each(|(write, write_id)| batch.push(slot, write, write_id));
+        for (write, write_id) in writes {
+            batch.push(slot, write, write_id);
+        }
         batch
     }
 

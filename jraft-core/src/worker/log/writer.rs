@@ -390,7 +390,9 @@ impl LogWorker {
         }));
         self.unsynced.slots = slots;
         if let Err(error) = self.check_not_failed() {
-            replies.into_iter().for_each(|reply| reply.fail(error.clone()));
+            for reply in replies {
+                reply.fail(error.clone());
+            }
             return self.handle.metrics.set_idle();
         }
         // Reporting a write as durable also reports the group's earlier writes. A flush must
@@ -421,7 +423,9 @@ impl LogWorker {
                     Err(error) => Event::Failed(storage_error_status(error)),
                 });
             }
-            replies.into_iter().for_each(|reply| reply.finish(result.clone()));
+            for reply in replies {
+                reply.finish(result.clone());
+            }
         });
         if needs_fsync {
             self.engine.sync(done);

@@ -282,7 +282,9 @@ impl SnapshotWorker {
 
     fn open(&mut self) -> Result<OpenedSnapshot, StorageError> {
         let opened = self.storage.open()?;
-        opened.newest.iter().for_each(|files| self.handle.add(Arc::clone(files)));
+        if let Some(files) = &opened.newest {
+            self.handle.add(Arc::clone(files));
+        }
         Ok(opened)
     }
 

@@ -25,9 +25,10 @@ pub(super) fn translate_error(kind: io::ErrorKind, error: &io::Error) -> io::Err
                 )
         )
     );
-    match is_certificate_error {
-        true => io::Error::new(kind, RejectedCertificate(describe_error(error))),
-        false => io::Error::new(kind, describe_error(error)),
+    if is_certificate_error {
+        io::Error::new(kind, RejectedCertificate(describe_error(error)))
+    } else {
+        io::Error::new(kind, describe_error(error))
     }
 }
 

@@ -51,7 +51,9 @@ impl PeerCredentials {
             close_state.reason = Some(reason);
             close_state.reader.take()
         };
-        reader.into_iter().for_each(Waker::wake);
+        if let Some(waker) = reader {
+            waker.wake();
+        }
     }
 
     /// Returns the reason if the connection is revoked. Registers `reader` to be woken by a later
