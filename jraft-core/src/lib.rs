@@ -81,6 +81,7 @@
 //! | `bolt` | yes | the TCP transport |
 //! | `wal` | yes | the write-ahead log and snapshots on disk |
 //! | `http` | no | an HTTP server for the status page, Prometheus metrics and health checks |
+//! | `prometheus-client` | no | a [`Runtime`] as a collector of the `prometheus-client` crate |
 //! | `tls` | no | TLS for all connections, without a C compiler |
 //! | `tls-ring`, `tls-aws-lc` | no | TLS with `ring` or `aws-lc-rs` as the crypto provider |
 //! | `tracing` | no | logging through the `tracing` crate |

@@ -1,5 +1,6 @@
 //! Tests the status port as browsers, Prometheus and Kubernetes use it.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
@@ -205,6 +206,40 @@ fn removed_members_do_not_affect_readiness_of_process() {
     block_on(kept.destroy()).unwrap();
     assert_eq!(get(&port, "/readyz").0, 503, "the process is not a member of any group");
     [runtime, other_runtime].iter().for_each(|runtime| block_on(runtime.shutdown()).unwrap());
+}
+
+#[test]
+fn collector_exports_the_same_samples_except_those_of_the_process() {
+    let (world, dir) = (World::with_virtual_time(), tempfile::tempdir().unwrap());
+    let ([me], runtime) = (world.addresses(), world.runtime().build().unwrap());
+    let options = cluster::options(1000);
+    let started = cluster::start_on(&world, &runtime, "g", (&me, &me), dir.path(), &options);
+    let service = started.unwrap().0;
+    world.until("there is a leader", || service.node().leader().is_some());
+    let mut registry = prometheus_client::registry::Registry::default();
+    registry.register_collector(Box::new(runtime.clone()));
+
+    // The two formats write the numbers of bucket bounds differently.
+    let samples = |text: String| -> BTreeMap<String, Vec<f64>> {
+        let mut samples = BTreeMap::<_, Vec<_>>::new();
+        for line in text.lines().filter(|line| line.starts_with("jraft_")) {
+            let (series, value) = line.rsplit_once(' ').unwrap();
+            let series = match series.split_once("le=\"").filter(|_| series.contains("_bucket{")) {
+                Some((before, after)) => format!("{before}{}", after.split_once('"').unwrap().1),
+                None => series.to_owned(),
+            };
+            samples.entry(series.replace(',', "")).or_default().push(value.parse().unwrap());
+        }
+        samples
+    };
+    // The node keeps running, so two scrapes can differ.
+    world.until("both exports are equal", || {
+        let mut collected = String::new();
+        prometheus_client::encoding::text::encode(&mut collected, &registry).unwrap();
+        assert!(collected.contains("jraft_is_leader{") && !collected.contains("process_"));
+        samples(collected) == samples(runtime.prometheus_text())
+    });
+    block_on(runtime.shutdown()).unwrap();
 }
 
 #[test]

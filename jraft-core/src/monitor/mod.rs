@@ -1,12 +1,14 @@
 //! Monitoring: Prometheus metrics, health probes and the status page, built mainly from
 //! [`NodeReport`](crate::report::NodeReport)s.
 
+#[cfg(feature = "prometheus-client")]
+mod collector;
+mod family;
 #[cfg(feature = "http")]
 mod http;
 mod metrics;
 mod process;
 mod prometheus;
-mod text;
 mod traffic;
 
 #[cfg(feature = "http")]

@@ -1,23 +1,22 @@
-//! Renders metrics in the Prometheus text exposition format, version 0.0.4.
+//! Collects the Prometheus metrics of a runtime.
 //!
 //! The labels of a series depend only on the runtime's [`MetricsLevel`], never on which groups are
 //! running. Groups can share a log or an RPC client, so those series never have the label `group`.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::Arc;
 
 use jraft_spi::{Endpoint, GroupId};
 
+use super::family::{Family, Labels, Samples, with_label};
 use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope};
-use super::text::{escape_label, write_header, write_histogram, write_sample};
 use super::{process, traffic};
 use crate::node::Node;
 use crate::report::NodeReport;
 use crate::service::{MetricsLevel, Runtime};
 
 /// A report, with the labels of the series that are read from it.
-type Labelled = (String, NodeReport);
+type Labelled = (Labels, NodeReport);
 
 impl Runtime {
     /// Returns a report for each node of this runtime.
@@ -32,42 +31,7 @@ impl Runtime {
     /// [`RuntimeBuilder::metrics`](crate::RuntimeBuilder::metrics) selects between series for each
     /// group and totals.
     pub fn prometheus_text(&self) -> String {
-        let (nodes, removed_counters) = self.node_manager().all_with_removed_counters();
-        let logs = log_reports(&nodes);
-        let mut text = String::new();
-        match self.metrics_level() {
-            MetricsLevel::PerGroup => {
-                write_groups(&mut text, &nodes, &logs);
-                write_group_counts(&mut text, &[]);
-            }
-            MetricsLevel::Totals => write_totals(&mut text, &nodes, removed_counters, &logs),
-        }
-        traffic::write_port_metrics(&mut text, &self.port_stats());
-        let clients = one_node_per(|node| Arc::as_ptr(&node.inner().client).addr(), &nodes);
-        let clients = clients.map(|node| (address_label(node.id().endpoint()), node));
-        traffic::write_rpc_failures(&mut text, &clients.collect::<Vec<_>>());
-        let loop_lags = self.event_loop_lag();
-        write_header(
-            &mut text,
-            "event_loop_lag_seconds",
-            "Delay with which timers fire on each event loop",
-            "histogram",
-        );
-        for (number, lag) in loop_lags.iter().enumerate() {
-            write_histogram(
-                &mut text,
-                "event_loop_lag_seconds",
-                &format!("loop=\"{number}\""),
-                lag,
-            );
-        }
-        write_header(
-            &mut text,
-            "build_info",
-            "Always 1. The `version` label is the jraft version",
-            "gauge",
-        );
-        let _ = writeln!(text, "jraft_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
+        let mut text = render(&self.metric_families());
         process::render(&mut text);
         text
     }
@@ -77,29 +41,56 @@ impl Runtime {
     /// Omits what groups share: the metrics of logs, connections and the process. The result has no
     /// samples if this runtime has no node of `group`.
     pub fn prometheus_text_of(&self, group: &GroupId) -> String {
-        let mut text = String::new();
-        write_groups(&mut text, &self.nodes_of(group), &[]);
-        text
+        render(&group_families(&self.nodes_of(group), &[]))
+    }
+
+    pub(super) fn metric_families(&self) -> Vec<Family> {
+        let (nodes, removed_counters) = self.node_manager().all_with_removed_counters();
+        let logs = log_reports(&nodes);
+        let mut families = match self.metrics_level() {
+            MetricsLevel::PerGroup => {
+                group_families(&nodes, &logs).into_iter().chain([group_counts(&[])]).collect()
+            }
+            MetricsLevel::Totals => total_families(&nodes, removed_counters, &logs),
+        };
+        families.extend(traffic::port_families(&self.port_stats()));
+        let clients = one_node_per(|node| Arc::as_ptr(&node.inner().client).addr(), &nodes);
+        let clients = clients.map(|node| (address_label(node.id().endpoint()), node));
+        families.push(traffic::rpc_failures(clients));
+        let lags = self.event_loop_lag().into_iter().enumerate();
+        families.push(Family::new(
+            "event_loop_lag_seconds",
+            "Delay with which timers fire on each event loop",
+            Samples::Histogram(lags.map(|(i, lag)| (vec![("loop", i.to_string())], lag)).collect()),
+        ));
+        families.push(Family::new(
+            "build_info",
+            "Always 1. The `version` label is the jraft version",
+            Samples::Gauge(vec![(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0)]),
+        ));
+        families
     }
 }
 
-/// Writes the series of each node and of each log.
-fn write_groups(text: &mut String, nodes: &[Node], logs: &[Labelled]) {
+fn render(families: &[Family]) -> String {
+    families.iter().map(Family::to_string).collect()
+}
+
+/// Returns the series of each node and of each log.
+fn group_families(nodes: &[Node], logs: &[Labelled]) -> Vec<Family> {
     let reports: Vec<_> =
         nodes.iter().map(|node| (group_labels(node), node.group_report())).collect();
-    for metric in METRICS {
-        write_metric(text, metric, if metric.scope == Scope::Log { logs } else { &reports });
-    }
+    let source = |metric: &Metric| if metric.scope == Scope::Log { logs } else { &reports };
+    METRICS.iter().map(|metric| read_family(metric, source(metric))).collect()
 }
 
-/// Writes the series of each address, combined over its groups, and those of each log. `sums`
+/// Returns the series of each address, combined over its groups, and those of each log. `sums`
 /// starts with the counters of the nodes that have stopped.
-fn write_totals(
-    text: &mut String,
+fn total_families(
     nodes: &[Node],
     mut sums: BTreeMap<Endpoint, NodeReport>,
     logs: &[Labelled],
-) {
+) -> Vec<Family> {
     let mut reports = Vec::new();
     for node in nodes {
         let (address, report) = (node.id().endpoint(), node.group_report());
@@ -109,6 +100,7 @@ fn write_totals(
     }
     let sums: Vec<_> =
         sums.into_iter().map(|(address, sum)| (address_label(&address), sum)).collect();
+    let mut families = Vec::new();
     for metric in METRICS {
         let reports = match (metric.scope, &metric.read) {
             (Scope::Group, _) => continue,
@@ -116,38 +108,31 @@ fn write_totals(
             (_, Reader::Counter(_) | Reader::Counters(..) | Reader::Histogram(_)) => &sums,
             _ => &reports,
         };
-        write_metric(text, metric, reports);
+        families.push(read_family(metric, reports));
     }
-    write_group_counts(text, &reports);
+    families.push(group_counts(&reports));
+    families
 }
 
-fn write_group_counts(text: &mut String, reports: &[Labelled]) {
+fn group_counts(reports: &[Labelled]) -> Family {
     let states = GROUP_STATES.map(|(state, _)| state).join(", ");
     let help = format!("Number of groups, if the runtime exports totals, by `state`: {states}");
-    write_header(text, "groups", &help, "gauge");
+    let mut counts = BTreeMap::<Labels, f64>::new();
     for (state, is_in_state) in GROUP_STATES {
-        let mut counts = BTreeMap::<&str, u32>::new();
         for (labels, report) in reports {
-            *counts.entry(labels).or_default() += u32::from(is_in_state(report));
-        }
-        for (labels, count) in counts {
-            write_sample(text, "groups", &with_label(labels, "state", state), count.into());
+            let count = counts.entry(with_label(labels, "state", state)).or_default();
+            *count += f64::from(is_in_state(report));
         }
     }
+    Family::new("groups", &help, Samples::Gauge(counts.into_iter().collect()))
 }
 
-/// Writes one metric. Samples with equal labels are combined according to the metric's scope.
-fn write_metric(text: &mut String, metric: &Metric, reports: &[Labelled]) {
+/// Reads one metric. Samples with equal labels are combined according to the metric's scope.
+fn read_family(metric: &Metric, reports: &[Labelled]) -> Family {
     let Metric { name, help, read, scope } = metric;
-    let kind = match read {
-        Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => "gauge",
-        Reader::Counter(_) | Reader::Counters(..) => "counter",
-        Reader::Histogram(_) => "histogram",
-    };
-    write_header(text, name, help, kind);
-    let mut samples = BTreeMap::<String, f64>::new();
+    let (mut samples, mut histograms) = (BTreeMap::<Labels, f64>::new(), Vec::new());
     // NaN means that the value is unknown.
-    let mut add = |labels: String, value: f64| match samples.entry(labels).or_insert(f64::NAN) {
+    let mut add = |labels: Labels, value: f64| match samples.entry(labels).or_insert(f64::NAN) {
         _ if value.is_nan() => {}
         combined if combined.is_nan() => *combined = value,
         combined if *scope == Scope::Sum => *combined += value,
@@ -172,12 +157,16 @@ fn write_metric(text: &mut String, metric: &Metric, reports: &[Labelled]) {
                     add(with_label(labels, "peer", &peer.peer), read(peer));
                 }
             }
-            Reader::Histogram(read) => write_histogram(text, name, labels, read(report)),
+            Reader::Histogram(read) => histograms.push((labels.clone(), read(report).clone())),
         }
     }
-    for (labels, value) in samples {
-        write_sample(text, name, labels, *value);
-    }
+    let samples = samples.into_iter().filter(|(_, value)| !value.is_nan()).collect();
+    let samples = match read {
+        Reader::Gauge(_) | Reader::Gauges(..) | Reader::Peers(_) => Samples::Gauge(samples),
+        Reader::Counter(_) | Reader::Counters(..) => Samples::Counter(samples),
+        Reader::Histogram(_) => Samples::Histogram(histograms),
+    };
+    Family::new(name, help, samples)
 }
 
 /// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.
@@ -205,15 +194,10 @@ fn one_node_per(resource: impl Fn(&Node) -> usize, nodes: &[Node]) -> impl Itera
     users.into_values()
 }
 
-fn with_label(labels: &str, label: &str, value: &str) -> String {
-    format!("{labels},{label}=\"{}\"", escape_label(value))
+fn group_labels(node: &Node) -> Labels {
+    vec![("group", node.group().as_str().to_owned()), ("node", node.id().to_string())]
 }
 
-fn group_labels(node: &Node) -> String {
-    let group = escape_label(node.group().as_str());
-    with_label(&format!("group=\"{group}\""), "node", &node.id().to_string())
-}
-
-fn address_label(address: &Endpoint) -> String {
-    format!("node=\"{}\"", escape_label(&address.to_string()))
+fn address_label(address: &Endpoint) -> Labels {
+    vec![("node", address.to_string())]
 }

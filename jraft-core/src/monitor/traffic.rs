@@ -5,32 +5,42 @@ use std::collections::BTreeMap;
 use jraft_spi::Endpoint;
 use jraft_spi::stats::{PortStats, TlsStats};
 
-use super::text::{escape_label, write_header, write_sample};
+use super::family::{Family, Labels, Samples, with_label};
 use crate::node::Node;
 
 /// A function that returns one metric's samples for one port, as `(label value, sample value)`
 /// pairs. The label value is empty if the metric has no label other than `port`.
 type ReadSamples = fn(&PortStats) -> Vec<(&'static str, u64)>;
 
+type Kind = fn(Vec<(Labels, f64)>) -> Samples;
+
 /// The per-port metrics, as `(name, type, extra label, help text, function that reads the
 /// samples)`.
-const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
-    ("connections", "gauge", "kind", "Number of open connections, by `kind` of client", |port| {
-        let connections = port.connections;
-        vec![
-            ("member", connections.members),
-            ("client", connections.clients),
-            // Not authenticated yet, or waiting because of the connection limit.
-            ("unidentified", connections.unidentified),
-        ]
-    }),
-    ("received_bytes_total", "counter", "", "Total bytes received", |port| {
+const PORT_METRICS: &[(&str, Kind, &str, &str, ReadSamples)] = &[
+    (
+        "connections",
+        Samples::Gauge,
+        "kind",
+        "Number of open connections, by `kind` of client",
+        |port| {
+            let connections = port.connections;
+            vec![
+                ("member", connections.members),
+                ("client", connections.clients),
+                // Not authenticated yet, or waiting because of the connection limit.
+                ("unidentified", connections.unidentified),
+            ]
+        },
+    ),
+    ("received_bytes_total", Samples::Counter, "", "Total bytes received", |port| {
         vec![("", port.received_bytes)]
     }),
-    ("sent_bytes_total", "counter", "", "Total bytes sent", |port| vec![("", port.sent_bytes)]),
+    ("sent_bytes_total", Samples::Counter, "", "Total bytes sent", |port| {
+        vec![("", port.sent_bytes)]
+    }),
     (
         "bad_requests_total",
-        "counter",
+        Samples::Counter,
         "reason",
         "Total number of requests rejected by the transport, by `reason`",
         |port| {
@@ -52,7 +62,7 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
     ),
     (
         "tls_handshakes_total",
-        "counter",
+        Samples::Counter,
         "result",
         "Total number of TLS handshakes, by `result`",
         |port| {
@@ -61,14 +71,14 @@ const PORT_METRICS: &[(&str, &str, &str, &str, ReadSamples)] = &[
     ),
     (
         "tls_reloads_total",
-        "counter",
+        Samples::Counter,
         "result",
         "Total number of certificate reloads, by `result`",
         |port| tls_samples(port, |tls| vec![("ok", tls.reloads), ("failed", tls.failed_reloads)]),
     ),
     (
         "tls_expires_timestamp_seconds",
-        "gauge",
+        Samples::Gauge,
         "kind",
         "Earliest certificate expiry as a Unix time, by `kind`: own (the chain) or ca",
         |port| tls_samples(port, |tls| vec![("own", tls.cert_expires), ("ca", tls.ca_expires)]),
@@ -82,49 +92,41 @@ fn tls_samples(
     port.tls.as_ref().map(values).unwrap_or_default()
 }
 
-pub(super) fn write_port_metrics(text: &mut String, ports: &[(Endpoint, PortStats)]) {
+pub(super) fn port_families(ports: &[(Endpoint, PortStats)]) -> Vec<Family> {
+    let mut families = Vec::new();
     for (name, kind, label, help, values) in PORT_METRICS {
-        write_header(text, name, help, kind);
+        let mut samples = Vec::new();
         for (address, port) in ports {
-            let address = escape_label(&address.to_string());
             for (label_value, sample) in values(port) {
-                let extra_label = if label.is_empty() {
-                    String::new()
-                } else {
-                    format!(",{label}=\"{label_value}\"")
-                };
-                write_sample(
-                    text,
-                    name,
-                    &format!("port=\"{address}\"{extra_label}"),
-                    sample as f64,
-                );
+                let mut labels = vec![("port", address.to_string())];
+                if !label.is_empty() {
+                    labels.push((label, label_value.to_owned()));
+                }
+                samples.push((labels, sample as f64));
             }
         }
+        families.push(Family::new(name, help, kind(samples)));
     }
+    families
 }
 
-/// Writes the number of RPCs that got no response, by peer and reason. `clients` has one node for
+/// Returns the number of RPCs that got no response, by peer and reason. `clients` has one node for
 /// each RPC client, with the labels of that client. Clients with equal labels are summed.
-pub(super) fn write_rpc_failures(text: &mut String, clients: &[(String, &Node)]) {
-    let name = "rpc_failures_total";
-    write_header(text, name, "Total number of RPCs that got no response, by `reason`", "counter");
-    let mut sums = BTreeMap::<String, u64>::new();
+pub(super) fn rpc_failures<'a>(clients: impl Iterator<Item = (Labels, &'a Node)>) -> Family {
+    let mut sums = BTreeMap::<Labels, f64>::new();
     for (labels, node) in clients {
         for stats in node.inner().client.stats() {
-            let peer = escape_label(&stats.to.to_string());
+            let labels = with_label(&labels, "peer", &stats.to.to_string());
             for (reason, count) in [
                 ("not_connected", stats.not_connected),
                 ("timeout", stats.timed_out),
                 // The connection closed before the response arrived.
                 ("lost", stats.lost),
             ] {
-                let labels = format!("{labels},peer=\"{peer}\",reason=\"{reason}\"");
-                *sums.entry(labels).or_default() += count;
+                *sums.entry(with_label(&labels, "reason", reason)).or_default() += count as f64;
             }
         }
     }
-    for (labels, sum) in &sums {
-        write_sample(text, name, labels, *sum as f64);
-    }
+    let help = "Total number of RPCs that got no response, by `reason`";
+    Family::new("rpc_failures_total", help, Samples::Counter(sums.into_iter().collect()))
 }

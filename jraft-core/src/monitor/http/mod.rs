@@ -6,6 +6,5 @@ mod health;
 mod page;
 mod port;
 mod routes;
-mod stream;
 
 pub use port::StatusPort;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use jraft_rpc::io::{
     Accept, Accepted, Acceptor, Authenticated, Net, PendingConnections, PendingSlot, Stream, TcpNet,
 };
@@ -21,7 +22,6 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 
 use super::group::Groups;
 use super::routes::{Routes, is_probe};
-use super::stream::HyperStream;
 use crate::service::{Runtime, StartError};
 
 /// An HTTP server that reports the status of a runtime's nodes.
@@ -279,7 +279,7 @@ impl Server {
         let connection = http
             .keep_alive(false)
             .max_buf_size(MAX_HEADER_BYTES)
-            .serve_connection(HyperStream(stream), service);
+            .serve_connection(TokioIo::new(stream), service);
         // Connection errors concern only the client.
         drop(connection.await);
     }
