@@ -82,7 +82,7 @@ fn format_table(overview: &Overview) -> String {
     for (line, warnings) in align(&rows, |column| column >= 2).iter().zip(warnings) {
         text += line;
         text.push('\n');
-        for warning in &warnings {
+        for warning in warnings {
             text += &format!("    {warning}\n");
         }
     }

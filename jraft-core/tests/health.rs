@@ -109,6 +109,10 @@ fn new_member_that_catches_up_is_not_removed() {
         cluster.start_node(2).await;
         *cluster.disks[2].faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
         let catching_up = async {
+            // The first fsync persists the term, without which the member does not respond.
+            let stalled = &cluster.disks[2].faults.stalled_syncs;
+            let pop = || stalled.lock().unwrap().as_mut().unwrap().pop();
+            wait_until(|| pop().map(|sync| sync.succeed()).is_some()).await;
             wait_until(|| cluster.node(2).status().conf.peers().len() == 2).await;
             sleep_ms(3000).await;
             cluster.node(2).report()

@@ -104,6 +104,7 @@ fn every_public_future_runs_without_tokio() {
         Runtime::shutdown(&runtime);
     }
     driver.run("AppHandle::while_leading", while_leading);
+    driver.run("Runtime::stopped", futures_util::future::poll_immediate(runtime.stopped()));
 
     let mut declared = BTreeSet::new();
     find_futures(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut declared);
@@ -158,6 +159,7 @@ fn drive_node(driver: &mut Driver, node: &Node) {
         Node::transfer_leadership(node, Some(non_member), SHORT_TIMEOUT);
         Node::snapshot(node);
         Node::read_committed_user_log(node, LogIndex(1));
+        Node::read_committed_user_logs(node, LogIndex(1), 2);
     }
 }
 

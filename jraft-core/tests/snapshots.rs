@@ -6,7 +6,7 @@ use crate::support::{in_virtual_time, runtime, sleep_ms};
 use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
-use jraft_core::storage::SharedLogEngine;
+use jraft_core::storage::{LogEngine, SharedLogEngine};
 use jraft_core::{
     App, AppHandle, ApplyError, Entries, Error, NodeOptions, RaftGroupService, Rejection, Runtime,
     StateMachine,
@@ -303,7 +303,9 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
 #[test]
 fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
     in_virtual_time(async {
-        let (runtime, network, mut storage) = (runtime(), Network::new(), Storage::default());
+        let (runtime, network, mut engine) = (runtime(), Network::new(), MemoryLogEngine::new());
+        let mut log = engine.open(&"sum".parse().unwrap()).unwrap().storage;
+        let storage = Storage { log: SharedLogEngine::new(engine), ..Storage::default() };
         let start_single_node = async |storage: &Storage, sync: bool| {
             let builder = RaftGroupService::builder("sum", "a:1")
                 .initial_conf("a:1")
@@ -321,8 +323,8 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
         assert_eq!(service.handle().propose(9).await.unwrap(), 9);
         service.node().snapshot().await.unwrap();
         service.shutdown().await.unwrap();
-        // Simulate the loss of the log, which is tolerated only if fsync is disabled.
-        storage.log = Storage::default().log;
+        // Simulate the loss of the entries, which is tolerated only if fsync is disabled.
+        log.reset(1.into()).unwrap();
         let error = start_single_node(&storage, true)
             .await
             .expect_err("losing an fsynced log must fail the start")

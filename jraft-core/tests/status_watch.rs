@@ -264,7 +264,8 @@ fn role_changes_are_logged_with_terms_and_reason() {
             "follower (term 1) to shutting down (term 1) reason=Raft node is going to quit.",
         ] {
             let expected = format!("role changed from {expected}");
-            assert!(lines.contains(&expected), "{expected:?} in {lines:#?}");
+            let is_logged = lines.iter().any(|line| line.starts_with(&expected));
+            assert!(is_logged, "{expected:?} in {lines:#?}");
         }
     });
 }

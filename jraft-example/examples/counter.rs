@@ -1,9 +1,8 @@
 #![allow(clippy::print_stdout, missing_docs, reason = "an example that the README lists in full")]
 use jraft_core::{App, AppHandle, RaftGroupService};
-use serde::{Deserialize, Serialize};
 use std::{env::args, error::Error, io::stdin};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Counter(i64);
 
 impl App for Counter {
@@ -26,8 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             Err(error) => println!("{error}"),
         }
     }
-    service.shutdown().await?;
-    Ok(())
+    Ok(service.shutdown().await?)
 }
 
 async fn execute(counter: &AppHandle<Counter>, line: &str) -> Result<i64, Box<dyn Error>> {

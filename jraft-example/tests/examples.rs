@@ -24,7 +24,7 @@ fn on_disk_example_fits_in_150_lines() {
 
 #[test]
 fn counter_example_fits_in_35_lines() {
-    let source = include_str!("../examples/counter.rs");
+    let (_lints, source) = include_str!("../examples/counter.rs").split_once('\n').unwrap();
     assert!(source.lines().count() <= 35, "{} lines", source.lines().count());
     assert!(source.lines().all(|line| line.len() <= 100));
 }

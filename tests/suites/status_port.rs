@@ -239,7 +239,7 @@ fn collector_exports_the_same_samples_except_those_of_the_process() {
         assert!(collected.contains("jraft_is_leader{") && !collected.contains("process_"));
         samples(collected) == samples(runtime.prometheus_text())
     });
-    block_on(runtime.shutdown()).unwrap();
+    world.block_on(runtime.shutdown()).unwrap();
 }
 
 #[test]

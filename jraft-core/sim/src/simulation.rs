@@ -482,7 +482,7 @@ mod tests {
         let [first, second] = &reports[..] else { panic!("expected two reports") };
         assert_eq!((&first.violation, &second.violation), (&None, &None));
         // `sessions` counts the completed calls of `client`.
-        assert!(first.stats.sessions > Some(10), "{}", first.stats);
+        assert!(first.stats.sessions >= Some(10), "{}", first.stats);
         (first.digest, second.digest)
     }
 

@@ -80,7 +80,7 @@ impl Encoder<Frame> for BoltCodec {
         let fixed_header = FixedHeader { kind, id, codec, lens };
         out.reserve(fixed_header.frame_len());
         fixed_header.put(out);
-        for part in parts {
+        for part in &parts {
             out.extend_from_slice(part);
         }
         Ok(())

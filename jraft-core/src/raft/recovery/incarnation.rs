@@ -2,8 +2,9 @@
 //!
 //! Each data directory has a random ID, its *incarnation*. The configuration stores the incarnation
 //! of each voter. A node can lose part of its data and keep its directory: a file is corrupt or
-//! missing (`node/startup/recovery.rs`), or the directory is a stale copy, such as a restored backup. The
-//! node then persists a new incarnation and the flag `lost_data` before it responds to any request.
+//! missing (`node/startup/recovery.rs`), or the directory is a stale copy, such as a restored
+//! backup. The node then persists a new incarnation and the flag `lost_data` before it responds to
+//! any request.
 //!
 //! A candidate ignores a vote whose incarnation differs from the recorded one. That is not enough,
 //! because the candidate may lag so far behind that it has no incarnation for the node, or it may

@@ -3,8 +3,8 @@
 //! Each write gets an increasing `WriteId`, and writes become durable in ID order. A deferred
 //! message waits for the latest write that it depends on, even if an earlier request caused that
 //! write. For example, only the first AppendEntries of a new term causes the term to be written,
-//! but the response to the second must also wait for that write. The [parent module](super) describes
-//! the rules. The queue is comparable to `msgsAfterAppend` in etcd.
+//! but the response to the second must also wait for that write. The [parent module](super)
+//! describes the rules. The queue is comparable to `msgsAfterAppend` in etcd.
 
 use std::collections::VecDeque;
 

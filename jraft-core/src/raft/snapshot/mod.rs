@@ -17,8 +17,8 @@
 //!
 //! An installed snapshot is expected to be ahead of the log, and a marker file records that the gap
 //! is legitimate. The marker is removed once the durable log follows the snapshot without a gap. If
-//! startup (`node/startup/recovery.rs`) finds a gap and the marker exists, it resets the log. A gap without
-//! the marker means that the node has lost data.
+//! startup (`node/startup/recovery.rs`) finds a gap and the marker exists, it resets the log. A gap
+//! without the marker means that the node has lost data.
 //!
 //! A leader verifies its snapshot while a peer downloads it (`node/snapshot/served.rs`), and saves
 //! another one if it is corrupt.

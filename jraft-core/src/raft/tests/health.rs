@@ -287,11 +287,13 @@ fn wiped_member_is_not_ready_until_readmitted() {
     assert_eq!(group.problems(2), [""; 0]);
     assert_eq!(group.report(0).failure_tolerance, Some(1));
     // After repeated losses, the leader delays the readmission.
-    for _ in 0..3 {
-        (0..10).for_each(|_| group.tick_for_a_second());
+    for _ in 0..4 {
+        while !group.problems(2).is_empty() {
+            group.tick_for_a_second();
+        }
         group.wipe(2);
+        group.tick_for_a_second();
     }
-    group.tick_for_a_second();
     assert_eq!(
         group.state(2).last_log(),
         group.state(0).last_log(),

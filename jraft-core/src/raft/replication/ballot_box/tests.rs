@@ -93,10 +93,11 @@ fn entries_of_earlier_terms_are_not_committed_by_counting_replicas() {
 #[test]
 fn learner_counts_toward_quorum_once_promoted() {
     let mut ballots = ballot_box("a:1,b:1,c:1/learner", 1);
-    // The learner's acknowledgement is remembered, and counts once entry 2 promotes it.
-    acknowledge(&mut ballots, "c:1", 2, None);
+    // The learner's acknowledgements count only from entry 2, which promotes it.
+    acknowledge(&mut ballots, "c:1", 1, None);
     acknowledge(&mut ballots, "a:1", 1, None);
     ballots.append_pending(LogIndex(2), &conf("a:1,b:1,c:1"));
+    acknowledge(&mut ballots, "c:1", 2, None);
     acknowledge(&mut ballots, "a:1", 2, Some(2));
 }
 
