@@ -23,13 +23,6 @@ fn on_disk_example_fits_in_150_lines() {
 }
 
 #[test]
-fn counter_example_fits_in_35_lines() {
-    let (_lints, source) = include_str!("../examples/counter.rs").split_once('\n').unwrap();
-    assert!(source.lines().count() <= 35, "{} lines", source.lines().count());
-    assert!(source.lines().all(|line| line.len() <= 100));
-}
-
-#[test]
 fn client_example_is_short_and_matches_guide() {
     let (_header, source) = include_str!("../examples/client.rs").split_once("\n\n").unwrap();
     assert!(include_str!("../../jraft-core/src/guide/clients.md").contains(source));

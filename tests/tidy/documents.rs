@@ -161,9 +161,9 @@ fn readme_counter_is_short_and_matches_example() {
     let files = repository();
     let example = find_file(files, EXAMPLE);
     let lines: Vec<&str> = example.text.lines().collect();
-    assert!(lines.len() <= MAX_EXAMPLE_LINES, "{EXAMPLE} has {} lines", lines.len());
     // The README omits the example's first line, which only suppresses this workspace's lints.
     assert!(lines[0].starts_with("#![allow("), "{}", lines[0]);
+    assert!(lines[1..].len() <= MAX_EXAMPLE_LINES, "{EXAMPLE} has {} lines", lines.len());
     let readme_blocks = code_blocks(&find_file(files, "README.md").text);
     assert!(
         readme_blocks.contains(&lines[1..].to_vec()),

@@ -3,7 +3,7 @@
 //!
 //! They are formatted outside the node lock, as a message (`Display`) and its fields.
 
-use std::fmt::Display;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -183,7 +183,7 @@ pub(crate) enum Field {
     Text(String),
 }
 
-fn text(value: impl Display) -> Field {
+fn text(value: impl fmt::Display) -> Field {
     Field::Text(value.to_string())
 }
 
@@ -194,7 +194,7 @@ const fn millis(duration: &Duration) -> Field {
 impl LogEvent {
     /// Returns the key-value pairs that complete the message.
     pub(crate) fn fields(&self) -> Vec<(&'static str, Field)> {
-        use Field::Number;
+        use self::Field::Number;
         match self {
             Self::AdminRequest { by, .. } => vec![("from", text(by))],
             Self::SlowDisk(time) | Self::DiskStalled(time) => vec![("duration_ms", millis(time))],
