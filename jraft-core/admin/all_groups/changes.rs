@@ -120,7 +120,7 @@ impl Cluster {
         self.cli.snapshot(group, peer).await?;
         same_group.map_err(Rejection::Invalid)?;
         let index = snapshot_index(&self.cli, group, peer).await;
-        let index = index.map_err(|status| Error::Unknown(status))?;
+        let index = index.map_err(Error::Unknown)?;
         let message = match required_index.map(|required| required.saturating_sub(index)) {
             Some(0) => return Ok(()),
             Some(missing) => format!("{peer} saved a snapshot that lacks {missing} entries"),

@@ -45,9 +45,6 @@ fn open_from_disk(index: u64, table_file: &[u8]) -> Option<SnapshotTable> {
     disk.create_dir_all(&dir).unwrap();
     disk.put_file(&dir.join(TABLE_NAME), table_file);
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let opened =
-        FileSnapshotStorage::new(Arc::new(disk), "/snapshot", logger)
-            .open()
-            .ok()?;
+    let opened = FileSnapshotStorage::new(Arc::new(disk), "/snapshot", logger).open().ok()?;
     Some(opened.newest?.table().clone())
 }

@@ -96,7 +96,7 @@ impl NodeState {
         let retention = &self.snapshots.retention;
         // A node without its database commits nothing, and gets its snapshot from the leader.
         let leader = self.health.leader_commit.filter(|_| self.membership.lost_database.is_some());
-        let committed = leader.map_or(self.committed(), |commit| commit.index);
+        let committed = leader.map_or_else(|| self.committed(), |commit| commit.index);
         retention.bytes_after(covered).saturating_sub(retention.bytes_after(committed))
     }
 

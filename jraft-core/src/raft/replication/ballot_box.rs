@@ -42,7 +42,7 @@ impl BallotBox {
     }
 
     fn last_index(&self) -> LogIndex {
-        self.ranges.back().map_or(self.pending_index.prev(), |range| range.last)
+        self.ranges.back().map_or_else(|| self.pending_index.prev(), |range| range.last)
     }
 
     /// Adds the entries up to `last`, which need a quorum of `conf`.

@@ -114,7 +114,6 @@ fn generate_options(rng: &mut SimRng) -> Vec<(String, String)> {
     let timeout = rng.choose(&[200, 500, 1000, 1000]);
     set("election_timeout_ms", timeout);
     set("raft.max_election_delay_ms", rng.choose(&[timeout / 4, timeout, timeout]));
-    if rng.chance(400) {}
     if rng.chance(400) {
         set("raft.max_entries_size", rng.choose(&[1, 2, 7]));
     }

@@ -60,17 +60,18 @@ impl Fixture {
             // `Ok(true)` means that the queue was empty, so the driver must be woken.
             Ok(true) => self.inbox.send(()),
             Ok(false) => {}
-            Err(ref rejected) => {
+            Err(rejected) => {
                 let is_full = matches!(rejected.reason, Rejection::Busy(_));
                 assert!(is_full != matches!(rejected.reason, Rejection::ShuttingDown(_)));
                 assert!(
                     !is_full || matches!(mode, PushMode::Reject),
                     "a waiting caller must not get `Busy`"
                 );
-                assert_eq!(*rejected.task.data, [number]);
+                assert_eq!(*rejected.into_task().data, [number]);
+                return false;
             }
         }
-        result.is_ok()
+        true
     }
 
     /// Pushes `task`, waiting asynchronously for capacity as the `Proposal` future does. Returns
@@ -81,7 +82,7 @@ impl Fixture {
             let next_task = task.take().unwrap();
             match self.proposals.push(next_task, &WhenFull::Wake(waiter_id, context.waker())) {
                 Err(rejected) if matches!(rejected.reason, Rejection::Busy(_)) => {
-                    task = Some(*rejected.task);
+                    task = Some(rejected.into_task());
                     Poll::Pending
                 }
                 result => Poll::Ready(result),
