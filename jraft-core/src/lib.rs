@@ -198,7 +198,7 @@ pub mod status {
     pub use crate::service::MetricsLevel;
 }
 
-/// Log entries, and the traits for a custom log or metadata storage.
+/// Log entries, and the traits for a custom log store.
 pub mod storage {
     pub use crate::node::UserLog;
     pub use crate::service::SharedLogEngine;

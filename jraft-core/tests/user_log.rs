@@ -128,6 +128,23 @@ fn unpersisted_applied_entry_is_read_from_memory() {
     });
 }
 
+/// Beyond the durable index, the disk may still have the entries that a new leader has replaced.
+#[test]
+fn range_is_read_from_disk_only_up_to_durable_index() {
+    in_virtual_time(async {
+        let cluster = Cluster::start(|_| {}).await;
+        let (node, faults) = (cluster.node(0), &cluster.disks[0].faults);
+        cluster.commit(0..2).await;
+        cluster.wait_for_commands(2).await;
+        wait_until(|| node.report().log.memory_bytes == 0).await;
+        *faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
+        cluster.commit(2..4).await;
+        cluster.wait_for_commands(4).await;
+        assert_eq!(node.read_committed_user_logs(LogIndex(1), 100).await.unwrap().len(), 4);
+        assert_eq!(*faults.highest_read.lock().unwrap(), LogIndex(3));
+    });
+}
+
 #[test]
 fn uncommitted_entry_is_not_returned() {
     in_virtual_time(async {

@@ -69,5 +69,5 @@ install_ms=$((($(date +%s%N) - start_ns) / 1000000))
 result=$(wait_for_result 120)
 print_row "half load, while the third member installs $mib MiB" "$result"
 echo
-echo "The third member received its first snapshot after $install_ms ms. Snapshots installed: $(grep -c 'installed snapshot; last' "$data/$late_port.err")."
+echo "The third member received its first snapshot after $install_ms ms. Snapshots installed: $(grep -c 'installed snapshot' "$data/$late_port.err")."
 stop -TERM

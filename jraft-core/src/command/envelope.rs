@@ -109,7 +109,7 @@ pub(super) enum Content {
     RaiseVersion(SupportedVersions),
     /// Evicts the request IDs that have expired by this time.
     EvictIds(GroupTime),
-    /// Evicts the oldest request IDs and sessions. See [`table_budget`](super::table_budget).
+    /// Evicts the oldest request IDs and sessions. See [`budget`](super::dedup::budget).
     Trim(TableSizes),
 }
 

@@ -225,7 +225,6 @@ impl NodeImpl {
     }
 
     async fn run_shutdown(self: &Arc<Self>) {
-        // Save a final snapshot, if configured, and transfer leadership.
         self.prepare_shutdown().await;
         self.proposals.close();
         let timeout = Duration::from_millis(self.options.shutdown_timeout_ms);
@@ -382,7 +381,7 @@ impl FsmHost for NodeImpl {
 pub(super) struct Lifecycle {
     /// Whether the node driver, the task that handles the node's events, has been started.
     pub(super) driver_started: AtomicBool,
-    /// Whether `prepare_shutdown` has run, which may save a final snapshot and transfer leadership.
+    /// Whether `prepare_shutdown` has run, which saves a checkpoint and transfers leadership.
     /// That method holds this lock for its whole duration.
     pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
     /// The task that completes the pending commands of a forwarding group before a shutdown.

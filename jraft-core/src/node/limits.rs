@@ -39,7 +39,7 @@ pub(crate) struct ProcessLimits {
     /// How often a group has found `replies` exhausted. After each increase, all groups evict the
     /// replies that exceed their share.
     pub(crate) reply_shortages: AtomicUsize,
-    /// The slots for saving, sending and fetching snapshots. See `node::snapshot_slots`.
+    /// The slots for saving, sending and fetching snapshots. See `node::snapshot::slots`.
     pub(super) saves: Slots,
     pub(super) checkpoints: Slots,
     pub(super) sends: Slots,

@@ -143,7 +143,7 @@ pub(crate) enum LogEvent {
          repeats, the peer is too slow: raise log_retention_for_peer_bytes or log_dir_bytes"
     )]
     RetentionExceeded { peer: PeerId, max_bytes: u64 },
-    #[error("peer installed snapshot")]
+    #[error("peer has installed the snapshot")]
     SnapshotSent { peer: PeerId, last: LogIndex },
     /// A call of the named state machine method is still running after the given duration.
     #[error(

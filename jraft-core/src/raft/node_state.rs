@@ -206,6 +206,10 @@ impl NodeState {
         self.log.first()
     }
 
+    pub(crate) fn first_index_in_memory(&self) -> LogIndex {
+        self.log.first_in_memory()
+    }
+
     /// Returns the entry at `index` if it is in memory.
     pub(crate) fn entry_in_memory(&self, index: LogIndex) -> Option<LogEntry> {
         self.log.slices(index, index).first().map(|slice| slice.entries()[0].clone())

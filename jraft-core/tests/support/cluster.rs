@@ -78,6 +78,8 @@ impl ForwardingStateMachine for Recorder {}
 pub(crate) struct Faults {
     /// For each call of `LogReader::read` so far, the thread that made it.
     pub(crate) read_threads: Mutex<Vec<ThreadId>>,
+    /// The highest index that `LogReader::read` has returned.
+    pub(crate) highest_read: Mutex<LogIndex>,
     pub(crate) fail_reads: AtomicBool,
     /// While this is `true`, calls of `LogReader::read` do not return. Needs a
     /// [`blocking_runtime`].
@@ -122,7 +124,10 @@ impl LogReader for Faulty<Arc<dyn LogReader>> {
         if self.1.fail_reads.load(Ordering::SeqCst) {
             return Err(StorageError::Other("injected read error".to_owned()));
         }
-        self.0.read(from, limit, out)
+        self.0.read(from, limit, out)?;
+        let mut highest = self.1.highest_read.lock().unwrap();
+        *highest = out.iter().map(|entry| entry.id.index).fold(*highest, LogIndex::max);
+        Ok(())
     }
 }
 

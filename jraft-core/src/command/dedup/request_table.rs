@@ -13,7 +13,7 @@
 //!   a quarter of the table. The smallest ID of a full table is therefore not a future ID, and the
 //!   horizon cannot move far enough ahead to reject other clients' requests for long.
 //!
-//! A [trim entry](super::table_budget) also evicts the oldest IDs. It cannot evict future IDs, and
+//! A [trim entry](super::budget) also evicts the oldest IDs. It cannot evict future IDs, and
 //! lowers their limit instead.
 //!
 //! Replies determine only the response to a duplicate, which is never applied. They may therefore

@@ -2,8 +2,8 @@
 //!
 //! A client numbers its commands, and sends with each one the lowest number whose result it still
 //! needs. The table keeps the results from that number on. Its size therefore depends on the
-//! commands in flight, whereas the [`dedup`](super::dedup) table covers less than a second of
-//! traffic at full load.
+//! commands in flight, whereas the [request](super::request_table) table covers less than a second
+//! of traffic at full load.
 //!
 //! A session starts with its first command, and belongs to the [`Owner`] of that command. Its ID is
 //! a [`RequestId`], and clients switch to a new one every few seconds.

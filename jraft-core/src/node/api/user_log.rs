@@ -105,9 +105,14 @@ impl NodeImpl {
         limit: ReadLimit,
     ) -> Result<Vec<LogEntry>, Rejection> {
         self.check_readable(from)?;
-        if let Some(entry) = self.with_state(|state| state.entry_in_memory(from)) {
+        let (entry, first_in_memory) =
+            self.with_state(|state| (state.entry_in_memory(from), state.first_index_in_memory()));
+        if let Some(entry) = entry {
             return Ok(vec![entry]);
         }
+        // For the entries in memory, the disk may still have those that they have replaced.
+        let evicted_count = first_in_memory.0.saturating_sub(from.0) as usize;
+        let limit = ReadLimit { entries: limit.entries.min(evicted_count), ..limit };
         let result = self.read_from_disk(from, limit).await;
         if result.is_err() {
             // Compaction or a shutdown may have raced with the read.

@@ -1,5 +1,5 @@
 //! Snapshot operations that run outside the state lock: requesting a save, and sending
-//! InstallSnapshot. `snapshot_slots` describes the steps of a transfer.
+//! InstallSnapshot. `slots` describes the steps of a transfer.
 
 use std::pin::pin;
 use std::sync::Arc;

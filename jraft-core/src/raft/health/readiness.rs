@@ -102,13 +102,12 @@ impl NodeState {
             if let Some(owner) = self.directory_owner(me, self.membership.incarnation) {
                 return Some(format!(
                     "node is excluded from the quorum because it has the data directory of \
-                         {owner}"
+                     {owner}"
                 ));
             }
             "node lost its data and is excluded from the quorum until the leader readmits it"
         } else if !conf.is_stable() && conf.contains(me) && !conf.old_conf.contains(me) {
             // The old voters must still form a quorum without this node.
-
             "the membership change that makes this node a voter has not committed yet"
         } else {
             self.halted()?.reason.message()

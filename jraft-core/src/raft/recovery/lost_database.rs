@@ -1,7 +1,7 @@
 //! The repair of a node whose state machine is on disk, and whose database is lost or stale.
 //!
 //! The node cannot rebuild the state, because the log before its checkpoint is compacted. Its term,
-//! vote and log are intact, however, so it has not lost data in the sense of `data_loss`.
+//! vote and log are intact, however, so it has not lost data in the sense of `readmission`.
 //!
 //! 1. The node votes and persists entries like any follower, and deletes nothing. It does not
 //!    campaign or advance its commit index. If the database returns, a restart resumes from it.

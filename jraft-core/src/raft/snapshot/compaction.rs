@@ -145,11 +145,10 @@ impl NodeState {
         100 + (position * 100 / members.len().max(1)) as u32
     }
 
-    /// Compacts the log, at most up to the last entry of the oldest snapshot that this node still
-    /// stores, or of the latest one if the log's budget is exhausted.
+    /// Compacts the log, at most up to the last entry of the latest snapshot.
     ///
     /// Three kinds of entries are kept even if that snapshot covers them:
-    /// - recent entries, up to the configured retention size and age;
+    /// - recent entries, up to the configured retention size and [`MAX_RETENTION_AGE`];
     /// - entries that a lagging peer still needs, up to [`Self::max_bytes_for_peer`];
     /// - entries that are not applied yet. Only a snapshot installed from the leader can cover such
     ///   entries.

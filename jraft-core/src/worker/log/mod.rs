@@ -213,7 +213,7 @@ impl LogThread {
         drop(receiver.await);
     }
 
-    /// Returns the number of log fsyncs, plus the saves to separate metadata storages.
+    /// Returns the number of log fsyncs.
     pub(crate) fn fsync_count(&self) -> u64 {
         self.log_syncs.load(Ordering::Relaxed)
     }

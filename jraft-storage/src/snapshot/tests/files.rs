@@ -11,7 +11,7 @@
 //!
 //! A test snapshot is identified by its last log index: `files(20)` and `table(20)` are the files
 //! and the file table of the snapshot that ends at entry 20. `disk_with_snapshots` takes such
-//! indexes, and the number of snapshots to retain.
+//! indexes.
 //!
 //! `Crash::LoseUnsynced` is a power loss that drops all unsynced changes.
 
