@@ -355,14 +355,17 @@ fn admin_tool_reports_access_errors() {
     let (mut cluster, _runtimes) = start_group_in(&world, "denied", files);
     cluster.commit_value(1);
     drop(certificates.issue("client"));
-    let voters = [0, 1, 2].map(|index| cluster.address(index)).join(",");
     for (name, arguments, expected) in [
         (
             "client",
             &["status"][..],
             "status unavailable: only members and admins may send this request",
         ),
-        ("client", &["reset-peers", &voters], "only members and admins may send this request"),
+        (
+            "client",
+            &["snapshot", cluster.address(0)],
+            "only members and admins may send this request",
+        ),
         ("client", &["status", "--all-groups"], "only members and admins may send this request"),
         // With `--member other`, the tool connects only to nodes whose certificate names "other".
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),

@@ -87,7 +87,12 @@ impl CliService {
                 }
                 Err(error) => error,
             };
-            if should_retry && !is_non_member(&error) && clock.now() + RETRY_INTERVAL < deadline {
+            if clock.now() + RETRY_INTERVAL >= deadline {
+                // The deadline may have cut this attempt short, so an earlier error says more.
+                errors.entry(peer).or_insert(error);
+                continue;
+            }
+            if should_retry && !is_non_member(&error) {
                 requests.push(request(peer.clone(), RETRY_INTERVAL));
             }
             errors.insert(peer, error);
