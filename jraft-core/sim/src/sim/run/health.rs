@@ -131,6 +131,11 @@ pub(super) fn check_all_healthy(world: &Arc<World>) {
             && signals.failure_tolerance() == voters.saturating_sub(signals.quorum())
     };
     await_or_fail(world, world.election_and_commit_limit_nanos(), is_healthy, || {
-        "failure_tolerance: the group has converged, but is not reported as healthy".to_owned()
+        let reports = Signals::read(world).0.into_iter().flatten();
+        let checks = reports.map(|report| format!("{}: {:?}", report.status.id, report.checks));
+        let checks = checks.collect::<Vec<_>>().join("; ");
+        format!(
+            "failure_tolerance: the group has converged, but is not reported as healthy: {checks}"
+        )
     });
 }
