@@ -17,10 +17,6 @@ use serde_json::Value;
 /// The simulated hours to run. `JRAFT_SIM_HOURS` overrides it.
 const HOURS: f64 = 10.0;
 
-/// The seed and the violation of a defect that is not fixed yet: after disks are wiped during
-/// membership changes, the group converges, but does not report all voters as healthy.
-const KNOWN_DEFECT: (u64, &str) = (359, "failure_tolerance: the group has converged");
-
 /// Coverage counters that may remain 0 after ten hours, each with the reason why it is rare.
 const RARE: [(&str, &str); 2] = [
     // Leaders that were elected after a later term already had a leader.
@@ -208,16 +204,12 @@ fn ten_simulated_hours_pass_with_full_coverage() {
     let output = sim(&["run", "--hours", &hours.to_string(), "--json"]);
     print_uncaptured(&String::from_utf8_lossy(&output.stdout));
     let summary = json(&output);
-    let violations = summary["violations"].as_array().unwrap();
-    let is_known = |violation: &Value| {
-        violation["seed"] == KNOWN_DEFECT.0
-            && violation["text"].as_str().unwrap().starts_with(KNOWN_DEFECT.1)
-    };
-    assert!(
-        violations.iter().all(is_known),
+    assert_eq!(
+        summary["violations"].as_array().unwrap().len(),
+        0,
         "there must be no violations; see the output above for the next steps"
     );
-    assert_eq!(exit_code(&output) == 0, violations.is_empty());
+    assert_eq!(exit_code(&output), 0);
     assert!(summary["simulated_hours"].as_f64().unwrap() >= hours);
     if hours < HOURS {
         return;
