@@ -361,11 +361,7 @@ fn admin_tool_reports_access_errors() {
             &["status"][..],
             "status unavailable: only members and admins may send this request",
         ),
-        (
-            "client",
-            &["snapshot", cluster.address(0)],
-            "only members and admins may send this request",
-        ),
+        ("client", &["snapshot", cluster.address(0)], "only admins may send this request"),
         ("client", &["status", "--all-groups"], "only members and admins may send this request"),
         // With `--member other`, the tool connects only to nodes whose certificate names "other".
         ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
