@@ -9,8 +9,8 @@ use crate::node_status::NodeStatus;
 /// The error of a request that changes a group: a command, a membership change, a leadership
 /// transfer or a snapshot.
 ///
-/// The variant tells whether the request has taken effect, so this enum is exhaustive. A request
-/// that changes nothing, such as a read, fails with a [`Rejection`], which converts into this type.
+/// The variant indicates whether the request has taken effect, so this enum is exhaustive. Reads
+/// fail with a [`Rejection`], which converts into this type.
 ///
 /// `Debug` prints the same text as `Display`, so the error is readable when `main` returns it.
 #[derive(Clone, PartialEq, thiserror::Error)]
