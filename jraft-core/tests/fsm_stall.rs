@@ -56,6 +56,7 @@ fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
         node.watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(node.propose::<i64>(encode_number(1)).await.unwrap(), 1);
         lines.wait_for("is blocking all applies").await;
+        lines.wait_for("duration_ms=5").await;
         lines.wait_for("method=on_leader_start").await;
         let error = services.swap_remove(first).shutdown().await.unwrap_err();
         assert!(error.message().contains("blocked in on_leader_start"), "{error}");

@@ -257,15 +257,14 @@ fn role_changes_are_logged_with_terms_and_reason() {
         service.shutdown().await.unwrap();
         let lines = lines.0.lock().unwrap().clone();
         for expected in [
-            "not started (term 0) to follower (term 0) reason=started",
-            "follower (term 0) to candidate (term 1) reason=it is the only voter",
-            "candidate (term 1) to leader (term 1) reason=won the election",
-            "leader (term 1) to follower (term 1) reason=Raft node is going to quit.",
-            "follower (term 1) to shutting down (term 1) reason=Raft node is going to quit.",
+            "not started (term 0) to follower (term 0) reason=started term=0",
+            "follower (term 0) to candidate (term 1) reason=it is the only voter term=1",
+            "candidate (term 1) to leader (term 1) reason=won the election term=1",
+            "leader (term 1) to follower (term 1) reason=Raft node is going to quit. term=1",
+            "follower (term 1) to shutting down (term 1) reason=Raft node is going to quit. term=1",
         ] {
             let expected = format!("role changed from {expected}");
-            let is_logged = lines.iter().any(|line| line.starts_with(&expected));
-            assert!(is_logged, "{expected:?} in {lines:#?}");
+            assert!(lines.contains(&expected), "{expected:?} in {lines:#?}");
         }
     });
 }

@@ -104,11 +104,11 @@ fn evicted_entries_are_read_from_disk() {
             assert_eq!(node.status().last_log.index.0, 11);
             disk.faults.read_threads.lock().unwrap().clear();
             assert_eq!(scan(node).await, expected);
-            // The entries were read from disk, and none of them on this thread. The test
+            // The 11 entries were read from disk in 5 ranges, none of them on this thread. The test
             // shares its thread with the event loop, which must not block on the disk.
             let read_threads = disk.faults.read_threads.lock().unwrap();
             assert!(
-                !read_threads.is_empty() && !read_threads.contains(&std::thread::current().id()),
+                read_threads.len() == 5 && !read_threads.contains(&std::thread::current().id()),
                 "{read_threads:?}"
             );
         }
