@@ -13,7 +13,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} has no leader and cannot accept proposals."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` shows the reason for each member. See the entry for JraftNoLeader in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` shows the reason for each member. See the entry for JraftNoLeader in docs/operations.md."
 
   - alert: JraftGroupDown
     expr: max by (group) (last_over_time(jraft_has_leader[1h])) unless max by (group) (jraft_has_leader)
@@ -44,7 +44,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "The state machines of group {{ $labels.group }} have diverged: clients get inconsistent results."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the member. See the entry for JraftStateDiverged in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the member. See the entry for JraftStateDiverged in docs/operations.md."
 
   - alert: JraftMemberLostData
     expr: jraft_lost_data == 1
@@ -60,7 +60,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "Group {{ $labels.group }} will lose its quorum if one more voter fails."
-      description: "`jraft-admin {{ $labels.group }} PEERS status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} status` identifies the unhealthy voter. See the entry for JraftNoFailureTolerance in docs/operations.md."
 
   - alert: JraftMemberWithoutLeader
     expr: (jraft_has_leader == 0 and jraft_voters > 0 unless jraft_is_removed == 1) and on (group) max by (group) (jraft_has_leader) == 1
@@ -101,7 +101,7 @@ groups:
   # The same, for processes that export only totals (`MetricsLevel::Totals`).
   #
   # None of these replaces JraftSplitBrain: two leaders of one group give the same totals as the
-  # leaders of two groups. Run `jraft-admin --all-groups PEERS status` periodically, or scrape
+  # leaders of two groups. Run `jraft-admin PEERS status` periodically, or scrape
   # `/metrics?group=NAME` for the groups that need the alert.
 
   - alert: JraftGroupsWithoutLeader
@@ -110,7 +110,7 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $labels.node }} knows no leader in {{ $value }} groups."
-      description: "`jraft-admin --all-groups PEERS status` shows whether the groups or only this process are affected."
+      description: "`jraft-admin PEERS status` shows whether the groups or only this process are affected."
 
   - alert: JraftGroupsNoFailureTolerance
     expr: sum by (job) (jraft_groups{state="no_failure_tolerance"}) > 0
@@ -118,14 +118,14 @@ groups:
     labels: {severity: page}
     annotations:
       summary: "{{ $value }} groups will lose their quorum if one more voter fails."
-      description: "`jraft-admin --all-groups PEERS status` identifies the unhealthy process."
+      description: "`jraft-admin PEERS status` identifies the unhealthy process."
 
   - alert: JraftGroupsFailed
     expr: jraft_groups{state=~"failed|halted|diverged"} > 0
     labels: {severity: page}
     annotations:
       summary: "{{ $value }} groups on {{ $labels.node }} have {{ $labels.state }}."
-      description: "`jraft-admin groups PEERS --unhealthy` lists them."
+      description: "`jraft-admin PEERS groups --unhealthy` lists them."
 
   - alert: JraftGroupsLostData
     expr: jraft_groups{state="lost_data"} > 0 unless delta(jraft_groups{state="lost_data"}[5m]) < 0
@@ -159,7 +159,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "The groups of {{ $labels.node }} have changed their leader {{ $value | humanize }} times in 15 minutes, on average."
-      description: "`jraft-admin --all-groups PEERS why --since 15m` shows the causes."
+      description: "`jraft-admin PEERS why --since 15m` shows the causes."
 
   - alert: JraftCertificateExpires
     expr: jraft_tls_expires_timestamp_seconds - time() < 21 * 86400
@@ -191,7 +191,7 @@ groups:
     labels: {severity: ticket}
     annotations:
       summary: "Group {{ $labels.group }} has changed its leader {{ $value | humanize }} times in 15 minutes."
-      description: "`jraft-admin {{ $labels.group }} PEERS why` shows the causes. Common ones are a slow disk, CPU starvation and an unreliable network."
+      description: "`jraft-admin PEERS -g {{ $labels.group }} why` shows the causes. Common ones are a slow disk, CPU starvation and an unreliable network."
 
   - alert: JraftEventLoopLag
     expr: histogram_quantile(0.99, sum by (instance, loop, le) (rate(jraft_event_loop_lag_seconds_bucket[5m]))) > 0.1  # a tenth of the timeout

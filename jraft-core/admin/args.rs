@@ -3,37 +3,33 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, Subcommand};
-use jraft_core::members::ParseError;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
+use jraft_core::members::{Endpoint, ParseError};
 use jraft_core::{Configuration, GroupId, PeerId, Runtime, StartError, TlsFiles};
 
-/// How long a query waits for a leader.
-pub(crate) const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a command that changes the group waits for a leader. Longer than for a query, because
-/// the previous command may have triggered an election.
-const CHANGE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long `reset-peers` waits for a leader. A member with priority 0 campaigns only after about
 /// ten election timeouts.
 const RESET_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Administer a Raft group of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
+/// Administer Raft groups of jraft or SOFAJRaft nodes: health, membership, leadership, snapshots
+///
+/// The command asks the processes in PEERS for their groups, and then every process that shares a
+/// group with one of them. SOFAJRaft cannot list its groups, so it needs --group.
 #[derive(Parser, Debug)]
-#[command(name = "jraft-admin", version, override_usage = USAGE, after_help = EXAMPLES)]
+#[command(name = "jraft-admin", version, after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The group name
-    pub(crate) group: GroupId,
-    /// Some or all of the members: host:port,host:port,host:port
+    /// Some or all of the processes: host:port,host:port,host:port
     #[arg(value_parser = parse_peers)]
     pub(crate) peers: Configuration,
     #[command(subcommand)]
     pub(crate) command: Command,
-    #[command(flatten)]
-    pub(crate) common: CommonArgs,
-}
-
-// The options of all commands.
-#[derive(clap::Args, Debug)]
-pub(crate) struct CommonArgs {
+    /// Apply the command to this group [default: all groups, unless it changes members]
+    #[arg(long, short, global = true, value_name = "NAME")]
+    pub(crate) group: Option<GroupId>,
+    /// Apply `replace` or `reset-peers` to all groups
+    #[arg(long, global = true)]
+    all: bool,
     /// Print the result as one line of JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -60,7 +56,21 @@ pub(crate) struct CommonArgs {
     member_names: Vec<String>,
 }
 
-impl CommonArgs {
+impl Args {
+    /// Parses the command line, and exits with 2 if it is invalid.
+    pub(crate) fn parse_or_exit() -> Self {
+        let args = Self::parse();
+        let problem = match (&args.command, &args.group) {
+            (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
+            (Command::OneGroup(_), None) => "this command applies to one group: add `--group NAME`",
+            (Command::Replace { .. } | Command::ResetPeers { .. }, None) if !args.all => {
+                "this command changes members: add `--group NAME` or `--all`"
+            }
+            _ => return args,
+        };
+        Self::command().error(ErrorKind::MissingRequiredArgument, problem).exit()
+    }
+
     /// Returns how long to wait for a membership change or snapshot (`--wait`).
     pub(crate) fn operation_timeout(&self) -> Duration {
         Duration::from_secs(self.wait.into())
@@ -86,25 +96,71 @@ impl CommonArgs {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
-    /// Show the role, log position and health of each member
+    /// Show the health of each member of one group, or of each process and each problem
     Status,
-    /// Explain why the leader changed, or why there is no leader
+    /// List the groups, with the leader, members and problems of each
+    #[command(long_about = GROUPS)]
+    Groups(Filter),
+    /// Explain why leaders changed, or why there is no leader
     #[command(long_about = WHY)]
     Why(WhyArgs),
-    /// Show replication lag and latencies of all members, refreshed every second
+    /// Show replication lag and latencies, or the busiest groups, refreshed every second
     #[command(long_about = TOP)]
     Top {
         /// Sample for one second, print the result and exit
         #[arg(long)]
         once: bool,
     },
-    /// Serve the group's status page from this machine
+    /// Serve the status page from this machine
     #[command(long_about = DASHBOARD)]
     Dashboard {
         /// The address to listen on; port 0 picks a free port
         #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
         listen: String,
     },
+    #[command(flatten)]
+    OneGroup(GroupCommand),
+    /// Replace a voter, or with --all a process in all of its groups. Safe to retry
+    #[command(long_about = REPLACE)]
+    Replace {
+        /// The member to remove; it may be down
+        old: PeerId,
+        /// The member to add. Start it first, without an initial configuration
+        #[arg(value_parser = parse_peer)]
+        new: PeerId,
+    },
+    /// Save a snapshot of each group on one of its members; exit with 1 if a group has none, or
+    /// one that may lack acknowledged writes
+    ///
+    /// A node keeps the snapshot for an hour, unless it stops or gets this command again.
+    Snapshot {
+        /// The processes that may save snapshots: host:port,host:port [default: all]
+        #[arg(value_name = "PROCESSES", value_parser = parse_peers)]
+        on: Option<Configuration>,
+    },
+    /// Check that the members of each group have the same state, by comparing hashes. Hashing
+    /// briefly pauses each state machine
+    CheckHash,
+    /// Spread the leaders evenly over the healthy processes
+    Rebalance {
+        /// Only these groups, which may run on SOFAJRaft. PEERS must contain a member of each
+        groups: Vec<GroupId>,
+    },
+    /// Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
+    #[command(long_about = RESET_PEERS)]
+    ResetPeers {
+        /// All surviving members: host:port,host:port
+        #[arg(value_parser = parse_peers)]
+        survivors: Configuration,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+// The commands that need `--group`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum GroupCommand {
     /// Print the leader
     Leader,
     /// List the voters
@@ -140,14 +196,6 @@ pub(crate) enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Replace a voter in one membership change. Safe to retry
-    Replace {
-        /// The voter to remove; it may be down
-        old: PeerId,
-        /// The voter to add. Start its node first
-        #[arg(value_parser = parse_peer)]
-        new: PeerId,
-    },
     /// Add a learner
     AddLearner {
         /// The new learner
@@ -170,72 +218,35 @@ pub(crate) enum Command {
         /// The new leader, or `best` for the most up-to-date follower
         to: TransferTarget,
     },
-    /// Save a snapshot on one node; exit with 1 if it may lack acknowledged writes
-    ///
-    /// The node keeps the snapshot for an hour, unless it stops or gets this command again.
-    Snapshot {
-        /// The node
-        #[arg(value_parser = parse_peer)]
-        peer: PeerId,
-    },
-    /// Check that all members have the same state, by comparing hashes. Hashing briefly pauses each
-    /// state machine
-    CheckHash,
-    /// Spread the leaders of the named groups evenly over their members
-    Rebalance {
-        /// The other groups. PEERS must contain a member of each
-        groups: Vec<GroupId>,
-    },
-    /// Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
-    #[command(long_about = RESET_PEERS)]
-    ResetPeers {
-        /// The new voters: all surviving members
-        #[arg(value_parser = parse_peers)]
-        voters: Configuration,
-        /// Do not ask for confirmation
-        #[arg(long)]
-        yes: bool,
-    },
+}
+
+// Selects the groups to list.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Filter {
+    /// List only the groups that have a problem
+    #[arg(long)]
+    pub(crate) unhealthy: bool,
+    /// List only the groups of which this process is a member
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) on: Option<Endpoint>,
 }
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct WhyArgs {
-    /// Explain the last N leader changes
+    /// Explain the last N leader changes of each group
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) last: usize,
     /// Explain all leader changes in this period, such as 90s, 15m, 12h or 7d
     #[arg(long, value_name = "DURATION", conflicts_with = "last")]
     #[arg(value_parser = humantime::parse_duration)]
     pub(crate) since: Option<Duration>,
-    /// Print the flight recorder events of all members in causal order
+    /// Print the flight recorder events of one group in causal order
     #[arg(long)]
     pub(crate) timeline: bool,
     /// Read these flight recorder dumps instead of querying the members. Nodes write dumps to
     /// `recorder/` in their data directory
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) file: Vec<PathBuf>,
-}
-
-impl Command {
-    /// Returns how long to wait for a leader, or `None` if the command does not need one.
-    pub(crate) const fn leader_wait_timeout(&self) -> Option<Duration> {
-        match self {
-            Self::Status
-            | Self::Top { .. }
-            | Self::Dashboard { .. }
-            | Self::Why(_)
-            | Self::Snapshot { .. }
-            | Self::ResetPeers { .. } => None,
-            Self::Leader | Self::Peers { .. } | Self::Learners { .. } => Some(QUERY_LEADER_TIMEOUT),
-            _ => Some(CHANGE_LEADER_TIMEOUT),
-        }
-    }
-
-    /// Returns whether the command asks the leader to act, rather than only querying it.
-    pub(crate) fn acts_on_leader(&self) -> bool {
-        let is_query = matches!(self, Self::Leader | Self::Peers { .. } | Self::Learners { .. });
-        !is_query && self.leader_wait_timeout().is_some()
-    }
 }
 
 fn parse_peer(text: &str) -> Result<PeerId, ParseError> {
@@ -258,20 +269,38 @@ impl std::str::FromStr for TransferTarget {
     }
 }
 
-const USAGE: &str = "\
-jraft-admin [OPTIONS] <GROUP> <PEERS> <COMMAND>
-       jraft-admin [OPTIONS] --all-groups <PEERS> <COMMAND>
-       jraft-admin groups [OPTIONS] <PEERS>";
+const GROUPS: &str = "\
+List the groups, with the leader, members and problems of each
+
+  jraft-admin $PEERS groups --unhealthy
+  jraft-admin $PEERS groups --on 127.0.0.1:8083       the groups that its replacement must start
+  jraft-admin $PEERS groups --json | jq -r '.groups[].group'
+
+TOLERANCE is the number of further voters that can fail.";
+
+const REPLACE: &str = "\
+Replace a voter, or with --all a process in all of its groups. Safe to retry
+
+A voter is replaced in one membership change, after the new voter has caught up. For all groups:
+
+  1. jraft-admin $PEERS groups --on OLD          lists the groups
+  2. start them on NEW, without an initial configuration
+  3. jraft-admin $PEERS --all replace OLD NEW
+  4. jraft-admin $PEERS rebalance                gives NEW its share of the leaders
+
+Sixteen groups change at a time, and each keeps serving. A group that fails does not stop the others.
+Run the command again to continue with the groups that remain.";
 
 const WHY: &str = "\
-Explain why the leader changed, or why there is no leader
+Explain why leaders changed, or why there is no leader
 
-  jraft-admin counter $PEERS why                  the last change
-  jraft-admin counter $PEERS why --since 12h      all changes in the last 12 hours
+  jraft-admin $PEERS why                  the last change
+  jraft-admin $PEERS why --since 12h      all changes in the last 12 hours
 
 If the group has no leader now, that is explained first. Each explanation gives the cause, the
 records that support it, and the section of docs/operations.md with the remedy. Times are in UTC.
-They are corrected for the offset between each member's clock and this machine's.
+They are corrected for the offset between each member's clock and this machine's. For
+several groups, each cause is shown once, with the number of groups and the latest example.
 
 The command queries the flight recorder of every member, which holds its last 1024 events about
 leaders, membership and disks (fewer in a process with over 16 groups). A restart clears a member's
@@ -283,10 +312,10 @@ Exit status:
   3  the cause of at least one event could not be determined";
 
 const TOP: &str = "\
-Show replication lag and latencies of all members, refreshed every second
+Show replication lag and latencies, or the busiest groups, refreshed every second
 
-The first line shows the leader and how many failures the group tolerates. Warnings appear below
-the affected member.
+For one group, the first line shows the leader and how many failures the group tolerates. Warnings
+appear below the affected member.
 
   LAG           entries by which the member trails the leader's log
   LAST CONTACT  time since its last response to the leader
@@ -294,61 +323,52 @@ the affected member.
   FSYNC p99     latency of a log fsync
   APPLY p99     time for the state machine to apply a batch
 
-Exit status with --once: 0 if the group is healthy, 1 otherwise.";
+Exit status with --once: 0 if all groups are healthy, 1 otherwise.";
 
 const DASHBOARD: &str = "\
-Serve the group's status page from this machine
+Serve the status page from this machine
 
 Prints the URL of the page. To open it from another machine, choose a port and forward it:
-  jraft-admin counter $PEERS dashboard --listen 127.0.0.1:9000
+  jraft-admin $PEERS dashboard --listen 127.0.0.1:9000
   ssh -L 9000:127.0.0.1:9000 THIS_MACHINE         then open http://127.0.0.1:9000";
 
 const RESET_PEERS: &str = "\
-Force a new configuration after permanent quorum loss. Unsafe: committed writes may be lost
+Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
 
-A group without a quorum cannot commit entries, including membership changes. This command sets the
-voters on all of VOTERS without consensus, removes the learners, and waits for a leader. All VOTERS
-must be running.
+A group without a quorum cannot commit entries, including membership changes. This command sets its
+voters without consensus, removes its learners, and waits for a leader. All SURVIVORS must be running.
+
+With --group, the voters become exactly SURVIVORS. The command is rejected if a quorum still follows
+a leader; use `change` then.
+
+With --all, it changes each group whose surviving voters with data are too few for a quorum, and
+keeps the voters that are among SURVIVORS. Use `replace` for the other groups. Include processes that
+were restarted with empty disks. A group with no member among SURVIVORS is not found.
 
 Writes that were stored only on the missing members are lost, even if they were acknowledged. If
 those members are still running and elect a leader, the group splits in two, so make sure that they
-cannot return.
-Afterwards, add new members with `add`.
-
-The command is rejected if a quorum still follows a leader. Use `change` in that case.";
+cannot return. Afterwards, add new members with `add`.";
 
 const EXAMPLES: &str = "\
 Exit status:
-  0  success
-  1  rejected, no leader, an unhealthy member (`status`, `top`), a member that returned no
-     records (`why`), a failed `check-hash`, or a snapshot that may lack writes
+  0  success for all groups
+  1  rejected for some group, no leader, an unhealthy member (`status`, `top`, `rebalance`), missing
+     records (`why`), or an unreachable process that may host further groups
   2  invalid arguments
-  3  outcome unknown: the change may have taken effect or still be in progress; check `peers`
+  3  outcome unknown: the change may have taken effect or still be in progress; check `peers`.
+     For `why`: the cause is unknown
 
-Examples for a three-node group named `counter`:
+Examples:
   PEERS=127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083
-  jraft-admin counter $PEERS status                                   (find an unhealthy member)
-  jraft-admin counter $PEERS why                                      (explain the last election)
-  jraft-admin counter $PEERS why --since 12h
-  jraft-admin counter $PEERS top
-  jraft-admin counter $PEERS dashboard
-  jraft-admin counter $PEERS leader
-  jraft-admin counter $PEERS peers --alive
-  jraft-admin counter $PEERS learners --json
-  jraft-admin counter $PEERS add 127.0.0.1:8084
-  jraft-admin counter $PEERS remove 127.0.0.1:8084
-  jraft-admin counter $PEERS change 127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8085
-  jraft-admin counter $PEERS replace 127.0.0.1:8083 127.0.0.1:8084    (8083 has failed)
-  jraft-admin counter $PEERS add-learner 127.0.0.1:8086
-  jraft-admin counter $PEERS remove-learner 127.0.0.1:8086
-  jraft-admin counter $PEERS promote 127.0.0.1:8086
-  jraft-admin counter $PEERS transfer best                            (before stopping the leader)
-  jraft-admin counter $PEERS snapshot 127.0.0.1:8081
-  jraft-admin counter $PEERS check-hash                               (detect diverged replicas)
-  jraft-admin orders $PEERS rebalance users stock                     (three groups)
-  jraft-admin counter $PEERS reset-peers 127.0.0.1:8081               (the other two are lost)
-
-Processes with many groups (`jraft-admin --all-groups --help` has the details):
-  jraft-admin groups $PEERS                                           (one line per group)
-  jraft-admin --all-groups $PEERS status
-  jraft-admin --all-groups $PEERS replace 127.0.0.1:8083 127.0.0.1:8084";
+  jraft-admin $PEERS status                                   (find an unhealthy member)
+  jraft-admin $PEERS why --since 15m                          (explain the last elections)
+  jraft-admin $PEERS top
+  jraft-admin $PEERS groups --unhealthy                       (one line per group)
+  jraft-admin $PEERS rebalance                                (after a restart)
+  jraft-admin $PEERS snapshot                                 (before a backup)
+  jraft-admin $PEERS -g counter status                        (one of many groups)
+  jraft-admin $PEERS -g counter transfer best                 (before stopping the leader)
+  jraft-admin $PEERS -g counter add 127.0.0.1:8084
+  jraft-admin $PEERS -g counter peers --alive --json
+  jraft-admin $PEERS --all replace 127.0.0.1:8083 127.0.0.1:8084    (8083 has failed)
+  jraft-admin $PEERS --all reset-peers 127.0.0.1:8081               (the other two are lost)";

@@ -1,9 +1,9 @@
 //! `jraft-admin`: a command-line front end for `CliService`.
 #![allow(clippy::print_stderr, reason = "a command-line tool prints its errors")]
 
-mod all_groups;
+mod admin;
 mod args;
-mod commands;
+mod members;
 mod output;
 mod reset;
 mod snapshot;
@@ -14,49 +14,19 @@ mod why;
 use std::io;
 use std::process::ExitCode;
 
-use clap::Parser;
-use jraft_core::Runtime;
+use indicatif::{ProgressBar, ProgressStyle};
 use jraft_core::admin::CliService;
 
-use all_groups::args::ClusterArgs;
-use all_groups::cluster::Cluster;
-use args::{Args, CommonArgs};
-use commands::Admin;
+use admin::Admin;
+use args::Args;
 use output::{EXIT_UNKNOWN, Failure, Output, print};
+
+const PROGRESS_TEMPLATE: &str = "{wide_bar} {pos}/{len}, {eta} left";
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    if let Some(ClusterArgs { peers, command, common, .. }) = ClusterArgs::parse_if_requested() {
-        let election_wait = common.election_wait();
-        let command = async |cli, runtime| {
-            all_groups::run(Cluster { cli, runtime, seeds: peers.0, election_wait }, command).await
-        };
-        return run(&common, command).await;
-    }
-    let Args { group, peers, command, common } = Args::parse();
-    let may_mean_all_groups = group.as_str() == "groups";
-    let election_wait = common.election_wait();
-    let command =
-        async |cli, runtime| Admin { cli, runtime, group, peers, election_wait }.run(command).await;
-    let exit_code = run(&common, command).await;
-    if may_mean_all_groups && exit_code != ExitCode::SUCCESS {
-        eprintln!("`groups` was taken as a group name. For all groups, write `--all-groups`.");
-    }
-    exit_code
-}
-
-/// Runs `command` with a client that has the options `args`, and prints the result.
-async fn run(
-    args: &CommonArgs,
-    command: impl AsyncFnOnce(CliService, Runtime) -> Result<Output, Failure>,
-) -> ExitCode {
-    let result = match args.runtime() {
-        Ok(runtime) => {
-            let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
-            command(cli, runtime).await
-        }
-        Err(error) => Err(Failure::invalid(error.to_string())),
-    };
+    let args = Args::parse_or_exit();
+    let result = run(&args).await;
     // Write whole lines, so that they do not interleave with the output of other processes that
     // share stderr.
     let mut err = io::LineWriter::new(io::stderr());
@@ -65,4 +35,23 @@ async fn run(
         eprintln!("cannot print the result: {error}");
         ExitCode::from(EXIT_UNKNOWN)
     })
+}
+
+/// Runs the command. Shows a progress bar if standard error is a terminal.
+async fn run(args: &Args) -> Result<Output, Failure> {
+    let runtime = args.runtime().map_err(|error| Failure::invalid(error.to_string()))?;
+    let style = ProgressStyle::with_template(PROGRESS_TEMPLATE).expect("the template is valid");
+    // The bar is drawn only once it has received a position.
+    let bar = ProgressBar::no_length().with_style(style);
+    let updated_bar = bar.clone();
+    let cli = CliService::new(&runtime).change_timeout(args.operation_timeout());
+    let cli = cli.on_progress(move |finished, total| {
+        updated_bar.set_length(total as u64);
+        updated_bar.set_position(finished as u64);
+    });
+    let (peers, group) = (args.peers.clone(), args.group.clone());
+    let admin = Admin { cli, runtime, peers, group, election_wait: args.election_wait() };
+    let result = admin.run(&args.command).await;
+    bar.finish_and_clear();
+    result
 }

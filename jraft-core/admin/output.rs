@@ -1,15 +1,19 @@
 //! The result of a command, as text, as JSON and as an exit status.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use jraft_core::{Error, PeerId, RaftError, Status};
+use jraft_core::admin::GroupResults;
+use jraft_core::{Error, GroupId, PeerId, RaftError, Rejection, Status};
 use serde_json::{Value, json};
 
 /// The exit status if the command was rejected or found a problem.
 pub(crate) const EXIT_FAILURE: u8 = 1;
 /// The exit status if the outcome is unknown.
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
+/// The maximum number of group names in one line of text. The JSON output has all of them.
+const MAX_NAMES: usize = 20;
 
 /// The output of a command that ran to completion.
 #[derive(Debug)]
@@ -25,10 +29,6 @@ pub(crate) struct Output {
 impl Output {
     pub(crate) fn new(text: String, json: Value) -> Self {
         Self { text, json, exit_code: 0, hint: None }
-    }
-
-    pub(crate) fn message(message: String) -> Self {
-        Self::new(message.clone(), json!({ "message": message }))
     }
 
     /// Lists peers one per line, or as a JSON array under `key`.
@@ -86,16 +86,89 @@ impl Failure {
         Self::rejected(Status::new(RaftError::EINVAL, message))
     }
 
-    /// Creates the failure of a command that changes the group. Unless `error` is a definite
-    /// rejection, the outcome is unknown: the change may still have taken effect.
-    pub(crate) fn from_admin_error(error: Error) -> Self {
-        Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
-    }
-
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self { is_unknown: !error.is_rejected(), status: error.into(), hint: None }
+    }
+}
+
+impl From<Rejection> for Failure {
+    fn from(rejection: Rejection) -> Self {
+        Self::rejected(rejection.into())
+    }
+}
+
+pub(crate) fn rejection(code: RaftError, message: String) -> Error {
+    Rejection::Invalid(Status::new(code, message)).into()
+}
+
+/// Counts the groups that succeeded, after the words `action`. Adds one line for each kind of
+/// error, with its groups and the message of the first.
+pub(crate) fn summarize(action: &str, results: &GroupResults) -> Output {
+    let (mut succeeded, mut errors) = (Vec::new(), Vec::new());
+    for (group, result) in results {
+        match result {
+            Ok(()) => succeeded.push(group),
+            Err(error) => errors.push((group, error)),
+        }
+    }
+    let mut kinds: BTreeMap<_, (Vec<&GroupId>, &str)> = BTreeMap::new();
+    let mut failed = BTreeMap::new();
+    for (group, error) in &errors {
+        let (code, message) = (error.status().error().name(), error.status().message());
+        let outcome = if error.is_rejected() { "rejected" } else { "unknown" };
+        kinds.entry((outcome, code)).or_insert((Vec::new(), message)).0.push(group);
+        failed.insert(group, json!({ "outcome": outcome, "code": code, "message": message }));
+    }
+    let mut text = format!("{action} {}", count_groups(succeeded.len()));
+    for ((outcome, code), (groups, message)) in kinds {
+        let outcome = if outcome == "unknown" { "outcome unknown" } else { "failed" };
+        let (count, names) = (count_groups(groups.len()), list_names(&groups));
+        text += &format!("\n{outcome} in {count} ({names}): {message} ({code})");
+    }
+    let output = Output::new(text, json!({ "succeeded": succeeded, "failed": failed }));
+    if errors.iter().any(|(_, error)| !error.is_rejected()) {
+        return Output { exit_code: EXIT_UNKNOWN, ..output };
+    }
+    output.fail_if(!errors.is_empty())
+}
+
+pub(crate) fn list_names(groups: &[&GroupId]) -> String {
+    let names: Vec<&str> = groups.iter().take(MAX_NAMES).map(|group| group.as_str()).collect();
+    match groups.len() - names.len() {
+        0 => names.join(", "),
+        more => format!("{} and {more} more, which --json lists", names.join(", ")),
+    }
+}
+
+/// Formats `1 group` or `2 groups`.
+pub(crate) fn count_groups(count: usize) -> String {
+    format!("{count} group{}", if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Prompts for confirmation unless `is_confirmed` is set. Fails on EOF or any input other than
+/// `yes`.
+pub(crate) fn confirm(is_confirmed: bool, prompt: &str) -> Result<(), Failure> {
+    let mut input = String::new();
+    if is_confirmed
+        || writeln!(io::stderr(), "{prompt}").is_ok()
+            && io::stdin().read_line(&mut input).is_ok()
+            && input.trim() == "yes"
+    {
+        return Ok(());
+    }
+    let status = Status::new(RaftError::ECANCELED, "not confirmed: nothing changed");
+    Err(Failure::rejected(status).hint("Run it again and type yes, or add --yes in a script."))
 }
 
 /// Aligns the cells of a table, and returns its lines. The columns for which `is_number` holds are
@@ -147,7 +220,9 @@ pub(crate) fn print(
     } else {
         let prefix = if is_unknown { "outcome unknown" } else { "rejected" };
         writeln!(err, "{prefix}: {} ({})", status.message(), status.error())?;
-        hint.map_or(Ok(()), |hint| writeln!(err, "{hint}"))?;
+        if let Some(hint) = hint {
+            writeln!(err, "{hint}")?;
+        }
     }
     Ok(ExitCode::from(exit_code))
 }

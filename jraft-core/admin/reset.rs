@@ -1,101 +1,211 @@
-//! The `reset-peers` command, which forces a configuration after permanent quorum loss.
+//! The `reset-peers` command, which forces configurations after permanent quorum loss.
 
-use jraft_core::admin::{MemberState, MemberStatus, check_same_group, leader_with_quorum};
-use jraft_core::{Configuration, LogIndex, RaftError, Status};
+use std::time::Duration;
 
-use super::commands::{Admin, confirm, reject_learners};
-use super::output::{Failure, Output};
+use jraft_core::admin::GroupResults;
+use jraft_core::admin::health::{Group, Inventory, Listing};
+use jraft_core::members::Endpoint;
+use jraft_core::status::NodeReport;
+use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, Status};
+
+use crate::admin::{Admin, check_listed, endpoints};
+use crate::members::reject_learners;
+use crate::output::{Failure, Output, confirm, count_groups, rejection, summarize};
+
+/// The maximum number of groups whose configuration is forced at a time.
+const CONCURRENT_RESETS: usize = 64;
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What to do with one group.
+enum Plan<'a> {
+    Keep,
+    /// Forces `voters` on `nodes`. A voter without data is not among them, because its empty log
+    /// would become the log of the group.
+    Force {
+        voters: Vec<PeerId>,
+        nodes: Vec<&'a PeerId>,
+    },
+    Fail(Error),
+}
 
 impl Admin {
-    /// Forces `voters` on each of them that has data, and waits until they have elected a leader.
+    /// Forces the configurations, and waits until each group has a leader.
     pub(crate) async fn reset_peers(
         &self,
-        voters: &Configuration,
+        survivors: &Configuration,
         is_confirmed: bool,
     ) -> Result<Output, Failure> {
-        reject_learners(voters)?;
-        let mut survivors = self.cli.get_member_statuses(&self.group, voters).await;
-        survivors.retain(|member| voters.contains(&member.peer));
-        if let Some(leader) = self.find_working_leader(&survivors).await {
-            // A leader's `members` is the group's current configuration.
-            if leader.members.is_some_and(|members| same_voters(&members, voters)) {
-                let message = format!("the voters are already {voters}: nothing changed");
-                return Ok(Output::message(message));
-            }
-            let message = format!("the group has a leader, {}: use `change`", leader.peer);
-            return Err(Failure::invalid(message));
+        reject_learners(survivors)?;
+        let (inventory, processes) =
+            (&self.inventory(survivors.peers()).await?, endpoints(survivors));
+        for process in &processes {
+            // The first election needs the votes of all voters.
+            let is_listed = check_listed(inventory, process);
+            is_listed.map_err(|failure| failure.hint("All SURVIVORS must be running."))?;
         }
-        survivors.iter().try_for_each(check_running)?;
-        check_same_group(&survivors).map_err(Failure::rejected)?;
-        // Forcing a configuration on a member that lost its data would make its empty log the log
-        // of the group. SOFAJRaft members report no status.
-        survivors.retain(|member| {
-            member.status().is_none_or(|status| status.last_log.index > LogIndex::ZERO)
-        });
-        if survivors.is_empty() {
-            return Err(Failure::invalid(format!(
-                "{voters} has no data: choose another member; `status` shows each last index"
-            )));
+        let (mut resets, mut results) = (Vec::new(), GroupResults::new());
+        for (name, group) in &inventory.groups {
+            let plan = match self.group {
+                Some(_) => plan_exact_voters(group, survivors)?,
+                None => plan_surviving_voters(inventory, group, &processes)?,
+            };
+            match plan {
+                Plan::Keep => {}
+                Plan::Force { voters, nodes } => {
+                    resets.push(
+                        async move { (name.clone(), self.force(name, &voters, &nodes).await) },
+                    );
+                }
+                Plan::Fail(error) => drop(results.insert(name.clone(), Err(error))),
+            }
         }
         let prompt = format!(
-            "This makes {voters} the only members without consensus. Writes that only the other \
-             members stored will be lost. If those members are still running, there will be two \
-             groups.\n\
-             Type yes if they are permanently lost:"
+            "This removes all other members from {} without consensus. Writes that only they \
+             stored will be lost. If they are still running, the groups will split in two.\n\
+             Type yes if they are permanently lost:",
+            count_groups(resets.len())
         );
-        confirm(is_confirmed, &prompt)?;
-        self.force(voters, &survivors).await
-    }
-
-    /// Returns the leader that a quorum follows, among PEERS and the members that `survivors` know.
-    async fn find_working_leader(&self, survivors: &[MemberStatus]) -> Option<MemberStatus> {
-        let statuses = || survivors.iter().filter_map(MemberStatus::status);
-        let mut peers = self.peers.peers().to_vec();
-        peers.extend(survivors.iter().map(|member| member.peer.clone()));
-        peers.extend(statuses().flat_map(|status| status.conf.peers()).cloned());
-        let known = Configuration::new(peers, Vec::new());
-        let members = self.cli.get_member_statuses(&self.group, &known).await;
-        leader_with_quorum(&members, statuses().max_by_key(|status| status.last_log)).cloned()
+        confirm(is_confirmed || resets.is_empty(), &prompt)?;
+        results.extend(self.cli.run_for_groups(resets, CONCURRENT_RESETS).await);
+        self.verify_leaders(inventory, survivors, &mut results).await;
+        let mut output = summarize("forced the configuration of", &results);
+        if inventory.groups.is_empty() {
+            output = Output { text: "no groups found".to_owned(), ..output }.fail_if(true);
+        } else if results.is_empty() {
+            output.text = "every group has a leader: nothing changed".to_owned();
+        } else if results.values().any(Result::is_ok) {
+            let hint = "These groups have lost their other voters and their learners: add members.";
+            output.hint = Some(hint.to_owned());
+        }
+        let lost = inventory.processes.keys().filter(|address| !processes.contains(address));
+        Ok(self.add_coverage(output, inventory, &lost.cloned().collect::<Vec<_>>()))
     }
 
     async fn force(
         &self,
-        voters: &Configuration,
-        nodes: &[MemberStatus],
-    ) -> Result<Output, Failure> {
+        group: &GroupId,
+        voters: &[PeerId],
+        nodes: &[&PeerId],
+    ) -> Result<(), Error> {
         for (position, node) in nodes.iter().enumerate() {
-            match self.cli.reset_peer(&self.group, &node.peer, voters.peers()).await {
+            match self.cli.reset_peer(group, node, voters).await {
                 Ok(()) => {}
-                Err(error) if position == 0 => return Err(Failure::from_admin_error(error)),
-                Err(error) => {
-                    let hint = format!("It failed on {}. Run the command again.", node.peer);
-                    return Err(Failure::unknown(error.into()).hint(hint));
-                }
+                Err(error) if position == 0 => return Err(error),
+                // The earlier nodes have changed, so this is not a rejection.
+                Err(error) => return Err(Error::Unknown(error.into())),
             }
         }
-        let done = format!("set the voters to {voters} without consensus");
-        match self.cli.wait_for_leader(&self.group, voters, self.election_wait).await {
-            Ok(leader) => Ok(Output::message(format!("{done}; the leader is {leader}"))),
-            Err(_) => {
-                let message = format!("{done}, but there is no leader yet");
-                let failure = Failure::unknown(Status::new(RaftError::EAGAIN, message));
-                Err(failure.hint("`status` shows the reason."))
+        Ok(())
+    }
+
+    /// Waits until each group in `before` has a leader with a quorum, unless it has an error in
+    /// `results`. Adds an error for each group that still has none at the timeout.
+    async fn verify_leaders(
+        &self,
+        before: &Inventory,
+        survivors: &Configuration,
+        results: &mut GroupResults,
+    ) {
+        let env = self.runtime.env();
+        let deadline = env.clock.now() + self.election_wait;
+        let mut pending: Vec<&GroupId> = before.groups.keys().collect();
+        pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
+        let has_leader = |group: &Group| {
+            let mut nodes = group.nodes.values();
+            let is_survivor = |node: &NodeReport| survivors.contains(&node.status.id);
+            // Another group with this name may run at the addresses of lost members.
+            let survivor = nodes.find(|node| is_survivor(node) && node.may_have_log());
+            group.leader_with_quorum(survivor.unwrap_or_else(|| group.view())).is_some()
+        };
+        loop {
+            let now = self.try_inventory(survivors.peers()).await;
+            pending.retain(|name| !now.groups.get(*name).is_some_and(has_leader));
+            if pending.is_empty() || env.clock.now() >= deadline {
+                break;
             }
+            env.sleep(LEADER_POLL_INTERVAL).await;
+        }
+        for group in pending {
+            let advice = "no leader with a quorum yet; `status` shows the reason";
+            let error = if results.contains_key(group) {
+                let message = format!("the configuration was forced, but there is {advice}");
+                Error::Unknown(Status::new(RaftError::EAGAIN, message))
+            } else {
+                rejection(
+                    RaftError::EAGAIN,
+                    format!("enough voters survive, but there is {advice}"),
+                )
+            };
+            results.insert(group.clone(), Err(error));
         }
     }
 }
 
-/// Fails unless the member runs and its status, if it has one, is known. The first election needs
-/// the votes of all voters.
-fn check_running(member: &MemberStatus) -> Result<(), Failure> {
-    let error = match member.state() {
-        MemberState::NotFound(error) | MemberState::Unreachable(error) => Some(error),
-        _ => member.report_error.as_ref(),
-    };
-    let Some(error) = error else { return Ok(()) };
-    Err(Failure::rejected(error.clone()).hint("All VOTERS must be running."))
+/// Plans to make `voters` the only members, whether or not they are members now.
+fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Plan<'a>, Failure> {
+    let survivors = || group.nodes.values().filter(|node| voters.contains(&node.status.id));
+    // Another group with this name may run at the addresses of lost members. Its leader is ignored.
+    let best = survivors().max_by_key(|node| node.status.last_log);
+    if let Some(leader) = best.and_then(|best| group.leader_with_quorum(best)) {
+        if leader.status.conf.diff(voters) == (Vec::new(), Vec::new()) {
+            return Ok(Plan::Keep);
+        }
+        let message = format!("the group has a leader, {}: use `change`", leader.status.id);
+        return Err(Failure::invalid(message));
+    }
+    group.check_same_group_among(|peer| voters.contains(peer)).map_err(Failure::rejected)?;
+    let nodes = survivors().filter(|node| node.may_have_log()).map(|node| &node.status.id);
+    Ok(check_plan(group, voters.peers().to_vec(), nodes.collect()))
 }
 
-fn same_voters(a: &Configuration, b: &Configuration) -> bool {
-    a.diff(b) == (Vec::new(), Vec::new())
+/// Plans to keep the voters on `survivors`, unless those with data form a quorum. Fails if they do
+/// not, but a voter that is not listed as a survivor is running.
+fn plan_surviving_voters<'a>(
+    inventory: &Inventory,
+    group: &'a Group,
+    survivors: &[Endpoint],
+) -> Result<Plan<'a>, Failure> {
+    if let Err(error) = group.check_same_group() {
+        return Ok(Plan::Fail(Rejection::Invalid(error).into()));
+    }
+    let survives = |peer: &&PeerId| survivors.contains(peer.endpoint());
+    let counts =
+        |peer: &PeerId| survives(&peer) && group.nodes.get(peer).is_some_and(NodeReport::has_data);
+    let lacks_quorum =
+        |node: &NodeReport| !node.status.conf.is_empty() && !node.status.is_quorum(counts);
+    let view = group.view();
+    // In a joint configuration, an old voter may have the most complete log.
+    let is_voter =
+        |peer: &&PeerId| view.status.conf.contains(peer) || view.status.old_conf.contains(peer);
+    let all_voters = || view.status.members().filter(is_voter);
+    let voters: Vec<PeerId> = all_voters().filter(survives).cloned().collect();
+    // An interrupted run may have forced the configuration on only some of the survivors.
+    let nodes = group.nodes.values().filter(|node| {
+        voters.contains(&node.status.id) && node.may_have_log() && lacks_quorum(node)
+    });
+    let nodes: Vec<&PeerId> = nodes.map(|node| &node.status.id).collect();
+    if !lacks_quorum(view) && (nodes.is_empty() || group.leader_with_quorum(view).is_some()) {
+        return Ok(Plan::Keep);
+    }
+    let is_running =
+        |peer: &&PeerId| inventory.processes.get(peer.endpoint()).is_none_or(Listing::is_reachable);
+    if let Some(peer) = all_voters().filter(|peer| !survives(peer)).find(is_running) {
+        let name = &view.status.group;
+        let message = format!("{peer} is a running voter of {name}: add it to SURVIVORS");
+        return Err(Failure::invalid(message));
+    }
+    Ok(check_plan(group, voters, nodes))
+}
+
+fn check_plan<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) -> Plan<'a> {
+    // Such a voter may have data, and still be starting.
+    if let Some(peer) = voters.iter().find(|voter| !group.nodes.contains_key(voter)) {
+        let message = format!("{peer} does not run this group: start it there first");
+        return Plan::Fail(rejection(RaftError::ENOENT, message));
+    }
+    if nodes.is_empty() {
+        let message = "no surviving voter has data; `status` shows each last index";
+        return Plan::Fail(rejection(RaftError::EINVAL, message.to_owned()));
+    }
+    Plan::Force { voters, nodes }
 }

@@ -1,98 +1,106 @@
-//! The `snapshot` command. The snapshot should contain every write acknowledged before the command
+//! The `snapshot` command. A snapshot should contain every write acknowledged before the command
 //! started, so that it can serve as a backup.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jraft_core::admin::{CliService, MemberStatus, leader_with_quorum};
-use jraft_core::{Configuration, GroupId, PeerId, Runtime, Status};
+use jraft_core::admin::health::Group;
+use jraft_core::members::Endpoint;
+use jraft_core::status::{NodeReport, NodeStatus};
+use jraft_core::{Configuration, Error, GroupId, LogIndex, RaftError, Rejection};
 use serde_json::json;
 
-use super::commands::Admin;
-use super::output::{Failure, Output};
+use crate::admin::{Admin, check_listed, endpoints};
+use crate::output::{Failure, Output, list_names, rejection, summarize};
 
+/// The maximum number of snapshots that are requested at a time.
+const CONCURRENT_SNAPSHOTS: usize = 8;
 /// With `POLL_INTERVAL`, limits the wait for a follower to catch up to 5 seconds. That is ample,
 /// because a healthy follower receives the leader's commit index with the next heartbeat.
 const MAX_POLLS: u32 = 50;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Admin {
-    /// Saves a snapshot on `peer`. Returns an error if the snapshot may lack acknowledged writes.
-    /// The snapshot is saved even then, because it may be the most recent state available.
-    pub(crate) async fn snapshot(&self, peer: &PeerId) -> Result<Output, Failure> {
-        let leader = self.leader_with_quorum_of(peer).await;
-        // The commit index of a new leader may not cover all acknowledged writes yet, but its log
-        // does. A SOFAJRaft leader reports neither.
-        let required_index =
-            leader.as_ref().and_then(|leader| Some(leader.status()?.last_log.index.0));
-        if let Some(required_index) = required_index {
-            wait_until_applied(&self.cli, &self.runtime, (&self.group, peer), required_index).await;
-        }
-        self.cli.snapshot(&self.group, peer).await.map_err(Failure::from_admin_error)?;
-        let index = snapshot_index(&self.cli, &self.group, peer).await.ok();
-        let mut text = format!("{peer} saved a snapshot");
-        text.extend(index.map(|index| format!(" at index {index}")));
-        let missing_count =
-            required_index.zip(index).map(|(required, index)| required.saturating_sub(index));
-        match missing_count {
-            Some(0) => {}
-            Some(missing_count) => {
-                text += &format!(
-                    "; it lacks {missing_count} of the leader's entries: try another member"
-                );
+    /// Saves a snapshot of each group on one of `on`, or on any member if that is empty.
+    pub(crate) async fn snapshot(&self, on: &Configuration) -> Result<Output, Failure> {
+        let (inventory, processes) = (&self.inventory(on.peers()).await?, endpoints(on));
+        for process in &processes {
+            check_listed(inventory, process)?;
+            if !inventory.has_member_at(process) {
+                return Err(Failure::rejected(inventory.not_a_member(process)));
             }
-            None if leader.is_none() => {
-                text += "; it may lack acknowledged writes, because the member follows no leader \
-                         that has a quorum";
+        }
+        let (mut snapshots, mut members) = (Vec::new(), BTreeMap::new());
+        for (name, group) in &inventory.groups {
+            let member = choose_member(group, &processes);
+            members.extend(member.map(|member| (name, &member.status.id)));
+            snapshots.push(async move { (name.clone(), self.snapshot_one(group, member).await) });
+        }
+        let results = self.cli.run_for_groups(snapshots, CONCURRENT_SNAPSHOTS).await;
+        members.retain(|group, _| results[*group].is_ok());
+        let mut output = summarize("saved a snapshot of", &results).fail_if(results.is_empty());
+        let mut by_process: BTreeMap<&Endpoint, Vec<&GroupId>> = BTreeMap::new();
+        for (group, member) in &members {
+            by_process.entry(member.endpoint()).or_default().push(group);
+        }
+        for (process, groups) in by_process {
+            output.text += &format!("\non {process}: {}", list_names(&groups));
+        }
+        output.json["snapshots"] = json!(members);
+        Ok(self.add_coverage(output, inventory, &[]))
+    }
+
+    /// Saves a snapshot. Fails if it may lack acknowledged writes, but saves it even then.
+    async fn snapshot_one(&self, group: &Group, member: Option<&NodeReport>) -> Result<(), Error> {
+        let Some(member) = member else {
+            let conf = &group.view().status.conf;
+            let message = format!("none of the processes runs one of the members {conf}");
+            return Err(rejection(RaftError::ENOENT, message));
+        };
+        let NodeStatus { group: name, id: peer, .. } = &member.status;
+        let leader = group.leader_with_quorum(member);
+        let is_comparable = !member.is_sofajraft() && !leader.is_some_and(NodeReport::is_sofajraft);
+        // The commit index of a new leader may not cover all acknowledged writes, but its log does.
+        let required = leader.map(|leader| leader.status.last_log.index);
+        if let Some(index) = required {
+            self.wait_until_applied(&member.status, index).await;
+        }
+        self.cli.snapshot(name, peer).await?;
+        group.check_same_group().map_err(Rejection::Invalid)?;
+        let problem = match required {
+            None => "may lack acknowledged writes: no leader with a quorum was found".to_owned(),
+            Some(_) if !is_comparable => "could not be compared with the leader's log".to_owned(),
+            Some(required) => {
+                let report = self.cli.node_report(name, peer).await;
+                let saved = report.map_err(|error| Error::Unknown(error.into()))?.full_snapshot;
+                if saved >= required {
+                    return Ok(());
+                }
+                format!("lacks {} entries: try another member", required.0 - saved.0)
             }
-            None => text += "; it could not be compared with the leader's log",
-        }
-        let json = json!({ "message": text, "index": index, "missing": missing_count });
-        Ok(Output::new(text, json).fail_if(missing_count != Some(0)))
+        };
+        Err(rejection(RaftError::ESTALE, format!("{peer} saved a snapshot that {problem}")))
     }
 
-    /// Returns the leader that `peer` follows, provided that a quorum follows it too. Otherwise a
-    /// later leader may have acknowledged more writes.
-    async fn leader_with_quorum_of(&self, peer: &PeerId) -> Option<MemberStatus> {
-        let mut peers = self.peers.peers().to_vec();
-        if !peers.contains(peer) {
-            peers.push(peer.clone());
+    /// Waits until `node` has applied `index`. Returns silently on an error or timeout, because the
+    /// caller reports any missing entries.
+    async fn wait_until_applied(&self, node: &NodeStatus, index: LogIndex) {
+        for _ in 0..MAX_POLLS {
+            match self.cli.node_report(&node.group, &node.id).await {
+                Ok(report) if report.status.applied < index => {}
+                _ => return,
+            }
+            self.runtime.env().sleep(POLL_INTERVAL).await;
         }
-        let conf = Configuration::new(peers, Vec::new());
-        let statuses = self.cli.get_member_statuses(&self.group, &conf).await;
-        let member = find_member(&statuses, peer)?;
-        let leader = leader_with_quorum(&statuses, member.status())?;
-        (member.leader == leader.leader).then(|| leader.clone())
     }
 }
 
-/// Returns the index of the newest snapshot of `peer`. A state machine on disk may have a later
-/// checkpoint, which is not a backup.
-pub(crate) async fn snapshot_index(
-    cli: &CliService,
-    group: &GroupId,
-    peer: &PeerId,
-) -> Result<u64, Status> {
-    let report = cli.node_report(group, peer).await?;
-    Ok(report.log.full_snapshot.unwrap_or(report.log.snapshot))
-}
-
-/// Waits until `peer` has applied `index`. Returns silently on an error or timeout, because the
-/// caller reports any missing entries.
-pub(crate) async fn wait_until_applied(
-    cli: &CliService,
-    runtime: &Runtime,
-    (group, peer): (&GroupId, &PeerId),
-    index: u64,
-) {
-    for _ in 0..MAX_POLLS {
-        let status = cli.node_status(group, peer).await;
-        if status.map_or(true, |status| status.applied.0 >= index) {
-            return;
-        }
-        runtime.env().sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn find_member<'a>(statuses: &'a [MemberStatus], peer: &PeerId) -> Option<&'a MemberStatus> {
-    statuses.iter().find(|member| member.peer == *peer)
+/// Returns the most up-to-date member among those on `processes`, or among all if that is empty.
+fn choose_member<'a>(group: &'a Group, processes: &[Endpoint]) -> Option<&'a NodeReport> {
+    let candidates = group.nodes.values().filter(|node| {
+        let process = node.status.id.endpoint();
+        (processes.is_empty() || processes.contains(process))
+            && group.member_at(process) == Some(&node.status.id)
+    });
+    candidates.max_by_key(|node| (node.is_ready(), node.status.applied))
 }

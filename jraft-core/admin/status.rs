@@ -1,63 +1,121 @@
-//! The `status` command: one line per member.
+//! The commands `status` and `groups`.
 
 use std::collections::BTreeSet;
 
-use jraft_core::admin::{MemberRole, MemberRow, Membership, Overview};
+use jraft_core::PeerId;
+use jraft_core::admin::health::{
+    ClusterHealth, GroupHealth, Listing, MemberHealth, MemberRole, SharedProblem,
+};
 use serde_json::json;
 
-use super::commands::Admin;
-use super::output::Output;
+use crate::admin::Admin;
+use crate::args::Filter;
+use crate::output::{Failure, Output, align, count_groups, or_dash};
 
 impl Admin {
-    /// Queries all members and prints one line for each. Does not need a leader.
+    /// Prints one line per member of a single group, and otherwise per process and per problem.
     pub(crate) async fn status(&self) -> Output {
-        let overview = self.overview(/* previous */ None).await;
-        let rows = &overview.members;
-        let mut text = format!("{}: {}", overview.group, overview.summary);
-        let unhealthy_peers: Vec<&str> =
-            rows.iter().filter(|row| row.unhealthy).map(|row| row.peer.as_str()).collect();
-        if overview.leader.is_some() && !unhealthy_peers.is_empty() {
-            text += &format!(" Unhealthy: {}", unhealthy_peers.join(", "));
+        let inventory = self.try_inventory(&[]).await;
+        let health = self.assess(&inventory, /* previous */ None);
+        let mut output = Output::new(format_processes(&health), json!(health));
+        match (&health.groups[..], health.problems.first()) {
+            ([group], _) => output.text = format_members(group),
+            (_, Some(SharedProblem { example, .. })) => {
+                output.hint = Some(format!(
+                    "For details, run `jraft-admin PEERS groups --unhealthy` or \
+                     `jraft-admin PEERS status --group {example}`."
+                ));
+            }
+            _ => {}
         }
-        let versions: BTreeSet<u32> = rows.iter().filter_map(|row| row.app_version).collect();
-        let mut json = json!(overview);
-        for (position, row) in rows.iter().enumerate() {
-            let message = describe_member(row, /* show_version */ versions.len() > 1);
-            text += &format!("\n{}  {message}", row.peer);
-            json["members"][position]["message"] = json!(message);
-        }
-        Output::new(text, json).fail_if(overview.unhealthy)
+        self.add_coverage(output.fail_if(!health.is_healthy()), &inventory, &[])
     }
 
-    /// Queries all members and summarizes their statuses. `previous` is the result of the preceding
-    /// query, for a command that polls.
-    pub(crate) async fn overview(&self, previous: Option<&Overview>) -> Overview {
-        let statuses = self.cli.get_member_statuses(&self.group, &self.peers).await;
-        Overview::new(&self.group, &statuses, previous)
+    /// Lists the groups by name. Unlike `status`, succeeds even if some are unhealthy.
+    pub(crate) async fn list_groups(&self, filter: &Filter) -> Result<Output, Failure> {
+        let inventory = self.inventory(filter.on.clone().map(PeerId::from).as_slice()).await?;
+        let mut groups = self.assess(&inventory, /* previous */ None).groups;
+        groups.retain(|group| !filter.unhealthy || !group.problems.is_empty());
+        if let Some(address) = &filter.on {
+            // The empty list is a valid result only for an address that is known to be correct.
+            let is_listed =
+                matches!(inventory.processes.get(address), Some(Listing::Listed { .. }));
+            if !is_listed && !inventory.has_member_at(address) {
+                return Err(Failure::rejected(inventory.not_a_member(address)));
+            }
+            groups.retain(|group| inventory.groups[&group.group].member_at(address).is_some());
+        }
+        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        let mut rows = vec![
+            ["GROUP", "LEADER", "TERM", "COMMITTED", "TOLERANCE", "MEMBERS", "PROBLEMS"]
+                .map(str::to_owned),
+        ];
+        for group in &groups {
+            rows.push([
+                group.group.to_string(),
+                or_dash(group.leader.as_ref()),
+                group.term.to_string(),
+                group.committed.to_string(),
+                or_dash(group.failure_tolerance),
+                group.conf.to_string(),
+                group.causes(),
+            ]);
+        }
+        let text = align(&rows, |column| (2..5).contains(&column)).join("\n");
+        let output = Output::new(text, json!({ "groups": groups }));
+        Ok(self.add_coverage(output, &inventory, filter.on.as_slice()))
     }
 }
 
-fn describe_member(row: &MemberRow, show_version: bool) -> String {
-    let role = match (row.role, &row.leader) {
-        (MemberRole::Follower | MemberRole::Learner, Some(leader)) => {
-            format!("follower of {leader}")
+pub(crate) fn format_processes(health: &ClusterHealth) -> String {
+    let mut rows = vec![["PROCESS", "GROUPS", "LEADERS", "UNHEALTHY", ""].map(str::to_owned)];
+    for process in &health.processes {
+        let [groups, leaders, unhealthy] =
+            [process.groups, process.leaders, process.unhealthy].map(|count| count.to_string());
+        let warnings = process.warnings.join("; ");
+        rows.push([process.address.to_string(), groups, leaders, unhealthy, warnings]);
+    }
+    let table = align(&rows, |column| (1..4).contains(&column)).join("\n");
+    let mut text = format!("{}\n\n{table}\n", health.summary);
+    for SharedProblem { groups, example, problem, .. } in &health.problems {
+        let example = if *groups == 1 { example.to_string() } else { format!("such as {example}") };
+        text += &format!("\n{} ({example}): {}", count_groups(*groups), problem.cause);
+        if !problem.detail.is_empty() {
+            text += &format!(": {}", problem.detail);
         }
-        (role, _) => role.to_string(),
-    };
-    // `kind` is the member's place in the configuration, such as voter or learner.
-    let mut parts = vec![match row.kind {
-        Membership::Unknown => role,
-        kind => format!("{kind}, {role}"),
+    }
+    text.trim_end().to_owned()
+}
+
+fn format_members(group: &GroupHealth) -> String {
+    let mut text = format!("{}: {}", group.group, group.summary);
+    let unhealthy = group.members.iter().filter(|member| member.unhealthy);
+    let unhealthy: Vec<String> = unhealthy.map(|member| member.peer.to_string()).collect();
+    if group.leader.is_some() && !unhealthy.is_empty() {
+        text += &format!(" Unhealthy: {}", unhealthy.join(", "));
+    }
+    let versions: BTreeSet<u32> = group.members.iter().filter_map(|it| it.app_version).collect();
+    for member in &group.members {
+        text += &format!("\n{}  {}", member.peer, describe_member(member));
+        if let Some(version) = member.app_version.filter(|_| versions.len() > 1) {
+            text += &format!("; app version {version}");
+        }
+    }
+    text
+}
+
+fn describe_member(member: &MemberHealth) -> String {
+    let mut parts = vec![match (member.role, &member.leader) {
+        (MemberRole::Follower, Some(leader)) => format!("{}, follower of {leader}", member.kind),
+        (role, _) => format!("{}, {role}", member.kind),
     }];
-    if let (Some(term), Some(last_index), Some(last_term), Some(applied)) =
-        (row.term, row.last_log_index, row.last_log_term, row.applied)
+    if let (Some(term), Some(last), Some(applied)) = (member.term, member.last_log, member.applied)
     {
         parts.push(format!(
-            "term {term}, last index {last_index} (term {last_term}), applied index {applied}"
+            "term {term}, last index {} (term {}), applied index {applied}",
+            last.index, last.term
         ));
     }
-    parts.extend(row.warnings.iter().cloned());
-    let version = row.app_version.filter(|_| show_version);
-    parts.extend(version.map(|version| format!("app version {version}")));
+    parts.extend(member.warnings.iter().cloned());
     parts.join("; ")
 }

@@ -1,78 +1,80 @@
-//! The `why` command, which explains leader changes. It reads the flight recorder of each member: a
-//! buffer of the recent protocol events of that node.
+//! The `why` command, which explains leader changes from the records of the members' flight
+//! recorders. One fault usually ends the leadership of many groups, so each cause is reported once.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use jraft_core::admin::{
-    Cause, Diagnosis, MemberRecords, Record, explain, explain_no_leader, timeline,
-};
-use jraft_core::report::in_millis;
+use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader, timeline};
 use jraft_core::{RaftError, Status};
 use serde_json::json;
 
-use super::args::WhyArgs;
-use super::commands::Admin;
-use super::output::{EXIT_UNKNOWN, Failure, Output};
-
-impl Admin {
-    pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Output, Failure> {
-        let evidence = match &args.file[..] {
-            [] => Evidence::from_members(self.cli.get_records(&self.group, &self.peers).await),
-            files => Evidence::from_files(files)?,
-        };
-        let (records, missing) = (&evidence.records, evidence.missing_lines());
-        if records.is_empty() {
-            let message = format!("no member of {} returned any records{missing}", self.group);
-            return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
-        }
-        let latest_time = records.iter().map(|record| record.at).max().unwrap_or_default();
-        let start_time =
-            args.since.map_or(0, |period| latest_time.saturating_sub(in_millis(period)));
-        if args.timeline {
-            let mut records = timeline(records);
-            records.retain(|record| record.at >= start_time);
-            let text = records.iter().map(Record::to_string).collect::<Vec<_>>().join("\n");
-            let json = json!({ "records": records, "missing": evidence.missing });
-            return Ok(Output::new(text + &missing, json).fail_if(evidence.is_incomplete));
-        }
-        let mut changes = explain(records);
-        changes.retain(|change| change.at >= start_time);
-        if args.since.is_none() {
-            // Without `--since`, keep only the most recent changes. `args.last` is their number.
-            changes.drain(..changes.len().saturating_sub(args.last));
-        }
-        Ok(evidence.output(explain_no_leader(records).as_ref(), &changes))
-    }
-}
+use crate::admin::Admin;
+use crate::args::WhyArgs;
+use crate::output::{EXIT_UNKNOWN, Failure, Output, count_groups};
 
 /// The collected records, and what is missing from them.
 #[derive(Default)]
 struct Evidence {
-    records: Vec<Record>,
-    /// One message for each member or file whose records are missing.
+    /// The records of each group. Those from files have no group name.
+    groups: BTreeMap<String, Vec<Record>>,
+    /// One message for each process or file whose records are missing.
     missing: Vec<String>,
-    /// Whether a member that may have records did not provide them.
+    /// Whether a process that may have records did not provide them.
     is_incomplete: bool,
 }
 
-impl Evidence {
-    fn from_members(members: Vec<MemberRecords>) -> Self {
-        let mut evidence = Self::default();
-        for MemberRecords { peer, records, .. } in members {
-            match records {
-                Ok(records) => evidence.records.extend(records),
-                Err(error) => {
-                    // `ENOENT` means that the member has no flight recorder, as is the case for
-                    // SOFAJRaft nodes. Such a member has no records that could be missing.
-                    evidence.is_incomplete |= !error.is(RaftError::ENOENT);
-                    evidence.missing.push(format!("no records from {peer}: {}", error.message()));
-                }
+/// The diagnoses with the same cause and the same former leader process.
+struct SharedCause<'a> {
+    groups: BTreeSet<&'a str>,
+    /// The most recent of the diagnoses.
+    latest: Diagnosis,
+    latest_group: &'a str,
+}
+
+impl Admin {
+    pub(crate) async fn why(&self, args: &WhyArgs) -> Result<Output, Failure> {
+        let evidence = match &args.file[..] {
+            [] => self.collect_evidence().await?,
+            files => Evidence::from_files(files)?,
+        };
+        let missing: String = evidence.missing.iter().map(|line| format!("\n{line}")).collect();
+        let times = evidence.groups.values().flatten().map(|record| record.at);
+        let Some(latest_time) = times.max() else {
+            let message = format!("no member returned any records{missing}");
+            return Err(Failure::rejected(Status::new(RaftError::EAGAIN, message)));
+        };
+        let now = if args.file.is_empty() { self.runtime.env().wall_ms() } else { latest_time };
+        let start_time = args.since.map_or(0, |period| {
+            now.saturating_sub(period.as_millis().try_into().unwrap_or(u64::MAX))
+        });
+        let mut output = match Vec::from_iter(evidence.groups.values())[..] {
+            [records] if args.timeline => print_timeline(records, start_time),
+            [records] => explain_group(records, args, start_time),
+            _ if args.timeline => {
+                return Err(Failure::invalid("`--timeline` needs `--group NAME`"));
             }
-        }
-        evidence
+            _ => explain_groups(&evidence, args, start_time),
+        };
+        output.text += &missing;
+        output.json["missing"] = json!(evidence.missing);
+        Ok(output.fail_if(evidence.is_incomplete))
     }
 
+    async fn collect_evidence(&self) -> Result<Evidence, Failure> {
+        let records = self.cli.records(&self.inventory(&[]).await?).await;
+        let groups = records.groups.into_iter().map(|(name, records)| (name.to_string(), records));
+        let mut evidence = Evidence { groups: groups.collect(), ..Evidence::default() };
+        for (address, error) in records.errors {
+            evidence.is_incomplete |= !error.is(RaftError::ENOENT);
+            evidence.missing.push(format!("no records from {address}: {}", error.message()));
+        }
+        Ok(evidence)
+    }
+}
+
+impl Evidence {
     /// Reads flight recorder dumps. Skips malformed lines, because a crash may have truncated the
     /// last one.
     fn from_files(files: &[PathBuf]) -> Result<Self, Failure> {
@@ -85,7 +87,7 @@ impl Evidence {
             let mut skipped_lines = 0;
             for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
                 match serde_json::from_slice(line) {
-                    Ok(record) => evidence.records.push(record),
+                    Ok(record) => evidence.groups.entry(String::new()).or_default().push(record),
                     Err(_) => skipped_lines += 1,
                 }
             }
@@ -95,35 +97,85 @@ impl Evidence {
         }
         Ok(evidence)
     }
-
-    /// Returns the messages in `missing`, each preceded by a newline.
-    fn missing_lines(&self) -> String {
-        self.missing.iter().map(|line| format!("\n{line}")).collect()
-    }
-
-    fn output(&self, no_leader: Option<&Diagnosis>, changes: &[Diagnosis]) -> Output {
-        // `no_leader` explains why the group currently has no leader, if that is the case. It is
-        // printed before the past leader changes.
-        let diagnoses = || no_leader.into_iter().chain(changes);
-        let paragraphs: Vec<String> = diagnoses().map(describe_diagnosis).collect();
-        let text = match &paragraphs[..] {
-            [] => "no leader change was recorded; `status` shows the current leader".to_owned(),
-            paragraphs => paragraphs.join("\n\n"),
-        };
-        let json = json!({ "no_leader": no_leader, "changes": changes, "missing": self.missing });
-        let output = Output::new(text + &self.missing_lines(), json);
-        // The exit code shows whether a cause could not be determined, or else whether records are
-        // missing.
-        if diagnoses().any(|diagnosis| diagnosis.code == Cause::Unknown) {
-            return Output { exit_code: EXIT_UNKNOWN, ..output };
-        }
-        output.fail_if(self.is_incomplete)
-    }
 }
 
-/// Formats a diagnosis: its explanation (`text`), the records that support it (`facts`), and where
-/// to find the remedy for its cause (`code`).
-pub(crate) fn describe_diagnosis(diagnosis: &Diagnosis) -> String {
+fn print_timeline(records: &[Record], start_time: u64) -> Output {
+    let mut records = timeline(records);
+    records.retain(|record| record.at >= start_time);
+    let text = records.iter().map(Record::to_string).collect::<Vec<_>>().join("\n");
+    Output::new(text, json!({ "records": records }))
+}
+
+/// Diagnoses the leader changes that `args` select.
+fn selected_changes(records: &[Record], args: &WhyArgs, start_time: u64) -> Vec<Diagnosis> {
+    let mut changes = explain(records);
+    changes.retain(|change| change.at >= start_time);
+    if args.since.is_none() {
+        changes.drain(..changes.len().saturating_sub(args.last));
+    }
+    changes
+}
+
+fn explain_group(records: &[Record], args: &WhyArgs, start_time: u64) -> Output {
+    let (no_leader, changes) =
+        (explain_no_leader(records), selected_changes(records, args, start_time));
+    let diagnoses = || no_leader.iter().chain(&changes);
+    let mut output = join_paragraphs(diagnoses().map(|it| (it.code, describe(it))));
+    output.json = json!({ "no_leader": no_leader, "changes": changes });
+    output
+}
+
+/// Prints the causes of missing leaders first, and then the most recent causes.
+fn explain_groups(evidence: &Evidence, args: &WhyArgs, start_time: u64) -> Output {
+    let mut causes = BTreeMap::new();
+    for (group, records) in &evidence.groups {
+        let changes = selected_changes(records, args, start_time);
+        for diagnosis in changes.into_iter().chain(explain_no_leader(records)) {
+            let process = diagnosis.old_leader.as_ref().map(|leader| leader.endpoint().clone());
+            let cause = causes.entry((diagnosis.code, process)).or_insert_with(|| SharedCause {
+                groups: BTreeSet::new(),
+                latest: diagnosis.clone(),
+                latest_group: group,
+            });
+            cause.groups.insert(group);
+            if diagnosis.at > cause.latest.at {
+                (cause.latest, cause.latest_group) = (diagnosis, group);
+            }
+        }
+    }
+    let mut causes: Vec<_> = causes.into_values().collect();
+    causes.sort_by_key(|it| (it.latest.old_leader.is_some(), Reverse(it.latest.at)));
+    let mut output = join_paragraphs(causes.iter().map(|it| (it.latest.code, describe_shared(it))));
+    let to_json = |SharedCause { groups, latest, latest_group }: SharedCause<'_>| json!({ "code": latest.code, "groups": groups, "example": latest_group, "latest": latest });
+    output.json = json!({ "causes": causes.into_iter().map(to_json).collect::<Vec<_>>() });
+    output
+}
+
+/// Returns an output with the texts of diagnoses, whose exit code shows if a cause is unknown.
+fn join_paragraphs(diagnoses: impl Iterator<Item = (Cause, String)>) -> Output {
+    let (causes, paragraphs): (Vec<Cause>, Vec<String>) = diagnoses.unzip();
+    let mut output = Output::new(paragraphs.join("\n\n"), json!({}));
+    if causes.is_empty() {
+        output.text = "no leader change was recorded; `status` shows the current leader".to_owned();
+    }
+    if causes.contains(&Cause::Unknown) {
+        output.exit_code = EXIT_UNKNOWN;
+    }
+    output
+}
+
+fn describe_shared(cause: &SharedCause<'_>) -> String {
+    let SharedCause { groups, latest, latest_group } = cause;
+    let groups = count_groups(groups.len());
+    let subject = match &latest.old_leader {
+        Some(leader) => format!("{} lost the leadership of {groups}", leader.endpoint()),
+        None => format!("No leader in {groups}"),
+    };
+    format!("{subject}: {}. Most recently in {latest_group}:\n{}", latest.code, describe(latest))
+}
+
+/// Formats a diagnosis with the records that support it, and where to find the remedy.
+fn describe(diagnosis: &Diagnosis) -> String {
     let records: String = diagnosis.facts.iter().map(|record| format!("\n  {record}")).collect();
     let remedy = match diagnosis.code {
         Cause::Unknown => String::new(),

@@ -6,8 +6,8 @@
 //!
 //! # Example
 //!
-//! This runs a replicated counter on three nodes in one process. With `data_dir` in place of
-//! `in_memory`, the nodes persist their logs and communicate over TCP.
+//! This runs a replicated counter on three nodes in one process. With the default runtime, and
+//! `data_dir` in place of `in_memory`, the nodes communicate over TCP and persist their logs.
 //!
 //! ```
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -27,12 +27,13 @@
 //! }
 //!
 //! block_on(async {
-//!     let (runtime, network, mut services) = (Runtime::new()?, Network::new(), Vec::new());
+//!     let runtime = Runtime::builder().in_memory(&Network::new()).build()?;
+//!     let mut services = Vec::new();
 //!     for me in ["a:1", "b:1", "c:1"] {
 //!         let builder = RaftGroupService::builder("demo", me)
 //!             .initial_conf("a:1,b:1,c:1")
 //!             .runtime(&runtime)
-//!             .in_memory(&network);
+//!             .in_memory();
 //!         services.push(builder.start_app(Counter::default()).await?);
 //!     }
 //!     assert_eq!(services[0].handle().propose(5).await?, 5);
@@ -97,7 +98,6 @@ mod command;
 mod completion;
 mod error;
 mod explain;
-mod group_summary;
 #[cfg(any(doc, doctest))]
 pub mod guide;
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod monitor;
 mod node;
 mod node_status;
 mod raft;
-pub mod report;
+mod report;
 mod service;
 mod state_machine;
 mod sync;
@@ -121,6 +121,8 @@ pub use crate::command::RequestId;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use crate::command::fuzz::fuzz_forwarding;
+#[cfg(test)]
+use crate::memory::Network;
 pub use crate::state_machine::{
     ApplyContext, ApplyError, Entries, Entry, ForwardingStateMachine, GroupTime, Position,
     StateMachine, SyncState,
@@ -163,21 +165,20 @@ pub mod option {
     pub use crate::service::PlaintextPolicy;
     #[doc(inline)]
     pub use jraft_spi::{
-        ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RpcOptions,
+        ApplyTaskMode, OptionError, OptionRow, OptionWarning, ReadOnlyOption, RuntimeOptions,
     };
 }
 
-/// Application RPCs on a node's port, and the traits and messages for a custom transport.
+/// Application RPCs on a node's port, and the traits for a custom transport.
 pub mod rpc {
     pub use crate::service::UserClient;
+    #[cfg(feature = "bolt")]
+    #[doc(inline)]
+    pub use jraft_rpc::io::{Accept, Accepted, Net, Stream};
     #[doc(inline)]
     pub use jraft_spi::identity::{Access, Identity};
     #[doc(inline)]
-    pub use jraft_spi::message;
-    #[doc(inline)]
-    pub use jraft_spi::rpc::*;
-    #[doc(hidden)]
-    pub use jraft_spi::stats;
+    pub use jraft_spi::rpc::{Replier, RpcError, UserMessage, UserProcessor, UserRequest};
 }
 
 /// Saving and loading snapshots, and the traits for a custom snapshot storage.
@@ -186,16 +187,25 @@ pub mod snapshot {
         FileReader, FileWriter, SaveSnapshot, SnapshotReader, SnapshotWriter,
     };
     #[doc(inline)]
-    pub use jraft_spi::snapshot::*;
+    pub use jraft_spi::snapshot::{
+        FileChecksum, OpenedSnapshot, SnapshotDraft, SnapshotFile, SnapshotFiles, SnapshotStorage,
+        SnapshotTable,
+    };
 }
 
-/// The status of a node: its role, leader and progress.
+/// The status, health and metrics of a node.
 pub mod status {
     #[cfg(feature = "http")]
     pub use crate::monitor::StatusPort;
     pub use crate::node::StatusWatch;
     pub use crate::node_status::{Halted, LeaderChange, NodeStatus, Role, SnapshotProgress};
+    pub use crate::report::{
+        Check, ElectionMetrics, LogMetrics, NodeMetrics, NodeReport, PeerReport, ProposalMetrics,
+        ReadMetrics, ReplicationState,
+    };
     pub use crate::service::MetricsLevel;
+    #[doc(inline)]
+    pub use jraft_spi::metrics::HistogramSnapshot;
 }
 
 /// Log entries, and the traits for a custom log store.
@@ -203,7 +213,10 @@ pub mod storage {
     pub use crate::node::UserLog;
     pub use crate::service::SharedLogEngine;
     #[doc(inline)]
-    pub use jraft_spi::storage::*;
+    pub use jraft_spi::storage::{
+        ForcedConfiguration, LogDivergence, LogEngine, LogReader, LogStorage, LogUsage, OpenedLog,
+        RaftMeta, RaftMetaStorage, ReadLimit, Recovered, StorageError, SyncCallback,
+    };
     #[doc(inline)]
     pub use jraft_spi::{EntryType, LogEntry};
 }

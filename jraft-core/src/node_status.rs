@@ -136,6 +136,27 @@ impl NodeStatus {
             no_leader: None,
         }
     }
+
+    /// Returns whether the node considers itself the leader.
+    pub fn is_leader(&self) -> bool {
+        self.leader.as_ref() == Some(&self.id)
+    }
+
+    /// Returns the voters and learners, followed by those that a change in progress removes.
+    pub fn members(&self) -> impl Iterator<Item = &PeerId> {
+        let is_leaving = |peer: &&PeerId| !self.conf.contains(peer) && !self.conf.is_learner(peer);
+        let leaving = self.old_conf.peers().iter().chain(self.old_conf.learners());
+        self.conf.peers().iter().chain(self.conf.learners()).chain(leaving.filter(is_leaving))
+    }
+
+    /// Returns whether the voters for which `counts` holds form a quorum. In a joint configuration,
+    /// that takes a majority of both the new and the old voters.
+    pub fn is_quorum(&self, counts: impl Fn(&PeerId) -> bool) -> bool {
+        let has_majority = |conf: &Configuration| {
+            conf.peers().iter().filter(|peer| counts(peer)).count() >= conf.quorum()
+        };
+        has_majority(&self.conf) && (self.old_conf.is_empty() || has_majority(&self.old_conf))
+    }
 }
 
 /// Describes a state machine that failed to apply a committed entry.

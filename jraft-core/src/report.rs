@@ -1,21 +1,23 @@
-//! A point-in-time report of a node's status, health and metrics.
+//! A node's health and metrics at one point in time.
 //!
-//! The Prometheus metrics, the status page and `jraft-admin` are all derived from [`NodeReport`].
-//! Counters start at 0 when the node starts. Durations carry their unit as a suffix: `_ms`, `_us`.
+//! The Prometheus metrics, the status page and `jraft-admin` are all derived from these. Counters
+//! start at 0 when the node starts. Durations carry their unit as a suffix: `_ms`, `_us`.
+//!
+//! Nodes and tools of different releases exchange these types, so a field that is added after a
+//! release needs a default.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
-#[doc(inline)]
-pub use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::{Configuration, PeerId};
+use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::{Configuration, LogIndex, PeerId};
 use serde::{Deserialize, Serialize};
 
 use crate::node_status::NodeStatus;
 
 /// Converts a duration to whole milliseconds, saturating at `u64::MAX`.
-#[doc(hidden)]
-pub fn in_millis(duration: Duration) -> u64 {
+pub(crate) fn in_millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -25,22 +27,8 @@ pub(crate) fn spare_voters(conf: &Configuration, is_healthy: impl Fn(&PeerId) ->
     healthy_count.saturating_sub(conf.quorum()) as u64
 }
 
-/// Returns whether `counts` holds for a majority of the voters of `conf`, and also of `old_conf`
-/// unless that is empty.
-pub(crate) fn is_quorum(
-    conf: &Configuration,
-    old_conf: &Configuration,
-    counts: impl Fn(&PeerId) -> bool,
-) -> bool {
-    let has_majority = |conf: &Configuration| {
-        conf.peers().iter().filter(|peer| counts(peer)).count() >= conf.quorum()
-    };
-    has_majority(conf) && (old_conf.is_empty() || has_majority(old_conf))
-}
-
-/// A node's status, health and metrics, as returned by [`Node::report`](crate::Node::report).
-// Nodes and tools of different releases exchange reports, so a field that is added after a release
-// needs `#[serde(default)]`.
+/// A node's status and health, as returned by [`Node::report`](crate::Node::report) and
+/// [`CliService::list_groups`](crate::admin::CliService::list_groups).
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NodeReport {
@@ -55,14 +43,11 @@ pub struct NodeReport {
     /// The node's estimate of the [group time](crate::GroupTime) at the moment of `wall_ms`. `None`
     /// if the node has not received it yet, or if the group has no group time.
     pub group_time_ms: Option<u64>,
-    /// Time since the node started.
-    pub uptime_ms: u64,
     /// Time since the known leader last changed, including a change to no leader.
     pub leader_age_ms: u64,
-    /// Time since the last message from the leader. `None` on a leader, or if there is no leader.
-    pub leader_last_contact_ms: Option<u64>,
-    /// The number of leader changes that this node has observed.
-    pub leader_changes: u64,
+    /// The last index included in the backup that the node keeps, or else in its newest snapshot
+    /// that is not a checkpoint. 0 if it has neither.
+    pub full_snapshot: LogIndex,
     /// The number of additional voters that can fail before the group loses its quorum. Only voters
     /// that are [ready](Self::is_ready) count. Set only on the leader.
     pub failure_tolerance: Option<u64>,
@@ -76,24 +61,14 @@ pub struct NodeReport {
     /// Whether the node was removed from its group. It is then not ready, but does not affect the
     /// readiness of its process.
     pub removed: bool,
-    /// The readiness checks. The node is ready if none of them reports a problem.
-    pub checks: Vec<Check>,
-    /// Log, snapshot and disk metrics.
-    pub log: LogReport,
-    /// Proposal counts and latencies.
-    pub proposals: ProposalReport,
-    /// Linearizable read counts.
-    pub reads: ReadReport,
-    /// Election and step-down counts.
-    pub elections: ElectionReport,
+    /// The readiness checks that fail, each with the reason.
+    pub failed_checks: BTreeMap<Check, String>,
     /// The replication progress of each other member. Empty except on the leader.
-    pub peers: Vec<PeerReport>,
-    /// The options that differ from their defaults, by name.
-    pub options: BTreeMap<String, String>,
+    pub peers: BTreeMap<PeerId, PeerReport>,
 }
 
 impl NodeReport {
-    /// Creates a report with all metrics at zero.
+    /// Creates a report without problems.
     pub(crate) fn new(status: NodeStatus) -> Self {
         Self {
             status,
@@ -101,32 +76,31 @@ impl NodeReport {
             app_version: 0,
             wall_ms: 0,
             group_time_ms: None,
-            uptime_ms: 0,
             leader_age_ms: 0,
-            leader_last_contact_ms: None,
-            leader_changes: 0,
+            full_snapshot: LogIndex::ZERO,
             failure_tolerance: None,
             warnings: Vec::new(),
             state_divergence: None,
             lost_data: false,
             removed: false,
-            checks: Vec::new(),
-            log: LogReport::default(),
-            proposals: ProposalReport::default(),
-            reads: ReadReport::default(),
-            elections: ElectionReport::default(),
-            peers: Vec::new(),
-            options: BTreeMap::new(),
+            failed_checks: BTreeMap::new(),
+            peers: BTreeMap::new(),
         }
     }
 
-    /// Returns whether the node passes all readiness [`checks`](Self::checks), as `/readyz` does.
+    /// Returns whether the node passes all readiness checks, as `/readyz` does.
     ///
     /// A ready node counts toward the quorum, can vote, and has persisted and applied the entries
     /// that were committed three election timeouts ago. Stop a voter only if the other ready voters
     /// form a quorum.
     pub fn is_ready(&self) -> bool {
-        self.checks.iter().all(|check| check.problem.is_none())
+        self.failed_checks.is_empty()
+    }
+
+    /// Returns the members that do not respond, lag or are not ready. Empty except on the leader.
+    pub fn unhealthy_peers(&self) -> impl Iterator<Item = &PeerId> {
+        let unhealthy = self.peers.iter().filter(|(_, peer)| !peer.ready || peer.problem.is_some());
+        unhealthy.map(|(id, _)| id)
     }
 
     /// Returns a warning if the node's wall clock differs from the group time by more than 10 s.
@@ -146,7 +120,72 @@ impl NodeReport {
         })
     }
 
-    /// Adds the counters and histograms of `other`, the report of another node.
+    #[cfg(test)]
+    pub(crate) fn for_test(peer: &str) -> Self {
+        Self::new(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
+    }
+}
+
+/// A readiness check.
+#[non_exhaustive]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Check {
+    /// The node is an active member that has its data, and its state machine has not halted.
+    Member,
+    /// The node is in contact with a leader.
+    Leader,
+    /// The disk is not full.
+    Disk,
+    /// The node has caught up with the leader's log.
+    Log,
+    /// The node can vote.
+    Votes,
+    /// The node knows the group time, if its group has one.
+    Time,
+    /// A check that this version of the library does not know, reported by a newer node.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Check {
+    /// The checks that a node runs.
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Member, Self::Leader, Self::Disk, Self::Log, Self::Votes, Self::Time];
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A node's counters, gauges and histograms, as returned by
+/// [`Node::metrics`](crate::Node::metrics). Corresponds to SOFAJRaft's `NodeMetrics`.
+#[non_exhaustive]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeMetrics {
+    /// Time since the node started.
+    pub uptime_ms: u64,
+    /// Time since the last message from the leader. `None` on a leader, or if there is no leader.
+    pub leader_last_contact_ms: Option<u64>,
+    /// The number of leader changes that this node has observed.
+    pub leader_changes: u64,
+    /// Log, snapshot and disk metrics.
+    pub log: LogMetrics,
+    /// Proposal counts and latencies.
+    pub proposals: ProposalMetrics,
+    /// Linearizable read counts.
+    pub reads: ReadMetrics,
+    /// Election and step-down counts.
+    pub elections: ElectionMetrics,
+    /// The options that differ from their defaults, by name.
+    pub options: BTreeMap<String, String>,
+}
+
+impl NodeMetrics {
+    /// Adds the counters and histograms of `other`, the metrics of another node.
     pub(crate) fn add_counters(&mut self, other: &Self) {
         let add_counts = |sums: &mut BTreeMap<String, u64>, counts: &BTreeMap<String, u64>| {
             for (name, count) in counts {
@@ -175,33 +214,6 @@ impl NodeReport {
         self.log.fsync.merge(&other.log.fsync);
         self.log.meta_fsync.merge(&other.log.meta_fsync);
     }
-
-    /// Returns whether the node considers itself the leader.
-    pub(crate) fn is_leader(&self) -> bool {
-        self.status.leader.as_ref() == Some(&self.status.id)
-    }
-
-    #[cfg(test)]
-    pub(crate) fn for_test(peer: &str) -> Self {
-        Self::new(NodeStatus::new("g".parse().unwrap(), peer.parse().unwrap()))
-    }
-}
-
-/// The result of one readiness check.
-#[non_exhaustive]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Check {
-    /// The name of the check, such as `leader` or `disk`.
-    pub name: String,
-    /// Why the check failed, or `None` if it passed.
-    pub problem: Option<String>,
-}
-
-impl Check {
-    pub(crate) fn new(name: &str, problem: Option<String>) -> Self {
-        Self { name: name.to_owned(), problem }
-    }
 }
 
 /// Log, snapshot and disk metrics of a node.
@@ -211,20 +223,9 @@ impl Check {
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct LogReport {
+pub struct LogMetrics {
     /// The index of the first entry that has not been compacted.
-    pub first: u64,
-    /// The index of the last entry, which may not be durable yet.
-    pub last: u64,
-    /// The commit index.
-    pub committed: u64,
-    /// The applied index.
-    pub applied: u64,
-    /// The last index included in the newest snapshot or checkpoint.
-    pub snapshot: u64,
-    /// The last index included in the backup that the node keeps, or else in its newest snapshot
-    /// that is not a checkpoint. 0 if it has neither. `None` if the node is too old to report it.
-    pub full_snapshot: Option<u64>,
+    pub first: LogIndex,
     /// The number of snapshots saved or installed.
     pub snapshots: u64,
     /// The number of snapshots that failed.
@@ -244,6 +245,8 @@ pub struct LogReport {
     pub written_entries: u64,
     /// The total payload size of the entries written.
     pub written_bytes: u64,
+    /// The number of fsyncs of the log and the Raft metadata.
+    pub fsyncs: u64,
     /// The latency of log fsyncs.
     pub fsync: HistogramSnapshot,
     /// The latency of persisting the term and vote.
@@ -257,7 +260,7 @@ pub struct LogReport {
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ProposalReport {
+pub struct ProposalMetrics {
     /// The number of commands that were proposed on this node and have been committed and applied.
     pub committed: u64,
     /// The number of rejected proposals, by reason.
@@ -283,7 +286,7 @@ pub struct ProposalReport {
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ReadReport {
+pub struct ReadMetrics {
     /// Reads whose read index was confirmed by a quorum or obtained from the leader.
     pub by_index: u64,
     /// Reads served immediately under this node's leader lease.
@@ -296,7 +299,7 @@ pub struct ReadReport {
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ElectionReport {
+pub struct ElectionMetrics {
     /// Campaigns that this node won.
     pub won: u64,
     /// Campaigns that this node lost.
@@ -310,8 +313,6 @@ pub struct ElectionReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerReport {
-    /// The member's peer ID.
-    pub peer: String,
     /// The state of its replicator.
     pub state: ReplicationState,
     /// The number of entries by which the member lags the leader's log. `None` if the leader does
@@ -319,7 +320,7 @@ pub struct PeerReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// Why the leader considers the member unhealthy, if it does. The member's own
-    /// [`checks`](NodeReport::checks) can show further problems.
+    /// [checks](NodeReport::failed_checks) can show further problems.
     pub problem: Option<String>,
     /// Whether the member passed its own readiness checks at its last response.
     pub ready: bool,

@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use crate::support::{counter::Counter, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::{CliService, RouteTable};
-use jraft_core::memory::Network;
-use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
 use jraft_core::{
     AppHandle, Configuration, GroupId, NodeOptions, PeerId, RaftError, RaftGroupService, Runtime,
     Status,
 };
+use jraft_spi::message::{CliCommand, CliRequest, CliResponse, RaftRequest, RaftResponse};
+use jraft_spi::rpc::RaftServerService;
 
 /// Nodes of any number of groups, and a `CliService` connected to them.
 struct Fixture {
     runtime: Runtime,
-    network: Network,
     nodes: BTreeMap<(String, String), RaftGroupService<AppHandle<Counter>>>,
     cli: CliService,
     election_timeout_ms: u64,
@@ -24,9 +22,9 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (runtime, network) = (runtime(), Network::new());
-        let cli = CliService::in_memory(&runtime, &network);
-        Self { runtime, network, nodes: BTreeMap::new(), cli, election_timeout_ms: 600 }
+        let runtime = runtime();
+        let cli = CliService::new(&runtime);
+        Self { runtime, nodes: BTreeMap::new(), cli, election_timeout_ms: 600 }
     }
 
     /// Starts group `g` and waits until its leader accepts membership changes.
@@ -50,7 +48,7 @@ impl Fixture {
             if !conf.is_empty() {
                 builder = builder.initial_conf(conf);
             }
-            let builder = builder.options(options).in_memory(&self.network);
+            let builder = builder.options(options).in_memory();
             let service = builder.start_app(Counter::default()).await.unwrap();
             self.nodes.insert((group.to_owned(), address.to_owned()), service);
         }
@@ -171,7 +169,7 @@ fn disable_cli_rejects_every_cli_request() {
     in_virtual_time(async {
         let fixture = Fixture::new();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-        let builder = builder.runtime(&fixture.runtime).in_memory(&fixture.network);
+        let builder = builder.runtime(&fixture.runtime).in_memory();
         let builder = builder.configure(|options| options.disable_cli = true);
         let service = builder.start_app(Counter::default()).await.unwrap();
         let peers = || vec![peer("b:1")];
@@ -191,8 +189,8 @@ fn disable_cli_rejects_every_cli_request() {
             let message = "Cli service is not allowed to access node <g/a:1>";
             assert_eq!(rejection, Status::new(RaftError::EACCES, message));
         }
-        let rejection = fixture.cli.node_status(&group_id("g"), &peer("a:1")).await.unwrap_err();
-        assert!(rejection.is(RaftError::EACCES), "{rejection}");
+        let rejection = fixture.cli.node_report(&group_id("g"), &peer("a:1")).await.unwrap_err();
+        assert!(rejection.status().is(RaftError::EACCES), "{rejection}");
         assert_eq!(
             fixture.leader("a:1").await,
             peer("a:1"),
@@ -312,10 +310,10 @@ fn saves_snapshot_on_cli_request() {
         fixture.cli.snapshot(&group_id("g"), &peer("b:1")).await.unwrap();
         // A peer is `host:port:index:priority`. The priority is ignored when a node is looked up,
         // but the index is not.
-        let remote_status = fixture.cli.node_status(&group_id("g"), &peer("b:1::5")).await.unwrap();
-        assert_eq!(remote_status, fixture.node("b:1").status());
-        let error = fixture.cli.node_status(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
-        assert!(error.is(RaftError::ENOENT), "{error}");
+        let report = fixture.cli.node_report(&group_id("g"), &peer("b:1::5")).await.unwrap();
+        assert_eq!(report.status, fixture.node("b:1").status());
+        let error = fixture.cli.node_report(&group_id("g"), &peer("b:1:7")).await.unwrap_err();
+        assert!(error.status().is(RaftError::ENOENT), "{error}");
         let snapshot_indexes =
             ["a:1", "b:1", "c:1"].map(|address| fixture.node(address).status().snapshot.index.0);
         assert_eq!(snapshot_indexes, [0, last_index, 0]);
@@ -340,7 +338,10 @@ fn leader_lists_live_peers() {
         fixture.stop("c:1").await;
         fixture.stop("b:1").await;
         let rejection = cli.get_peers(&group, &all_peers).await.unwrap_err();
-        assert!(rejection.message().contains("Fail to get leader of group g"), "{rejection}");
+        assert!(
+            rejection.status().message().contains("Fail to get leader of group g"),
+            "{rejection}"
+        );
     });
 }
 
@@ -360,8 +361,7 @@ fn rebalance_spreads_leaders_over_members() {
                 cli.transfer_leader(group, &all_peers, Some(&peer("a:1"))).await.unwrap();
             }
         }
-        let mut leaders = BTreeMap::new();
-        cli.rebalance(&groups, &all_peers, &mut leaders).await.unwrap();
+        let leaders = cli.rebalance(&groups, &all_peers).await.unwrap();
         let mut leader_counts = BTreeMap::new();
         for group in &groups {
             let leader = fixture.group_leader(group.as_str(), ALL_PEERS).await;
@@ -373,11 +373,8 @@ fn rebalance_spreads_leaders_over_members() {
             "{leader_counts:?}"
         );
         let with_unknown_group = [groups[0].clone(), group_id("unknown")];
-        leaders.clear();
-        let rejection =
-            cli.rebalance(&with_unknown_group, &all_peers, &mut leaders).await.unwrap_err();
+        let rejection = cli.rebalance(&with_unknown_group, &all_peers).await.unwrap_err();
         assert!(rejection.status().message().contains("Fail to get leader"), "{rejection}");
-        assert_eq!(leaders.len(), 1, "the partial result must be reported");
         // Make one member the leader of two groups. The second group cannot transfer leadership,
         // because a membership change is in progress.
         for group in &groups[..2] {
@@ -385,15 +382,14 @@ fn rebalance_spreads_leaders_over_members() {
                 cli.transfer_leader(group, &all_peers, Some(&peer("a:1"))).await.unwrap();
             }
         }
-        leaders.clear();
         let unreachable = peer("x:1");
         let (add_result, rejection) =
             tokio::join!(cli.add_peer(&groups[1], &all_peers, &unreachable), async {
                 sleep_ms(200).await;
-                cli.rebalance(&groups[..2], &conf("a:1,b:1"), &mut leaders).await.unwrap_err()
+                cli.rebalance(&groups[..2], &conf("a:1,b:1")).await.unwrap_err()
             });
         assert!(rejection.status().message().contains("Fail to transfer leader"), "{rejection}");
-        assert!(rejection.status().is(RaftError::EBUSY) && leaders.len() == 2, "{rejection}");
+        assert!(rejection.status().is(RaftError::EBUSY), "{rejection}");
         assert!(add_result.unwrap_err().status().is(RaftError::ECATCHUP));
     });
 }
@@ -407,7 +403,7 @@ fn route_table_finds_leader_and_members() {
         let mut fixture = Fixture::with_members(ALL_PEERS).await;
         let (cli, group, table) = (fixture.cli.clone(), group_id("g"), RouteTable::new());
         let error = table.refresh_leader(&cli, &group).await.unwrap_err();
-        assert!(error.is(RaftError::ENOENT), "{error}");
+        assert!(error.status().is(RaftError::ENOENT), "{error}");
         table.update_configuration(&group, conf(ALL_PEERS));
         assert_eq!(table.select_leader(&group), None);
         let old_leader = table.refresh_leader(&cli, &group).await.unwrap();

@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::env::ready;
-use jraft_core::memory::Network;
-use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::{
-    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, PeerListChange, RaftRequest,
-    RaftResponse, RequestVoteRequest, RequestVoteResponse,
-};
 use jraft_core::status::Role;
 use jraft_core::task::Task;
 use jraft_core::{GroupId, LogId, LogIndex, Node, PeerId, RaftError, RaftGroupService, Term};
+use jraft_spi::message::{
+    AppendEntriesResponse, CliCommand, CliRequest, CliResponse, PeerListChange, RaftRequest,
+    RaftResponse, RequestVoteRequest, RequestVoteResponse,
+};
+use jraft_spi::rpc::RaftServerService;
 
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::scripted_transport::{RpcResult, ScriptedTransport};
 use crate::support::{
-    PEERS, TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms, test_options, wait_until,
+    PEERS, TEST_TIMEOUT, in_virtual_time, runtime, runtime_with_rpc, sleep_ms, test_options,
+    wait_until,
 };
 
 fn peer(text: &str) -> PeerId {
@@ -72,12 +72,10 @@ fn report_counts_commands_and_lists_replicators() {
         cluster.commit(0..10).await;
         cluster.wait_for_commands(10).await;
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
-        assert!(
-            reports
-                .iter()
-                .all(|report| report.log.written_entries == 11 && report.log.applied == 11)
-        );
-        assert_eq!(reports.each_ref().map(|report| report.proposals.committed), [10, 0, 0]);
+        let metrics = [0, 1, 2].map(|i| cluster.node(i).metrics());
+        assert_eq!(reports.each_ref().map(|report| report.status.applied.0), [11; 3]);
+        assert_eq!(metrics.each_ref().map(|it| it.log.written_entries), [11; 3]);
+        assert_eq!(metrics.each_ref().map(|it| it.proposals.committed), [10, 0, 0]);
         assert_eq!(reports.each_ref().map(|report| report.peers.len()), [2, 0, 0]);
         cluster.node(0).transfer_leadership(Some(peer("b:1")), TEST_TIMEOUT).await.unwrap();
         assert_eq!([0, 1, 2].map(|i| cluster.node(i).report().peers.len()), [0, 2, 0]);
@@ -112,7 +110,7 @@ fn node_without_configuration_saves_no_snapshot() {
     in_virtual_time(async {
         let (runtime, machine) = (runtime(), Recorder::default());
         let builder = RaftGroupService::builder("g", "a:1").runtime(&runtime);
-        let service = builder.in_memory(&Network::new()).start(machine.clone()).await.unwrap();
+        let service = builder.in_memory().start(machine.clone()).await.unwrap();
         assert_eq!(service.node().snapshot().await, Ok(LogId::NONE));
         assert_eq!(machine.calls(), [""; 0]);
     });
@@ -239,7 +237,8 @@ fn node_responds_while_its_own_requests_are_in_flight() {
         ("timeout-now", Role::Transferring),
     ] {
         in_virtual_time(async {
-            let (runtime, peers) = (runtime(), ScriptedTransport::new());
+            let peers = ScriptedTransport::new();
+            let runtime = runtime_with_rpc(peers.clone());
             let (sender, mut in_flight) = tokio::sync::mpsc::unbounded_channel();
             peers.set_handler(move |_, request| match follower_response(&request) {
                 (name, Some(response)) if name != withheld_request => ready(response),
@@ -249,9 +248,8 @@ fn node_responds_while_its_own_requests_are_in_flight() {
                 }
             });
             let builder = RaftGroupService::builder("g", "a:1").initial_conf(PEERS.join(","));
-            let builder =
-                builder.runtime(&runtime).options(test_options()).in_memory(&Network::new());
-            let service = builder.rpc(Arc::new(peers.clone())).start(Recorder::default()).await;
+            let builder = builder.runtime(&runtime).options(test_options()).in_memory();
+            let service = builder.start(Recorder::default()).await;
             let service = service.unwrap();
             let node = service.node().clone();
             if role == Role::Transferring {
@@ -332,7 +330,7 @@ fn reset_peer_makes_survivor_sole_voter() {
         cluster.stop(1).await;
         cluster.stop(2).await;
         wait_until(|| !cluster.node(0).is_leader()).await;
-        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
+        let cli = CliService::new(&cluster.runtime);
         cli.reset_peer(&group(), &peer("a:1"), &[peer("a:1")]).await.unwrap();
         cluster.commit(0..1).await;
         assert_eq!(cluster.node(0).status().conf.peers(), [peer("a:1")]);
@@ -344,7 +342,7 @@ fn reset_peer_makes_survivor_sole_voter() {
 fn route_table_skips_unreachable_peers() {
     in_virtual_time(async {
         let mut cluster = Cluster::start(|_| {}).await;
-        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
+        let cli = CliService::new(&cluster.runtime);
         let table = RouteTable::new();
         cluster.stop(2).await;
         table.update_configuration(&group(), "c:1,b:1,a:1".parse().unwrap());
@@ -352,8 +350,8 @@ fn route_table_skips_unreachable_peers() {
         cluster.stop(1).await;
         cluster.stop(0).await;
         let error = table.refresh_leader(&cli, &group()).await.unwrap_err();
-        assert!(error.is(RaftError::EAGAIN), "{error}");
-        assert!(PEERS.iter().all(|peer| error.message().contains(peer)), "{error}");
+        assert!(error.status().is(RaftError::EAGAIN), "{error}");
+        assert!(PEERS.iter().all(|peer| error.status().message().contains(peer)), "{error}");
     });
 }
 
@@ -364,7 +362,7 @@ mod snapshot_download {
 
     use jraft_core::Status;
     use jraft_core::rpc::RpcError;
-    use jraft_core::snapshot::TABLE_NAME;
+    use jraft_spi::snapshot::TABLE_NAME;
 
     use super::*;
     use crate::support::follower::{Follower, install_success};

@@ -43,7 +43,7 @@ impl Cluster {
     async fn start(&mut self, members: &[usize]) {
         for &i in members {
             let builder = builder(&self.net, PEERS[i], &PEERS.join(","), &self.path(i, ""));
-            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 8192);
+            let builder = builder.runtime(&crate::recovery::runtime_on(&self.net, 8192));
             self.services[i] = Some(builder.start_app(Counter::default()).await.unwrap());
         }
     }
@@ -242,8 +242,11 @@ fn missing_snapshot_is_replaced_and_can_be_brought_back_until_then() {
         cluster.stop(&[C]).await;
         fs::rename(&moved, &snapshots).unwrap();
         cluster.start(&[C]).await;
-        let log = cluster.node(C).report().log;
-        assert!(log.last >= log.snapshot + 5, "the log must not have been discarded: {log:?}");
+        let status = cluster.node(C).status();
+        assert!(
+            status.last_log.index.0 >= status.snapshot.index.0 + 5,
+            "the log was discarded: {status:?}"
+        );
 
         cluster.stop(&[C]).await;
         fs::remove_dir_all(&snapshots).unwrap();
@@ -296,8 +299,8 @@ fn leader_sends_snapshot_in_place_of_corrupt_entry() {
             cluster.assert_repaired(60).await;
             let status = cluster.node(A).status();
             assert_eq!((status.role, status.term), (Role::Leader, term));
-            let log = cluster.node(C).report().log;
-            assert!(log.snapshot > 60, "{is_wiped} {is_covered}: {log:?}");
+            let status = cluster.node(C).status();
+            assert!(status.snapshot.index.0 > 60, "{is_wiped} {is_covered}: {status:?}");
             // The corrupt entry does no harm at the next start either.
             cluster.stop(&[A]).await;
             cluster.start(&[A]).await;
@@ -360,7 +363,7 @@ fn corrupt_entries_that_snapshots_cover_are_harmless_even_on_two_members() {
         // The leader finds the corruption when it reads the entries for C.
         cluster.start(&[C]).await;
         cluster.assert_repaired(61).await;
-        assert!(cluster.node(C).report().log.snapshot > 60);
+        assert!(cluster.node(C).status().snapshot.index.0 > 60);
         cluster.stop(&[C, B, A]).await;
         cluster.start(&[A, B]).await;
         assert!([A, B].iter().all(|&i| !cluster.node(i).report().lost_data));
@@ -391,7 +394,7 @@ fn leader_replaces_snapshot_that_became_corrupt() {
             let term = cluster.node(A).status().term;
             cluster.start(&[C]).await;
             cluster.assert_repaired(10).await;
-            assert!(cluster.node(C).report().log.snapshot > 10);
+            assert!(cluster.node(C).status().snapshot.index.0 > 10);
             assert_eq!(cluster.node(A).status().term, term);
         });
     }

@@ -5,10 +5,9 @@ use crate::support::{
     Sum, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms, test_options,
 };
 use jraft_core::admin::{Cause, explain};
-use jraft_core::memory::Network;
-use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::{CliCommand, CliRequest, RaftRequest};
 use jraft_core::{Node, RaftGroupService};
+use jraft_spi::message::{CliCommand, CliRequest, RaftRequest};
+use jraft_spi::rpc::RaftServerService;
 
 /// Waits until the node's flight recorder has a record that contains `text`, and returns the
 /// record's full text.
@@ -59,7 +58,7 @@ fn busy_node_records_periodic_samples() {
     in_virtual_time(async {
         let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let builder = builder.in_memory(&Network::new()).options(test_options());
+        let builder = builder.in_memory().options(test_options());
         let service = builder.start(Sum::default()).await.unwrap();
         let node = service.node();
         node.watch().until(|status| status.leader.is_some()).await.unwrap();

@@ -6,7 +6,6 @@ use crate::status_watch::LogLines;
 use crate::support::{
     PEERS, block, blocking_runtime_with_log, encode_number, in_virtual_time, test_options,
 };
-use jraft_core::memory::Network;
 use jraft_core::status::Role;
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine, Term};
 use tokio::sync::oneshot;
@@ -32,7 +31,7 @@ impl StateMachine for StalledMachine {
 #[test]
 fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
     in_virtual_time(async {
-        let (lines, network) = (LogLines::default(), Network::new());
+        let lines = LogLines::default();
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         // In this runtime, a state machine can block (with `block`) while virtual time advances.
         let runtime = blocking_runtime_with_log(log);
@@ -42,7 +41,7 @@ fn leader_with_stalled_state_machine_transfers_leadership_and_shuts_down() {
         let mut services = Vec::new();
         for address in PEERS {
             let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
+            let builder = builder.runtime(&runtime).in_memory().options(options.clone());
             services.push(builder.start(StalledMachine(Arc::clone(&receiver))).await.unwrap());
         }
         let mut watch = services[0].node().watch();

@@ -5,13 +5,15 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{App, AppHandle, ApplyContext, GroupTime, RaftGroupService, Runtime};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::support::{in_virtual_time, runtime, sleep_ms, wait_until};
+use crate::support::{
+    in_virtual_time, runtime, runtime_builder, runtime_options, sleep_ms, wait_until,
+};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -84,7 +86,6 @@ struct Host {
 
 struct Group {
     conf: &'static str,
-    network: Network,
     hosts: Vec<Host>,
 }
 
@@ -95,17 +96,19 @@ impl Group {
             let mut env = runtime().env();
             let clock = Arc::new(SkewedClock(env.clock, AtomicI64::new(0)));
             env.clock = Arc::clone(&clock) as Arc<dyn Clock>;
+            let mut options = runtime_options();
+            options.max_frame_bytes = MAX_FRAME_BYTES;
             Host {
                 address: member.trim_end_matches("/learner"),
                 clock,
-                runtime: Runtime::builder().env(env).build().unwrap(),
+                runtime: runtime_builder().env(env).options(options).build().unwrap(),
                 log: SharedLogEngine::new(MemoryLogEngine::default()),
                 snapshots: MemorySnapshotStorage::default(),
                 service: None,
             }
         };
         let hosts = conf.split(',').map(host).collect();
-        let mut group = Self { conf, network: Network::new(), hosts };
+        let mut group = Self { conf, hosts };
         group.start_all().await;
         group
     }
@@ -119,10 +122,9 @@ impl Group {
         let builder = RaftGroupService::builder("g", host.address)
             .initial_conf(self.conf)
             .runtime(&host.runtime)
-            .in_memory(&self.network)
+            .in_memory()
             .log_engine(&host.log)
-            .snapshot_storage(host.snapshots.clone())
-            .configure(|options| options.rpc.max_frame_bytes = MAX_FRAME_BYTES);
+            .snapshot_storage(host.snapshots.clone());
         host.service = Some(builder.start_app(Lock::default()).await.unwrap());
     }
 
@@ -376,8 +378,8 @@ fn member_is_not_ready_without_group_time() {
         group.start_member(1).await;
         for i in 0..2 {
             let failed_checks = || -> Vec<String> {
-                let checks = group.handle(i).node().report().checks.into_iter();
-                checks.filter(|check| check.problem.is_some()).map(|check| check.name).collect()
+                let checks = group.handle(i).node().report().failed_checks.into_keys();
+                checks.map(|check| check.to_string()).collect()
             };
             wait_until(|| failed_checks() == ["time"] || group.is_ready(i)).await;
             assert_eq!(failed_checks(), ["time"]);

@@ -11,7 +11,7 @@ use crate::support::{
     FAIL, PEERS, Sum, TEST_TIMEOUT, TestCluster, encode_number, in_virtual_time, runtime, sleep_ms,
     test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::snapshot::{OpenedSnapshot, SnapshotDraft, SnapshotFiles, SnapshotStorage};
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::{SharedLogEngine, StorageError};
@@ -67,14 +67,13 @@ impl App for NewApp {
 /// snapshots do not.
 pub(crate) struct TestHost {
     runtime: Runtime,
-    network: Network,
     disks: [SharedLogEngine; 3],
 }
 
 impl TestHost {
     pub(crate) fn new() -> Self {
         let disk = |_| SharedLogEngine::new(MemoryLogEngine::new());
-        Self { runtime: runtime(), network: Network::new(), disks: [0, 1, 2].map(disk) }
+        Self { runtime: runtime(), disks: [0, 1, 2].map(disk) }
     }
 
     pub(crate) fn builder(&self, i: usize) -> RaftGroupBuilder {
@@ -84,7 +83,7 @@ impl TestHost {
     /// Returns a builder for a node with new, empty storage.
     fn builder_with_empty_storage(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf);
-        builder.runtime(&self.runtime).in_memory(&self.network).options(short_timeout_options())
+        builder.runtime(&self.runtime).in_memory().options(short_timeout_options())
     }
 
     async fn start_new_app(&self, i: usize) -> RaftGroupService<AppHandle<NewApp>> {
@@ -416,7 +415,7 @@ fn halt_cancels_leader_only_task() {
         let builder = RaftGroupService::builder("g", "a:1")
             .initial_conf("a:1")
             .options(short_timeout_options());
-        let builder = builder.runtime(&runtime()).in_memory(&Network::new());
+        let builder = builder.runtime(&runtime()).in_memory();
         let service = builder.start_app(AlwaysPanics).await.unwrap();
         // The leader-only task holds a clone of `guard`, so the count shows whether the task runs.
         let guard = Arc::new(());
@@ -449,8 +448,7 @@ fn halt_logs_index_and_cause_and_remedy() {
         let lines = LogLines::default();
         let log = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").logger(log);
-        let builder =
-            builder.runtime(&runtime()).in_memory(&Network::new()).options(short_timeout_options());
+        let builder = builder.runtime(&runtime()).in_memory().options(short_timeout_options());
         let service = builder.start(Sum::default()).await.unwrap();
         wait_for_status(service.node(), |status| status.role == Role::Leader).await;
         // The state machine `Sum` returns an error when it applies the number `FAIL`.

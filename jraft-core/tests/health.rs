@@ -1,10 +1,11 @@
 //! Readiness, the failure tolerance and `jraft-admin status` agree on which members are healthy.
 
-use jraft_core::admin::{CliService, Overview};
-use jraft_core::report::ReplicationState;
+use jraft_core::admin::CliService;
+use jraft_core::admin::health::{ClusterHealth, Inventory};
+use jraft_core::status::ReplicationState;
 
 use crate::support::cluster::Cluster;
-use crate::support::{PEERS, in_virtual_time, sleep_ms, wait_until};
+use crate::support::{PEERS, TEST_TIMEOUT, in_virtual_time, sleep_ms, wait_until};
 
 /// What the three health signals show.
 #[derive(Debug, PartialEq)]
@@ -30,15 +31,16 @@ impl Signals {
     }
 
     async fn read(cluster: &Cluster) -> Self {
-        let cli = CliService::in_memory(&cluster.runtime, &cluster.network);
-        let (group, conf) = ("g".parse().unwrap(), PEERS.join(",").parse().unwrap());
-        let overview = Overview::new(&group, &cli.get_member_statuses(&group, &conf).await, None);
+        let cli = CliService::new(&cluster.runtime);
+        let seeds = PEERS.map(|peer| peer.parse().unwrap());
+        let inventory = cli.discover(Inventory::default(), &seeds, TEST_TIMEOUT).await;
+        let health = ClusterHealth::new(&inventory, cluster.runtime.env().clock.now(), None);
         let reports = [0, 1, 2].map(|i| cluster.node(i).report());
         Self {
             ready: reports.each_ref().map(|report| report.is_ready()),
             failure_tolerance: reports[0].failure_tolerance,
-            healthy: overview.members.iter().map(|row| !row.unhealthy).collect(),
-            tolerates_failure: overview.summary.contains("tolerates 1 failure"),
+            healthy: health.groups[0].members.iter().map(|row| !row.unhealthy).collect(),
+            tolerates_failure: health.summary.contains("tolerates 1 failure"),
         }
     }
 }
@@ -53,8 +55,10 @@ fn member_that_installs_snapshot_is_unhealthy() {
         cluster.commit(0..200).await;
         cluster.compact(0).await;
         cluster.start_node(2).await;
-        let is_installing =
-            || cluster.node(0).report().peers[1].state == ReplicationState::InstallingSnapshot;
+        let is_installing = || {
+            cluster.node(0).report().peers[cluster.node(2).id()].state
+                == ReplicationState::InstallingSnapshot
+        };
         wait_until(is_installing).await;
         sleep_ms(1000).await;
         assert!(is_installing());

@@ -63,9 +63,9 @@ impl Site {
     async fn start(&self, disks: &str, member: usize, backup: Option<&Path>) -> Service {
         let dir = self.dir(disks, member);
         let mut builder = named_builder(self.group, &self.net, PEERS[member], &self.members, &dir)
+            .runtime(&crate::recovery::runtime_on(&self.net, 1 << 14))
             .configure(|options| {
                 options.raft.log_retention_bytes = 0;
-                options.raft.wal_segment_bytes = 1 << 14;
                 options.raft.max_election_delay_ms = 150;
                 options.request_timeout_ms = 1500;
             });

@@ -5,12 +5,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 
-use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
     Sum, UnusedProcessor, block, blocking_runtime, encode_number, in_virtual_time, poll_once,
     runtime, sleep_ms, test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::snapshot::SaveSnapshot;
 use jraft_core::status::Role;
@@ -21,9 +20,9 @@ use jraft_core::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-fn builder(runtime: &Runtime, network: &Network) -> RaftGroupBuilder {
+fn builder(runtime: &Runtime) -> RaftGroupBuilder {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-    builder.runtime(runtime).in_memory(network).options(test_options())
+    builder.runtime(runtime).in_memory().options(test_options())
 }
 
 async fn wait_for_role(node: &Node, role: Role) {
@@ -53,13 +52,13 @@ impl StateMachine for SlowShutdown {
 #[test]
 fn start_waits_until_dropped_service_has_stopped() {
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
+        let runtime = blocking_runtime();
         let ((stopping_tx, mut stopping_rx), (release_tx, release_rx)) =
             (mpsc::channel(1), mpsc::channel(1));
         let machine = SlowShutdown { stopping_tx, release_rx };
-        drop(builder(&runtime, &network).start(machine).await.unwrap());
+        drop(builder(&runtime).start(machine).await.unwrap());
         stopping_rx.recv().await.unwrap();
-        let mut start = pin!(builder(&runtime, &network).start(Sum::default()));
+        let mut start = pin!(builder(&runtime).start(Sum::default()));
         assert!(poll_once(start.as_mut()).is_pending());
         sleep_ms(1000).await;
         assert!(poll_once(start.as_mut()).is_pending());
@@ -94,11 +93,11 @@ impl StateMachine for Stalled {
 #[test]
 fn cancelled_start_excludes_second_instance_while_it_runs() {
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
-        let mut start = Box::pin(builder(&runtime, &network).start(Stalled("open")));
+        let runtime = blocking_runtime();
+        let mut start = Box::pin(builder(&runtime).start(Stalled("open")));
         assert!(poll_once(start.as_mut()).is_pending());
         drop(start);
-        let error = builder(&runtime, &network).start(Sum::default()).await.unwrap_err();
+        let error = builder(&runtime).start(Sum::default()).await.unwrap_err();
         assert!(error.to_string().contains("has not stopped"), "{error}");
         let error = runtime.shutdown().await.unwrap_err();
         assert!(error.message().contains("is being started"), "{error}");
@@ -108,7 +107,7 @@ fn cancelled_start_excludes_second_instance_while_it_runs() {
 #[test]
 fn stalled_snapshot_does_not_block_shutdown() {
     in_virtual_time(async {
-        let builder = builder(&blocking_runtime(), &Network::new());
+        let builder = builder(&blocking_runtime());
         let service = builder.start(Stalled("save")).await.unwrap();
         service.node().watch().until(|status| status.applied.0 > 0).await.unwrap();
         assert!(poll_once(Box::pin(service.node().snapshot()).as_mut()).is_pending());
@@ -138,14 +137,14 @@ impl LogEngine for StalledEngine {
 #[test]
 fn stalled_log_engine_excludes_second_instance() {
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
+        let runtime = blocking_runtime();
         let engine = SharedLogEngine::new(StalledEngine(MemoryLogEngine::new()));
-        let start = builder(&runtime, &network).log_engine(&engine).start(Sum::default());
+        let start = builder(&runtime).log_engine(&engine).start(Sum::default());
         drop(engine);
         let _service = start.await.unwrap();
         let error = runtime.shutdown().await.unwrap_err();
         assert!(error.message().contains("blocked in its log storage"), "{error}");
-        let result = builder(&runtime, &network).start(Sum::default()).await;
+        let result = builder(&runtime).start(Sum::default()).await;
         assert!(matches!(result, Err(StartError::NotStopped(_))));
     });
 }
@@ -153,11 +152,11 @@ fn stalled_log_engine_excludes_second_instance() {
 #[test]
 fn cancelled_start_leaks_no_node() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let (node_tx, node_rx) = oneshot::channel();
         // The test needs the `Node` before `start` returns, and obtains it from the closure passed
         // to `user_processor`. The processor itself is not used.
-        let starting_builder = builder(&runtime, &network).user_processor(move |node: &Node| {
+        let starting_builder = builder(&runtime).user_processor(move |node: &Node| {
             node_tx.send(node.clone()).unwrap();
             UnusedProcessor
         });
@@ -169,37 +168,8 @@ fn cancelled_start_leaks_no_node() {
         wait_for_role(&node, Role::Leader).await;
         drop(start);
         wait_for_role(&node, Role::Shutdown).await;
-        let restarted = builder(&runtime, &network).start(Sum::default()).await;
+        let restarted = builder(&runtime).start(Sum::default()).await;
         restarted.unwrap().shutdown().await.unwrap();
-    });
-}
-
-#[test]
-fn rejects_second_transport_on_same_address() {
-    in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
-        let first = builder(&runtime, &network).start(Sum::default()).await.unwrap();
-        let other_group = |network: &Network| {
-            let builder = RaftGroupService::builder("h", "a:1").initial_conf("a:1");
-            builder.runtime(&runtime).in_memory(network).options(test_options())
-        };
-        let failed_starts = [
-            other_group(&Network::new()).start(Sum::default()).await,
-            other_group(&network)
-                .rpc(Arc::new(FaultyTransport::Hanging))
-                .start(Sum::default())
-                .await,
-        ];
-        for result in failed_starts {
-            let error = result.unwrap_err();
-            assert!(matches!(error, StartError::Listen(_)), "{error:?}");
-            assert!(error.to_string().contains("a:1: this runtime already listens"), "{error}");
-        }
-        let same_transport = other_group(&network).start(Sum::default()).await.unwrap();
-        same_transport.shutdown().await.unwrap();
-        first.shutdown().await.unwrap();
-        // Both nodes have stopped, so a different transport can now use the address.
-        other_group(&Network::new()).start(Sum::default()).await.unwrap().shutdown().await.unwrap();
     });
 }
 
@@ -219,8 +189,8 @@ impl StateMachine for SlowApply {
 #[test]
 fn shutdown_skips_backlog_and_completes_every_proposal() {
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
-        let builder = builder(&runtime, &network);
+        let runtime = blocking_runtime();
+        let builder = builder(&runtime);
         let builder = builder.configure(|options| options.shutdown_timeout_ms = 200);
         let service = builder.start(SlowApply).await.unwrap();
         wait_for_role(service.node(), Role::Leader).await;
@@ -260,9 +230,8 @@ fn dropped_blocked_proposal_is_cancelled_without_leak() {
         options.apply_task_mode = ApplyTaskMode::Blocking;
         // The capacity of the proposal queue. The name comes from SOFAJRaft.
         options.raft.disruptor_buffer_size = 2;
-        let (runtime, network) = (runtime(), Network::new());
-        let service =
-            builder(&runtime, &network).options(options).start(Sum::default()).await.unwrap();
+        let runtime = runtime();
+        let service = builder(&runtime).options(options).start(Sum::default()).await.unwrap();
         wait_for_role(service.node(), Role::Leader).await;
         let propose = || service.node().propose::<i64>(encode_number(1));
         // The node cannot run until the test awaits something, so these two proposals keep the

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, sleep_ms, test_options};
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::storage::{
     LogEngine, LogEntry, LogReader, OpenedLog, ReadLimit, SharedLogEngine, StorageError,
     SyncCallback,
@@ -52,10 +52,10 @@ impl LogReader for AlteringReader {
 #[test]
 fn log_hash_check_identifies_divergent_member() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let builder = |address: &str| -> RaftGroupBuilder {
             let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
-            builder.runtime(&runtime).in_memory(&network).options(test_options())
+            builder.runtime(&runtime).in_memory().options(test_options())
         };
         let disk = SharedLogEngine::new(AlteringEngine(MemoryLogEngine::new()));
         let faulty_builder = || builder("c:1").log_engine(&disk);

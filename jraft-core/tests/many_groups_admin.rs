@@ -6,24 +6,25 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use jraft_core::admin::{CliService, GroupResults, GroupSummary};
+use jraft_core::admin::health::{Inventory, Listing};
+use jraft_core::admin::{CliService, GroupResults};
 use jraft_core::members::Endpoint;
-use jraft_core::memory::Network;
 use jraft_core::rpc::{Access, UserMessage};
+use jraft_core::status::{Check, NodeReport};
 use jraft_core::{
     ApplyError, Entries, RaftError, RaftGroupBuilder, RaftGroupService, Runtime, StartError,
     StateMachine,
 };
 
 use crate::support::{
-    Sum, block, blocking_runtime, encode_number, in_virtual_time, runtime, sleep_ms, wait_until,
+    Sum, block, blocking_runtime, encode_number, in_virtual_time, runtime, runtime_builder,
+    sleep_ms, wait_until,
 };
 
 const ABC: &str = "a:1,b:1,c:1";
 
 /// One runtime per address, on an in-memory network.
 struct Cluster {
-    network: Network,
     cli: CliService,
     runtimes: BTreeMap<String, Runtime>,
     services: Vec<RaftGroupService>,
@@ -32,18 +33,17 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let network = Network::new();
-        let cli = CliService::in_memory(&runtime(), &network);
+        let cli = CliService::new(&runtime());
         let (runtimes, services) = Default::default();
-        Self { network, cli, runtimes, services, rebalance_interval: None }
+        Self { cli, runtimes, services, rebalance_interval: None }
     }
 
     fn builder(&mut self, group: &str, address: &str) -> RaftGroupBuilder {
         let runtime = self.runtimes.entry(address.to_owned()).or_insert_with(|| {
             let Some(interval) = self.rebalance_interval else { return runtime() };
-            Runtime::builder().env(runtime().env()).rebalance_interval(interval).build().unwrap()
+            runtime_builder().rebalance_interval(interval).build().unwrap()
         });
-        RaftGroupService::builder(group, address).runtime(runtime).in_memory(&self.network)
+        RaftGroupService::builder(group, address).runtime(runtime).in_memory()
     }
 
     /// Starts the groups with the given numbers on each of the comma-separated `addresses`.
@@ -56,15 +56,16 @@ impl Cluster {
         }
     }
 
-    fn summaries(&self) -> Vec<GroupSummary> {
+    fn reports(&self) -> Vec<NodeReport> {
         let nodes = self.runtimes.values().flat_map(|runtime| runtime.nodes());
-        nodes.map(|node| node.summary()).collect()
+        nodes.map(|node| node.report()).collect()
     }
 
     /// Waits until `count` groups have a leader whose members are all healthy.
     async fn wait_until_healthy(&self, count: usize) {
-        let is_healthy = |node: &&GroupSummary| node.is_leader() && node.unhealthy_peers.is_empty();
-        while self.summaries().iter().filter(is_healthy).count() < count {
+        let is_healthy =
+            |node: &&NodeReport| node.status.is_leader() && node.unhealthy_peers().count() == 0;
+        while self.reports().iter().filter(is_healthy).count() < count {
             sleep_ms(100).await;
         }
     }
@@ -79,17 +80,20 @@ impl Cluster {
     /// Returns the number of groups for each configuration, according to their leaders.
     fn configurations(&self) -> Vec<(String, usize)> {
         let mut counts = BTreeMap::new();
-        for leader in self.summaries().iter().filter(|node| node.is_leader()) {
-            *counts.entry(leader.conf.to_string()).or_default() += 1;
+        for leader in self.reports().iter().filter(|node| node.status.is_leader()) {
+            *counts.entry(leader.status.conf.to_string()).or_default() += 1;
         }
         counts.into_iter().collect()
     }
 
     async fn move_leaders_to(&self, address: &str) {
         let peer = address.parse().unwrap();
-        for node in self.summaries().iter().filter(|node| node.is_leader()) {
-            if node.conf.contains(&peer) {
-                self.cli.transfer_leader(&node.group, &node.conf, Some(&peer)).await.unwrap();
+        for node in self.reports().iter().filter(|node| node.status.is_leader()) {
+            if node.status.conf.contains(&peer) {
+                self.cli
+                    .transfer_leader(&node.status.group, &node.status.conf, Some(&peer))
+                    .await
+                    .unwrap();
             }
         }
     }
@@ -132,7 +136,7 @@ fn port_and_handler_outlive_groups() {
         let builder = builder.log_engine(&jraft_core::storage::SharedLogEngine::new(engine));
         let service = builder.start(Sum::default()).await.unwrap();
         assert_eq!(request_count().await.unwrap().body, "1");
-        assert_eq!(cli.list_groups(&endpoint).await.unwrap()[0].group.as_str(), "g");
+        assert_eq!(cli.list_groups(&endpoint).await.unwrap()[0].status.group.as_str(), "g");
         service.shutdown().await.unwrap();
         assert_eq!(request_count().await.unwrap().body, "0");
         assert_eq!(cli.list_groups(&endpoint).await.unwrap(), []);
@@ -203,14 +207,17 @@ fn lists_groups_of_one_port_in_pages() {
         let _omitted = builder.start(Sum::default()).await.unwrap();
 
         let nodes = cluster.cli.list_groups(&endpoint("a:1")).await.unwrap();
-        let names = nodes.iter().map(|node| node.group.to_string());
+        let names = nodes.iter().map(|node| node.status.group.to_string());
         assert!(names.eq((0..600).map(|number| format!("g{number:03}"))), "{} nodes", nodes.len());
-        assert_eq!(nodes[0].failed_check.as_ref().unwrap().name, "member");
-        let inventory = cluster.cli.inventory(&[endpoint("a:1")], Duration::from_secs(1)).await;
-        assert_eq!(inventory.hidden, [(endpoint("a:1"), 1)].into());
+        assert_eq!(nodes[0].failed_checks.keys().next(), Some(&Check::Member));
+        let inventory = cluster
+            .cli
+            .discover(Inventory::default(), &[endpoint("a:1").into()], Duration::from_secs(1))
+            .await;
+        assert_eq!(inventory.processes[&endpoint("a:1")], Listing::Listed { hidden: 1 });
         for (address, code) in [("b:1", RaftError::EACCES), ("c:1", RaftError::EHOSTDOWN)] {
             assert_eq!(
-                cluster.cli.list_groups(&endpoint(address)).await.unwrap_err().error(),
+                cluster.cli.list_groups(&endpoint(address)).await.unwrap_err().status().error(),
                 code
             );
         }
@@ -274,7 +281,7 @@ fn replacing_unknown_address_fails_unless_replacement_is_complete() {
         cluster.start(0..2, "d:1", "").await;
         let (seeds, typo, new) = ([endpoint("a:1")], endpoint("c:2"), endpoint("d:1"));
         let error = cluster.cli.replace_everywhere(&seeds, &typo, &new).await.unwrap_err();
-        assert!(error.message().ends_with("members found: a:1, b:1, c:1"), "{error}");
+        assert!(error.status().message().ends_with("members found: a:1, b:1, c:1"), "{error}");
         assert_eq!(cluster.replace("c:1", "d:1").await.len(), 2);
         cluster.runtimes["c:1"].shutdown().await.unwrap();
         sleep_ms(5000).await;
@@ -340,14 +347,14 @@ fn rebalances_groups_with_different_members() {
         let results = cluster.cli.rebalance_everywhere(&seeds).await.unwrap();
         assert_eq!((results.len(), failures(&results)), (16, vec![]));
         assert_eq!(cluster.leader_counts(), [4; 5]);
-        let is_healthy = |node: &GroupSummary| node.is_ready() && node.unhealthy_peers.is_empty();
-        assert!(cluster.summaries().iter().all(is_healthy));
+        let is_healthy = |node: &NodeReport| node.is_ready() && node.unhealthy_peers().count() == 0;
+        assert!(cluster.reports().iter().all(is_healthy));
         assert!(cluster.cli.rebalance_everywhere(&seeds).await.unwrap().is_empty());
 
         cluster.move_leaders_to("c:1").await;
-        let groups: Vec<_> = cluster.summaries().into_iter().map(|node| node.group).collect();
+        let groups: Vec<_> = cluster.reports().into_iter().map(|node| node.status.group).collect();
         let conf = "a:1,d:1".parse().unwrap();
-        cluster.cli.rebalance(&groups, &conf, &mut BTreeMap::new()).await.unwrap();
+        cluster.cli.rebalance(&groups, &conf).await.unwrap();
         assert_eq!(cluster.leader_counts(), [4; 5]);
     });
 }
@@ -361,15 +368,15 @@ fn periodic_rebalancing_gives_late_process_its_share() {
         cluster.start(0..12, conf, conf).await;
         cluster.wait_until_healthy(12).await;
         cluster.start(0..12, "c:1", "").await;
-        for node in cluster.summaries().iter().filter(|node| node.is_leader()) {
+        for node in cluster.reports().iter().filter(|node| node.status.is_leader()) {
             let new = "c:1".parse().unwrap();
             // A transfer may be in progress.
-            while cluster.cli.add_peer(&node.group, &node.conf, &new).await.is_err() {
+            while cluster.cli.add_peer(&node.status.group, &node.status.conf, &new).await.is_err() {
                 sleep_ms(100).await;
             }
         }
         wait_until(|| cluster.leader_counts() == [4; 3]).await;
-        let terms = || cluster.summaries().iter().map(|node| node.term.0).sum::<u64>();
+        let terms = || cluster.reports().iter().map(|node| node.status.term.0).sum::<u64>();
         sleep_ms(500).await;
         let terms_when_balanced = terms();
         sleep_ms(10_000).await;

@@ -5,7 +5,6 @@ use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, sleep_ms};
 use jraft_core::admin::CliService;
 use jraft_core::env::{Rng, SeededRng};
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::Network;
 use jraft_core::{
     App, AppHandle, Configuration, Error, Node, NodeOptions, PeerId, RaftError, RaftGroupService,
     Rejection, Runtime,
@@ -30,24 +29,23 @@ const NODES: [&str; 6] = ["a:1", "b:1", "c:1", "d:1", "e:1", "f:1"];
 /// Nodes in one process. The first three form a group; the rest wait to be added.
 struct Group {
     runtime: Runtime,
-    network: Network,
     nodes: Vec<RaftGroupService<AppHandle<History>>>,
 }
 
 impl Group {
     async fn start(configure: fn(&mut NodeOptions)) -> Self {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let mut nodes = Vec::new();
         for (i, address) in NODES.into_iter().enumerate() {
             let builder = RaftGroupService::builder("members", address)
                 .runtime(&runtime)
-                .in_memory(&network)
+                .in_memory()
                 .configure(|options| options.election_timeout_ms = 500)
                 .configure(configure);
             let builder = if i < 3 { builder.initial_conf("a:1,b:1,c:1") } else { builder };
             nodes.push(builder.start_app(History::default()).await.unwrap());
         }
-        Self { runtime, network, nodes }
+        Self { runtime, nodes }
     }
 
     fn node(&self, i: usize) -> &Node {
@@ -187,10 +185,13 @@ fn non_member_rejects_immediately_and_lists_members() {
             listed_members(&group.node(2).wait_for_leader(TEST_TIMEOUT * 2).await.unwrap_err()),
             remaining_members
         );
-        let cli = CliService::in_memory(&group.runtime, &group.network);
+        let cli = CliService::new(&group.runtime);
         let non_members = "c:1,f:1".parse().unwrap();
         let reason = cli.get_leader(removed.node().group(), &non_members).await.unwrap_err();
-        assert!(reason.is(RaftError::EPERM) && reason.message().contains("a:1,b:1"), "{reason}");
+        assert!(
+            reason.status().is(RaftError::EPERM) && reason.status().message().contains("a:1,b:1"),
+            "{reason}"
+        );
         // Node 5 was never added to the group, so it knows no members.
         let Err(Error::Rejected(reason)) = group.nodes[5].handle().propose(2).await else {
             panic!()

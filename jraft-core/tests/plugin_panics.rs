@@ -5,9 +5,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::support::faulty_transport::FaultyTransport;
-use crate::support::{Sum, UnusedProcessor, encode_number, in_virtual_time, runtime, test_options};
+use crate::support::{
+    Sum, UnusedProcessor, encode_number, in_virtual_time, runtime, runtime_with_rpc, test_options,
+};
 use bytes::Bytes;
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::status::Role;
 use jraft_core::storage::{
     LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit,
@@ -18,11 +20,10 @@ use jraft_core::{GroupId, LogIndex, Node, RaftError, RaftGroupService};
 #[test]
 fn transport_panic_stops_node() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime_with_rpc(FaultyTransport::Panicking);
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1,b:1");
-        let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
-        let service =
-            builder.rpc(Arc::new(FaultyTransport::Panicking)).start(Sum::default()).await.unwrap();
+        let builder = builder.runtime(&runtime).in_memory().options(test_options());
+        let service = builder.start(Sum::default()).await.unwrap();
         let reason = service.stopped().await;
         assert!(reason.is(RaftError::EINTERNAL), "{reason}");
         assert_eq!(service.node().status().role, Role::Error);
@@ -99,14 +100,14 @@ impl LogReader for PanickingReader {
 #[test]
 fn log_write_panic_stops_node() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let engine = SharedLogEngine::new(PanickingEngine {
             inner: MemoryLogEngine::new(),
             can_write: false,
         });
         let start = |address: &str| {
             let builder = RaftGroupService::builder("g", address).initial_conf(address);
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             builder.log_engine(&engine).start(Sum::default())
         };
         let service = start("a:1").await.unwrap();
@@ -122,14 +123,14 @@ fn log_write_panic_stops_node() {
 #[test]
 fn log_read_panic_stops_node() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let engine = SharedLogEngine::new(PanickingEngine {
             inner: MemoryLogEngine::new(),
             can_write: true,
         });
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             builder.log_engine(&engine).start(Sum::default())
         };
         let service = start().await.unwrap();
@@ -148,10 +149,10 @@ fn log_read_panic_stops_node() {
 #[test]
 fn panic_during_start_releases_resources() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let builder = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            builder.runtime(&runtime).in_memory(&network).options(test_options())
+            builder.runtime(&runtime).in_memory().options(test_options())
         };
         let panicking_factory =
             |_: &Node| -> UnusedProcessor { panic!("injected processor panic") };

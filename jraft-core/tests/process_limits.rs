@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::Network;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::task::RawHandle;
 use jraft_core::{
@@ -15,7 +14,8 @@ use jraft_core::{
 };
 
 use crate::support::{
-    PEERS, TEST_TIMEOUT, block, blocking_runtime, in_virtual_time, runtime, sleep_ms, wait_until,
+    PEERS, TEST_TIMEOUT, block, blocking_runtime, in_virtual_time, network, runtime,
+    runtime_builder, sleep_ms, wait_until,
 };
 
 const SNAPSHOT_BYTES: usize = 1 << 20;
@@ -70,21 +70,21 @@ impl ForwardingStateMachine for Machine {}
 
 /// Builds a runtime whose state machines may block.
 fn build(builder: RuntimeBuilder) -> Runtime {
-    builder.env(blocking_runtime().env()).build().unwrap()
+    builder.env(blocking_runtime().env()).in_memory(&network()).build().unwrap()
 }
 
-fn member(runtime: &Runtime, network: &Network, group: usize, me: &str) -> RaftGroupBuilder {
-    RaftGroupService::builder(format!("g{group}"), me).runtime(runtime).in_memory(network)
+fn member(runtime: &Runtime, group: usize, me: &str) -> RaftGroupBuilder {
+    RaftGroupService::builder(format!("g{group}"), me).runtime(runtime).in_memory()
 }
 
 /// Starts `count` groups whose only voter is `me`, and commits one command in each.
 async fn start_single_voters(
-    (runtime, network, me): (&Runtime, &Network, &str),
+    (runtime, me): (&Runtime, &str),
     groups: std::ops::Range<usize>,
     machine: &Machine,
 ) -> Vec<RaftGroupService> {
     join_all(groups.map(|group| async move {
-        let builder = member(runtime, network, group, me).initial_conf(me);
+        let builder = member(runtime, group, me).initial_conf(me);
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
         let service = builder.start(machine.clone()).await.unwrap();
         service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
@@ -98,19 +98,19 @@ async fn start_single_voters(
 async fn compact(services: &[RaftGroupService]) {
     join_all(services.iter().map(|service| async {
         let last = service.node().snapshot().await.unwrap();
-        wait_until(|| service.node().report().log.first > last.index.0).await;
+        wait_until(|| service.node().metrics().log.first.0 > last.index.0).await;
     }))
     .await;
 }
 
 /// Adds a learner `me` in `runtime` to each of `leaders`, whose first group has number `first`.
 async fn add_learners(
-    (runtime, network, me): (&Runtime, &Network, &str),
+    (runtime, me): (&Runtime, &str),
     (leaders, first): (&[RaftGroupService], usize),
     machine: &Machine,
 ) -> Vec<RaftGroupService> {
     join_all(leaders.iter().zip(first..).map(|(leader, group)| async move {
-        let learner = member(runtime, network, group, me).start(machine.clone()).await.unwrap();
+        let learner = member(runtime, group, me).start(machine.clone()).await.unwrap();
         let change = ConfigurationChange::add_learners([me.parse().unwrap()]);
         leader.node().change_members(change).await.unwrap();
         wait_until(|| learner.node().status().applied.0 > 0).await;
@@ -122,12 +122,11 @@ async fn add_learners(
 #[test]
 fn last_process_to_start_does_not_lead_all_new_groups() {
     in_virtual_time(async {
-        let network = Network::new();
         let mut processes = Vec::new();
         for me in PEERS {
             let runtime = runtime();
             let start = |group| {
-                let builder = member(&runtime, &network, group, me).initial_conf(PEERS.join(","));
+                let builder = member(&runtime, group, me).initial_conf(PEERS.join(","));
                 async { builder.start(Machine::default()).await.unwrap() }
             };
             processes.push(join_all((0..150).map(start)).await);
@@ -146,8 +145,7 @@ fn saves_few_snapshots_at_a_time() {
     in_virtual_time(async {
         let (runtime, saves) = (build(Runtime::builder().snapshot_transfers(3)), Arc::default());
         let machine = Machine(Some(Arc::clone(&saves)));
-        compact(&start_single_voters((&runtime, &Network::new(), "a:1"), 0..10, &machine).await)
-            .await;
+        compact(&start_single_voters((&runtime, "a:1"), 0..10, &machine).await).await;
         assert_eq!(saves.peak.load(Ordering::SeqCst), 3);
     });
 }
@@ -155,9 +153,8 @@ fn saves_few_snapshots_at_a_time() {
 #[test]
 fn stuck_state_machines_do_not_keep_snapshot_slots() {
     in_virtual_time(async {
-        let (runtime, network) = (build(Runtime::builder()), Network::new());
-        let services =
-            start_single_voters((&runtime, &network, "a:1"), 0..3, &Machine::default()).await;
+        let runtime = build(Runtime::builder());
+        let services = start_single_voters((&runtime, "a:1"), 0..3, &Machine::default()).await;
         for service in &services[..2] {
             let node = service.node().clone();
             drop(node.propose::<()>(STUCK));
@@ -172,16 +169,16 @@ fn stuck_state_machines_do_not_keep_snapshot_slots() {
 /// Returns how many snapshots were loaded at the same time, when two processes with four groups
 /// each restore a third process.
 async fn peak_installs(sends: usize, fetches: usize) -> usize {
-    let (network, loads) = (Network::new(), Arc::<Concurrency>::default());
+    let loads = Arc::<Concurrency>::default();
     let receiver = build(Runtime::builder().snapshot_transfers(fetches));
     let machine = Machine(Some(Arc::clone(&loads)));
     let restore = |me, first| {
-        let (network, receiver, machine) = (&network, &receiver, &machine);
+        let (receiver, machine) = (&receiver, &machine);
         async move {
-            let sender = (&build(Runtime::builder().snapshot_transfers(sends)), network, me);
+            let sender = (&build(Runtime::builder().snapshot_transfers(sends)), me);
             let leaders = start_single_voters(sender, first..first + 4, &Machine::default()).await;
             compact(&leaders).await;
-            add_learners((receiver, network, "c:1"), (&leaders, first), machine).await
+            add_learners((receiver, "c:1"), (&leaders, first), machine).await
         }
     };
     drop(tokio::join!(restore("a:1", 0), restore("b:1", 4)));
@@ -199,17 +196,17 @@ fn sends_and_fetches_few_snapshots_at_a_time() {
 #[test]
 fn slow_receivers_do_not_delay_other_peers() {
     in_virtual_time(async {
-        let (network, machine) = (Network::new(), Machine::default());
-        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..5, &machine).await;
+        let machine = Machine::default();
+        let leaders = start_single_voters((&runtime(), "a:1"), 0..5, &machine).await;
         compact(&leaders).await;
         let (slow, fast) = ([slow_runtime(), slow_runtime()], runtime());
         let restore_fast_peer = async {
             sleep_ms(500).await;
-            add_learners((&fast, &network, "d:1"), (&leaders[4..], 4), &machine).await
+            add_learners((&fast, "d:1"), (&leaders[4..], 4), &machine).await
         };
         let restore_slow_peers = join(
-            add_learners((&slow[0], &network, "b:1"), (&leaders[..2], 0), &machine),
-            add_learners((&slow[1], &network, "c:1"), (&leaders[2..4], 2), &machine),
+            add_learners((&slow[0], "b:1"), (&leaders[..2], 0), &machine),
+            add_learners((&slow[1], "c:1"), (&leaders[2..4], 2), &machine),
         );
         assert_finishes_first(restore_fast_peer, restore_slow_peers).await;
     });
@@ -223,16 +220,16 @@ fn slow_runtime() -> Runtime {
 #[test]
 fn slow_downloads_do_not_keep_slots_of_receiver() {
     in_virtual_time(async {
-        let (network, machine, receiver) = (Network::new(), Machine::default(), runtime());
+        let (machine, receiver) = (Machine::default(), runtime());
         let mut leaders = Vec::new();
         for (group, me) in ["a:1", "b:1", "c:1"].into_iter().enumerate() {
-            let sender = (&runtime(), &network, me);
+            let sender = (&runtime(), me);
             leaders.extend(start_single_voters(sender, group..group + 1, &machine).await);
         }
         compact(&leaders).await;
         let mut slow_learners = Vec::new();
         for (group, leader) in leaders[..2].iter().enumerate() {
-            let builder = member(&receiver, &network, group, "d:1").configure(|options| {
+            let builder = member(&receiver, group, "d:1").configure(|options| {
                 options.raft.snapshot_bytes_per_sec = SNAPSHOT_BYTES as u64 / 8;
             });
             slow_learners.push(builder.start(machine.clone()).await.unwrap());
@@ -240,7 +237,7 @@ fn slow_downloads_do_not_keep_slots_of_receiver() {
             leader.node().change_members(change).await.unwrap();
         }
         sleep_ms(3000).await;
-        let fast = add_learners((&receiver, &network, "d:1"), (&leaders[2..], 2), &machine);
+        let fast = add_learners((&receiver, "d:1"), (&leaders[2..], 2), &machine);
         assert_finishes_first(fast, wait_until(|| slow_learners[0].node().status().applied.0 > 0))
             .await;
     });
@@ -273,33 +270,32 @@ impl StateMachine for Endless {
 #[test]
 fn endless_saves_do_not_keep_snapshot_slots() {
     in_virtual_time(async {
-        let (runtime, network) = (build(Runtime::builder()), Network::new());
+        let runtime = build(Runtime::builder());
         let mut endless = Vec::new();
         for group in 0..2 {
-            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let builder = member(&runtime, group, "a:1").initial_conf("a:1");
             endless.push(builder.start(Endless).await.unwrap());
             let node = endless[group].node().clone();
             wait_until(|| node.status().applied.0 > 0).await;
             runtime.env().spawn_on_loop("snapshot", async move { drop(node.snapshot().await) });
         }
-        compact(&start_single_voters((&runtime, &network, "a:1"), 2..3, &Machine::default()).await)
-            .await;
+        compact(&start_single_voters((&runtime, "a:1"), 2..3, &Machine::default()).await).await;
     });
 }
 
 #[test]
 fn endless_loads_do_not_keep_snapshot_slots() {
     in_virtual_time(async {
-        let (network, machine) = (Network::new(), Machine::default());
-        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..4, &machine).await;
+        let machine = Machine::default();
+        let leaders = start_single_voters((&runtime(), "a:1"), 0..4, &machine).await;
         compact(&leaders).await;
         let (receiver, mut endless) = (build(Runtime::builder()), Vec::new());
         for (group, leader) in leaders[..3].iter().enumerate() {
-            endless.push(member(&receiver, &network, group, "b:1").start(Endless).await.unwrap());
+            endless.push(member(&receiver, group, "b:1").start(Endless).await.unwrap());
             let change = ConfigurationChange::add_learners(["b:1".parse().unwrap()]);
             leader.node().change_members(change).await.unwrap();
         }
-        add_learners((&receiver, &network, "b:1"), (&leaders[3..], 3), &machine).await;
+        add_learners((&receiver, "b:1"), (&leaders[3..], 3), &machine).await;
     });
 }
 
@@ -316,10 +312,10 @@ async fn assert_finishes_first<A, B>(fast: impl Future<Output = A>, slow: impl F
 #[test]
 fn install_cancels_save_that_waits_for_slot() {
     in_virtual_time(async {
-        let (network, machine) = (Network::new(), Machine::default());
-        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..1, &machine).await;
+        let machine = Machine::default();
+        let leaders = start_single_voters((&runtime(), "a:1"), 0..1, &machine).await;
         let receiver = build(Runtime::builder().snapshot_transfers(1));
-        let learners = add_learners((&receiver, &network, "b:1"), (&leaders, 0), &machine).await;
+        let learners = add_learners((&receiver, "b:1"), (&leaders, 0), &machine).await;
         let (leader, learner) = (leaders[0].node(), learners[0].node());
         // The learner misses some entries, which the leader then compacts.
         let remove = ConfigurationChange::remove_learners([learner.id().clone()]);
@@ -328,7 +324,7 @@ fn install_cancels_save_that_waits_for_slot() {
         leader.propose::<()>(vec![1]).await.unwrap();
         compact(&leaders).await;
         // A stuck group holds the only slot for the next few seconds.
-        let stuck = start_single_voters((&receiver, &network, "b:1"), 1..2, &machine).await;
+        let stuck = start_single_voters((&receiver, "b:1"), 1..2, &machine).await;
         drop(stuck[0].node().propose::<()>(STUCK));
         sleep_ms(10).await;
         let install = async {
@@ -345,12 +341,12 @@ fn install_cancels_save_that_waits_for_slot() {
 #[test]
 fn downloads_share_rate_limit() {
     in_virtual_time(async {
-        let (network, machine) = (Network::new(), Machine::default());
-        let leaders = start_single_voters((&runtime(), &network, "a:1"), 0..6, &machine).await;
+        let machine = Machine::default();
+        let leaders = start_single_voters((&runtime(), "a:1"), 0..6, &machine).await;
         compact(&leaders).await;
         let receiver = build(Runtime::builder().snapshot_bytes_per_sec(SNAPSHOT_BYTES as u64));
         let start = receiver.env().clock.now();
-        drop(add_learners((&receiver, &network, "b:1"), (&leaders, 0), &machine).await);
+        drop(add_learners((&receiver, "b:1"), (&leaders, 0), &machine).await);
         let elapsed = receiver.env().clock.now().since(start);
         assert!((5500..7000).contains(&elapsed.as_millis()), "{elapsed:?}");
     });
@@ -359,10 +355,8 @@ fn downloads_share_rate_limit() {
 #[test]
 fn stuck_group_gets_backpressure_at_memory_limit_of_process() {
     in_virtual_time(async {
-        let (runtime, network) =
-            (build(Runtime::builder().log_memory_bytes(8 << 20)), Network::new());
-        let services =
-            start_single_voters((&runtime, &network, "a:1"), 0..2, &Machine::default()).await;
+        let runtime = build(Runtime::builder().log_memory_bytes(8 << 20));
+        let services = start_single_voters((&runtime, "a:1"), 0..2, &Machine::default()).await;
         let (stuck, healthy) = (services[0].node(), services[1].node());
         drop(stuck.propose::<()>(STUCK));
         sleep_ms(10).await;
@@ -383,11 +377,10 @@ fn stuck_group_gets_backpressure_at_memory_limit_of_process() {
 #[test]
 fn queued_tasks_of_stuck_group_share_memory_limit() {
     in_virtual_time(async {
-        let (runtime, network) =
-            (build(Runtime::builder().log_memory_bytes(8 << 20)), Network::new());
+        let runtime = build(Runtime::builder().log_memory_bytes(8 << 20));
         let mut services = Vec::new();
         for group in 0..2 {
-            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let builder = member(&runtime, group, "a:1").initial_conf("a:1");
             let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 64);
             services.push(builder.start(Machine::default()).await.unwrap());
         }
@@ -399,7 +392,7 @@ fn queued_tasks_of_stuck_group_share_memory_limit() {
             drop(stuck.apply(jraft_core::task::Task::new(command.clone()).done(drop)));
             sleep_ms(10).await;
         }
-        let queued = stuck.report().proposals.queued;
+        let queued = stuck.metrics().proposals.queued;
         assert!((1..=8).contains(&queued), "{queued} MiB are queued");
     });
 }
@@ -409,10 +402,9 @@ fn stored_replies_share_budget() {
     in_virtual_time(async {
         // The budget holds 16 replies. A single group could store 128.
         let runtime = build(Runtime::builder().log_memory_bytes(4 * 16 * REPLY_BYTES));
-        let network = Network::new();
         let mut groups = Vec::new();
         for (group, requests) in [(0, 1), (1, 40)] {
-            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let builder = member(&runtime, group, "a:1").initial_conf("a:1");
             let service = builder.start_forwarding(Machine::default()).await.unwrap();
             service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
             let mut ids = Vec::new();
@@ -436,9 +428,8 @@ fn idle_group_evicts_replies_when_another_group_needs_budget() {
     in_virtual_time(async {
         // The budget holds 16 replies, and the share of each of the four groups is 4.
         let runtime = build(Runtime::builder().log_memory_bytes(4 * 16 * REPLY_BYTES));
-        let network = Network::new();
         let groups = join_all((0..4).map(|group| {
-            let builder = member(&runtime, &network, group, "a:1").initial_conf("a:1");
+            let builder = member(&runtime, group, "a:1").initial_conf("a:1");
             builder.start_forwarding(Machine::default())
         }));
         let groups: Vec<_> = groups.await.into_iter().map(Result::unwrap).collect();
@@ -465,7 +456,7 @@ const ID_BYTES: usize = 64;
 const ID_BUDGET: usize = 4096 * ID_BYTES;
 
 fn runtime_with_id_budget() -> Runtime {
-    Runtime::builder().env(runtime().env()).log_memory_bytes(4 * ID_BUDGET).build().unwrap()
+    runtime_builder().log_memory_bytes(4 * ID_BUDGET).build().unwrap()
 }
 
 async fn start_forwarding(builder: RaftGroupBuilder, conf: &str) -> RaftGroupService<RawHandle> {
@@ -510,11 +501,11 @@ async fn count_stored(handle: &RawHandle, mut ids: &[RequestId]) -> usize {
 fn request_ids_of_all_groups_share_budget() {
     for conf in ["a:1/learner,b:1", "a:1,b:1/learner"] {
         in_virtual_time(async {
-            let (large, small, network) = (runtime(), runtime_with_id_budget(), Network::new());
+            let (large, small) = (runtime(), runtime_with_id_budget());
             let mut groups = Vec::new();
             for (group, count) in [100, 3000, 3000, 8000].into_iter().enumerate() {
-                let a = start_forwarding(member(&large, &network, group, "a:1"), conf).await;
-                let b = start_forwarding(member(&small, &network, group, "b:1"), conf).await;
+                let a = start_forwarding(member(&large, group, "a:1"), conf).await;
+                let b = start_forwarding(member(&small, group, "b:1"), conf).await;
                 groups.push((a, b, count));
             }
             let mut ids = Vec::new();
@@ -539,9 +530,9 @@ fn request_ids_of_all_groups_share_budget() {
 #[test]
 fn future_ids_and_their_replies_share_budget() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime_with_id_budget(), Network::new());
-        let flooded = start_forwarding(member(&runtime, &network, 0, "a:1"), "a:1").await;
-        let other = start_forwarding(member(&runtime, &network, 1, "a:1"), "a:1").await;
+        let runtime = runtime_with_id_budget();
+        let flooded = start_forwarding(member(&runtime, 0, "a:1"), "a:1").await;
+        let other = start_forwarding(member(&runtime, 1, "a:1"), "a:1").await;
         let handle = flooded.handle();
         let applied = flood(handle, 8000, 60_000).await.len();
         assert!(applied * ID_BYTES <= ID_BUDGET * 5 / 4, "{applied}");
@@ -562,13 +553,13 @@ fn future_ids_and_their_replies_share_budget() {
 #[test]
 fn small_pending_commands_are_charged_with_their_overhead() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime_with_id_budget(), Network::new());
+        let runtime = runtime_with_id_budget();
         let conf = "a:1,missing:1";
-        let stuck = start_forwarding(member(&runtime, &network, 0, "a:1"), conf).await;
-        let _other = start_forwarding(member(&runtime, &network, 1, "a:1"), conf).await;
+        let stuck = start_forwarding(member(&runtime, 0, "a:1"), conf).await;
+        let _other = start_forwarding(member(&runtime, 1, "a:1"), conf).await;
         (0..16_000).for_each(|_| drop(stuck.handle().propose("x")));
         // A pending command takes more than 200 bytes.
-        let queued = stuck.node().report().proposals.queued as usize;
+        let queued = stuck.node().metrics().proposals.queued as usize;
         assert!(queued * 200 <= 4 * ID_BUDGET, "{queued}");
     });
 }

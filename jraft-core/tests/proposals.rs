@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::{
     FAIL, PANIC, PEERS, Sum, TEXT, TestCluster, block, blocking_runtime, encode_number,
-    in_real_time, in_virtual_time, runtime, sleep_ms, start_single_voter, test_options,
+    in_real_time, in_virtual_time, network, runtime, sleep_ms, start_single_voter, test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::option::ApplyTaskMode;
 use jraft_core::status::{Halted, Role};
 use jraft_core::storage::SharedLogEngine;
@@ -52,7 +52,7 @@ fn proposal_is_counted_only_by_node_that_accepted_it() {
         let leader = cluster.leader_node().await;
         leader.propose::<i64>(encode_number(1)).await.unwrap();
         for node in cluster.services.iter().map(RaftGroupService::node) {
-            assert_eq!(node.report().proposals.committed, u64::from(node.id() == leader.id()));
+            assert_eq!(node.metrics().proposals.committed, u64::from(node.id() == leader.id()));
         }
     });
 }
@@ -128,7 +128,7 @@ fn rejections_have_reason_and_no_effect() {
         let status = completions.recv().await.unwrap();
         assert!(status.is(RaftError::EPERM) && status.message().contains("999"), "{status}");
 
-        let oversized = vec![0; NodeOptions::default().rpc.max_frame_bytes as usize];
+        let oversized = vec![0; NodeOptions::default().runtime.max_frame_bytes as usize];
         let rejected = node.apply(Task::new(oversized)).unwrap_err();
         assert!(matches!(rejected.reason, Rejection::TooLarge(_)), "{rejected}");
         assert_eq!(
@@ -322,10 +322,10 @@ impl StateMachine for BlockedMachine {
 #[test]
 fn busy_state_machine_does_not_accumulate_rejections() {
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
+        let runtime = blocking_runtime();
         let (resume, resume_rx) = mpsc::unbounded_channel();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-        let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+        let builder = builder.runtime(&runtime).in_memory().options(test_options());
         let builder = builder.configure(|options| options.raft.disruptor_buffer_size = 8);
         let service = builder.start(BlockedMachine(resume_rx)).await.unwrap();
         let node = service.node();
@@ -362,11 +362,11 @@ fn busy_state_machine_does_not_accumulate_rejections() {
 #[test]
 fn failed_replay_suppresses_on_leader_start() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let engine = SharedLogEngine::new(MemoryLogEngine::new());
         let start = |machine: Sum| {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             builder.log_engine(&engine).start(machine)
         };
         for term in 1..3 {
@@ -423,27 +423,27 @@ fn start_and_stop_following_callbacks_are_paired() {
 #[test]
 fn start_reports_missing_or_duplicate_settings() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let builder = |address: &str| RaftGroupService::builder("test", address).runtime(&runtime);
         let error = builder("a:1").start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Missing { call: "data_dir", .. }), "{error}");
-        let error = builder("nonsense").in_memory(&network).start(Sum::default()).await;
+        let error = builder("nonsense").in_memory().start(Sum::default()).await;
         assert!(matches!(error, Err(StartError::Parse(_))));
         for port in ["a:0", "a:65536"] {
-            let error = builder(port).in_memory(&network).start(Sum::default()).await;
+            let error = builder(port).in_memory().start(Sum::default()).await;
             assert!(error.unwrap_err().to_string().ends_with("port must be between 1 and 65535"));
         }
-        let error = builder("0.0.0.0:1").in_memory(&network).start(Sum::default()).await;
+        let error = builder("0.0.0.0:1").in_memory().start(Sum::default()).await;
         assert!(matches!(error, Err(StartError::Identity { .. })));
         let invalid_builder =
-            builder("a:1").in_memory(&network).configure(|options| options.election_timeout_ms = 0);
+            builder("a:1").in_memory().configure(|options| options.election_timeout_ms = 0);
         assert!(matches!(invalid_builder.start(Sum::default()).await, Err(StartError::Options(_))));
 
-        let first = builder("a:1").in_memory(&network).start(Sum::default()).await.unwrap();
-        let duplicate = builder("a:1").in_memory(&network).start(Sum::default()).await;
+        let first = builder("a:1").in_memory().start(Sum::default()).await.unwrap();
+        let duplicate = builder("a:1").in_memory().start(Sum::default()).await;
         assert!(matches!(duplicate, Err(StartError::Duplicate(_))));
         first.shutdown().await.unwrap();
-        let restarted = builder("a:1").in_memory(&network).start(Sum::default()).await;
+        let restarted = builder("a:1").in_memory().start(Sum::default()).await;
         restarted.expect("shutdown must release the address").shutdown().await.unwrap();
     });
 }
@@ -456,16 +456,18 @@ fn groups_on_one_address_are_independent() {
 #[test]
 fn groups_on_different_loops_share_address() {
     // Uses real time, because each event loop is a thread.
-    in_real_time(share_addresses(Runtime::builder().loops(2).build().unwrap(), &["a:1"]));
+    in_real_time(share_addresses(
+        Runtime::builder().in_memory(&network()).loops(2).build().unwrap(),
+        &["a:1"],
+    ));
 }
 
 async fn share_addresses(runtime: Runtime, peers: &[&str]) {
-    let network = Network::new();
     let mut services = Vec::new();
     for group in ["left", "right"] {
         for &address in peers {
             let builder = RaftGroupService::builder(group, address).initial_conf(peers.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             services.push(builder.start(Sum::default()).await.unwrap());
         }
     }
@@ -536,11 +538,11 @@ impl StateMachine for PausedMachine {
 fn shutdown_does_not_wait_for_log_replay() {
     const TASKS: u64 = 5000;
     in_virtual_time(async {
-        let (runtime, network) = (blocking_runtime(), Network::new());
+        let runtime = blocking_runtime();
         let engine = SharedLogEngine::new(MemoryLogEngine::new());
         let builder = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             builder.log_engine(&engine)
         };
         let service = builder().start(Sum::default()).await.unwrap();

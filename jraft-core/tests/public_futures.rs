@@ -1,6 +1,6 @@
 //! Every public future is `Send` and works on any executor, also when it has to wait for a timer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::future::Future;
 use std::path::Path;
@@ -10,7 +10,6 @@ use std::time::Duration;
 use jraft_core::admin::{CliService, RouteTable};
 use jraft_core::client::{Api, Client, GroupClient};
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::Network;
 use jraft_core::status::StatusWatch;
 use jraft_core::task::{AppProposal, RawHandle, RawProposal};
 use jraft_core::{
@@ -20,7 +19,7 @@ use jraft_core::{
 
 use crate::support::cluster::Recorder;
 use crate::support::counter::Counter;
-use crate::support::{TEST_TIMEOUT, poll_once};
+use crate::support::{TEST_TIMEOUT, network, poll_once};
 
 /// A timeout that is meant to expire.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(20);
@@ -50,11 +49,11 @@ macro_rules! drive {
 /// one group has a single voter, and the other one never has a leader.
 #[test]
 fn every_public_future_runs_without_tokio() {
-    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+    let runtime = Runtime::builder().in_memory(&network()).build().unwrap();
     let builder = |address: &str, conf: &str| {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf);
-        builder.runtime(&runtime).in_memory(&network).configure(|options| {
-            options.rpc.rpc_default_timeout = SHORT_TIMEOUT.as_millis() as u64;
+        builder.runtime(&runtime).in_memory().configure(|options| {
+            options.rpc_default_timeout = SHORT_TIMEOUT.as_millis() as u64;
             options.request_timeout_ms = SHORT_TIMEOUT.as_millis() as u64;
         })
     };
@@ -62,12 +61,12 @@ fn every_public_future_runs_without_tokio() {
     let start_app = builder("a:1", "a:1").start_app(Counter(0));
     let leader = driver.run("RaftGroupBuilder::start_app", start_app).unwrap();
     block_on(leader.node().wait_for_leader(TEST_TIMEOUT)).unwrap();
-    drive_admin_client(&mut driver, &CliService::in_memory(&runtime, &network), "a:1");
+    drive_admin_client(&mut driver, &CliService::new(&runtime), "a:1");
     drive_node(&mut driver, leader.node());
     drive_app(&mut driver, leader.handle());
     leader.serve::<CounterApi>(|_, _| true, |counter, ()| counter.0).unwrap();
-    drive_client(&mut driver, &Client::in_memory(&runtime, &network, "a:1").unwrap());
-    let unreachable = Client::in_memory(&runtime, &network, "missing:1").unwrap();
+    drive_client(&mut driver, &Client::new(&runtime, "a:1").unwrap());
+    let unreachable = Client::new(&runtime, "missing:1").unwrap();
     let unreachable = unreachable.timeout(SHORT_TIMEOUT).group::<CounterApi>("g").unwrap();
     block_on(unreachable.propose(1)).unwrap_err();
 
@@ -83,10 +82,8 @@ fn every_public_future_runs_without_tokio() {
         RawHandle::read_local(raw.handle(), || ());
         RawHandle::read(raw.handle(), || ());
         RaftGroupBuilder::start(builder("d:1", ""), Recorder::default());
-        Runtime::listen_in_memory(&runtime, "f:1", &network);
         // This address is reserved for documentation, so it cannot be bound.
         Runtime::listen(&runtime, "192.0.2.1:1");
-        Runtime::listen_with(&runtime, "192.0.2.1:1", &Default::default());
     }
     drive_optional_features(&mut driver, &runtime, builder("e:1", ""));
 
@@ -175,7 +172,6 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::get_leader(cli, group, unreachable);
         CliService::wait_for_leader(cli, group, unreachable, SHORT_TIMEOUT * 10);
         CliService::leader_known_to(cli, group, peer);
-        CliService::node_status(cli, group, peer);
         CliService::node_report(cli, group, peer);
         CliService::members(cli, group, conf);
         CliService::get_peers(cli, group, conf);
@@ -183,8 +179,6 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::alive_members(cli, group, conf);
         CliService::get_alive_peers(cli, group, conf);
         CliService::get_alive_learners(cli, group, conf);
-        CliService::get_member_statuses(cli, group, conf);
-        CliService::get_records(cli, group, conf);
         CliService::check_hash(cli, group, conf);
         CliService::snapshot(cli, group, peer);
         CliService::add_peer(cli, group, conf, peer);
@@ -195,10 +189,10 @@ fn drive_admin_client(driver: &mut Driver, cli: &CliService, address: &str) {
         CliService::reset_learners(cli, group, conf, peers);
         CliService::learner_to_follower(cli, group, conf, peer);
         CliService::transfer_leader(cli, group, conf, Some(peer));
-        CliService::rebalance(cli, std::slice::from_ref(group), conf, &mut BTreeMap::new());
+        CliService::rebalance(cli, std::slice::from_ref(group), conf);
         CliService::list_groups(cli, peer.endpoint());
-        CliService::inventory(cli, seeds, SHORT_TIMEOUT);
-        CliService::get_cluster_records(cli, &block_on(cli.inventory(seeds, SHORT_TIMEOUT)));
+        CliService::discover(cli, Default::default(), conf.peers(), SHORT_TIMEOUT);
+        CliService::records(cli, &Default::default());
         CliService::run_for_groups(cli, vec![async { (group.clone(), Ok(())) }], 1);
         CliService::rebalance_everywhere(cli, seeds);
         CliService::replace_everywhere(cli, seeds, &"missing:1".parse().unwrap(), peer.endpoint());

@@ -4,7 +4,6 @@ use crate::support::{
     PEERS, Sum, TEST_TIMEOUT, block, blocking_runtime, encode_number, in_virtual_time, runtime,
     sleep_ms, test_options,
 };
-use jraft_core::memory::Network;
 use jraft_core::option::ReadOnlyOption;
 use jraft_core::{
     ApplyError, Entries, LogIndex, Node, RaftGroupService, Rejection, Runtime, StateMachine,
@@ -34,7 +33,7 @@ async fn start_with_unapplied_entry(
 ) -> (Runtime, RaftGroupService, UnboundedSender<bool>) {
     let (runtime, (resume, signals)) = (blocking_runtime(), unbounded_channel());
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-    let builder = builder.in_memory(&Network::new());
+    let builder = builder.in_memory();
     let builder = builder.configure(move |options| options.raft.max_read_index_lag = max_lag);
     let service = builder.start(SignalledMachine(signals)).await.unwrap();
     service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
@@ -84,7 +83,7 @@ fn local_read_times_out_if_apply_stalls() {
     in_virtual_time(async {
         let (runtime, (resume, signals)) = (blocking_runtime(), unbounded_channel());
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let builder = builder.in_memory(&Network::new());
+        let builder = builder.in_memory();
         let service = builder.start_forwarding(SignalledMachine(signals)).await.unwrap();
         service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
         let _proposal = service.handle().propose(encode_number(1));
@@ -162,7 +161,7 @@ fn voters_and_learners_read_with_leader_lease() {
 
 fn read_on_every_node(option: ReadOnlyOption) {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let mut services = Vec::new();
         for address in [&PEERS[..], &["d:1"]].concat() {
             let builder = RaftGroupService::builder("reads", address).runtime(&runtime);
@@ -172,7 +171,7 @@ fn read_on_every_node(option: ReadOnlyOption) {
                 // With leases, a newly started member votes only after a full election timeout.
                 options.election_timeout_ms = 1000;
             });
-            services.push(builder.in_memory(&network).start(Sum::default()).await.unwrap());
+            services.push(builder.in_memory().start(Sum::default()).await.unwrap());
         }
         let nodes: Vec<Node> = services.iter().map(|service| service.node().clone()).collect();
         for node in &nodes {

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService};
-use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
 
 use crate::support::counter::Counter;
-use crate::support::{PEERS, in_virtual_time, runtime};
+use crate::support::{PEERS, in_virtual_time, runtime_builder, runtime_options};
 
 type Service = RaftGroupService<AppHandle<Counter>>;
 
@@ -32,15 +31,12 @@ pub(crate) fn named_builder(
     conf: &str,
     dir: &Path,
 ) -> RaftGroupBuilder {
-    let runtime = runtime();
-    let rpc = BoltRpcFactory::new(runtime.env(), Arc::new(net.clone()), Default::default());
+    let runtime = runtime_on(net, 1 << 20);
     RaftGroupService::builder(group, address)
         .initial_conf(conf)
         .runtime(&runtime)
-        .rpc(Arc::new(rpc))
         .configure(|options| {
             options.election_timeout_ms = 300;
-            options.raft.wal_segment_bytes = 1 << 20;
         })
         .data_dir(dir)
 }
@@ -70,6 +66,12 @@ fn only_snapshot(dir: &Path) -> PathBuf {
 }
 
 // SOFAJRaft: NodeTest.testBootStrapWithSnapshot
+pub(crate) fn runtime_on(net: &PipeNet, wal_segment_bytes: u64) -> jraft_core::Runtime {
+    let mut options = runtime_options();
+    options.wal_segment_bytes = wal_segment_bytes;
+    runtime_builder().transport(Arc::new(net.clone())).options(options).build().unwrap()
+}
+
 #[test]
 fn bootstrap_with_snapshot() {
     in_virtual_time(async {

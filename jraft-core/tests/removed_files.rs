@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::support::{PEERS, Sum, encode_number, in_virtual_time, runtime, test_options};
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{GroupId, PeerId, RaftError, RaftGroupService};
@@ -36,13 +36,13 @@ impl LogEngine for RemovableLog {
 #[test]
 fn leader_stops_if_its_files_are_removed() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let (mut services, mut removal_flags) = (Vec::new(), Vec::new());
         for address in PEERS {
             let engine = RemovableLog::default();
             removal_flags.push(Arc::clone(&engine.is_removed));
             let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(test_options());
+            let builder = builder.runtime(&runtime).in_memory().options(test_options());
             let builder = builder.log_engine(&SharedLogEngine::new(engine));
             services.push(builder.start(Sum::default()).await.unwrap());
         }

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use crate::support::{
     Sum, TEST_TIMEOUT, encode_number, in_real_time, in_virtual_time, runtime, test_options,
 };
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::{GroupId, RaftGroupBuilder, RaftGroupService, Runtime, StartError};
@@ -17,7 +17,6 @@ struct Host {
     dir: tempfile::TempDir,
     engine: SharedLogEngine,
     runtime: Runtime,
-    network: Network,
 }
 
 impl Host {
@@ -27,13 +26,12 @@ impl Host {
         let disk = Arc::new(RealDisk::new());
         let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
         let engine = SharedLogEngine::new(DataDirEngine::new(disk, dir.path(), options, log));
-        Self { dir, engine, runtime: runtime(), network: Network::new() }
+        Self { dir, engine, runtime: runtime() }
     }
 
     fn builder(&self, group: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder(group, "a:1").initial_conf("a:1");
-        let builder =
-            builder.runtime(&self.runtime).in_memory(&self.network).options(test_options());
+        let builder = builder.runtime(&self.runtime).in_memory().options(test_options());
         builder.log_engine(&self.engine)
     }
 }
@@ -75,7 +73,7 @@ fn failed_start_releases_log() {
         let other_runtime = runtime();
         let port_owner =
             RaftGroupService::builder("h", "a:1").initial_conf("a:1").runtime(&other_runtime);
-        let port_owner = port_owner.in_memory(&host.network).start(Sum::default()).await.unwrap();
+        let port_owner = port_owner.in_memory().start(Sum::default()).await.unwrap();
         let error = host.builder("g").start(Sum::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Listen(_)), "{error:?}");
         port_owner.shutdown().await.unwrap();
@@ -113,11 +111,10 @@ fn non_blocking_engine_outlives_first_runtime() {
     in_real_time(async {
         let (closed_tx, closed_rx) = mpsc::channel();
         let engine = SharedLogEngine::new(NotifiesOnClose(MemoryLogEngine::new(), closed_tx));
-        let network = Network::new();
         // The builder is given no runtime, so each service creates its own.
         let start = |group: &str, address: &str| {
             let builder = RaftGroupService::builder(group, address).initial_conf(address);
-            let builder = builder.in_memory(&network).options(test_options());
+            let builder = builder.in_memory().options(test_options());
             builder.log_engine(&engine).start(Sum::default())
         };
         let first = start("g", "a:1").await.unwrap();

@@ -18,12 +18,13 @@ use crate::support::scripted_transport::{RemoteSnapshot, not_connected};
 use crate::support::{PEERS, in_virtual_time, sleep_ms};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::rpc::RpcError;
-use jraft_core::rpc::message::{
-    AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
-};
-use jraft_core::snapshot::{FileChecksum, TABLE_NAME, sha256};
+use jraft_core::snapshot::FileChecksum;
 use jraft_core::storage::LogEntry;
 use jraft_core::{LogId, LogIndex, RaftError, Status, Term};
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, RaftRequest, RaftResponse,
+};
+use jraft_spi::snapshot::{TABLE_NAME, sha256};
 use tokio::sync::Semaphore;
 
 /// A leader that serves file chunks only when the test permits.

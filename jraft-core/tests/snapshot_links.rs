@@ -5,12 +5,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupService, StateMachine};
 
-use crate::support::scripted_transport::ScriptedTransport;
 use crate::support::{TEST_TIMEOUT, in_virtual_time, runtime, test_options};
 
 /// A state machine with two files. It adds one to each snapshot as a hard link, and the other as a
@@ -78,7 +76,7 @@ fn removing_snapshot_keeps_linked_files() {
     let start = async || {
         let builder =
             RaftGroupService::builder("db", "a:1").initial_conf("a:1").options(test_options());
-        let builder = builder.runtime(&runtime()).rpc(Arc::new(ScriptedTransport::new()));
+        let builder = builder.runtime(&runtime());
         builder.data_dir(&data_dir).start(database.clone()).await.unwrap()
     };
     // Create the partial snapshot that a crash during the first save would leave behind.

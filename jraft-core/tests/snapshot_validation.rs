@@ -13,17 +13,18 @@ use crate::support::follower::{Follower, TextMachine, install_success};
 use crate::support::scripted_transport::{
     RemoteSnapshot, RpcResult, ScriptedTransport, not_connected,
 };
-use crate::support::{PEERS, in_virtual_time, runtime, sleep_ms, test_options};
+use crate::support::{PEERS, in_virtual_time, runtime, runtime_builder, sleep_ms, test_options};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
 use jraft_core::rpc::RpcError;
-use jraft_core::rpc::message::{
+use jraft_core::snapshot::SnapshotTable;
+use jraft_core::status::Role;
+use jraft_core::{LogIndex, NodeOptions, RaftError, RaftGroupService, Runtime, Status, Term};
+use jraft_spi::message::{
     AppendEntriesResponse, GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest,
     RaftResponse, RequestVoteResponse,
 };
-use jraft_core::snapshot::{SnapshotTable, TABLE_NAME};
-use jraft_core::status::Role;
-use jraft_core::{LogIndex, NodeOptions, RaftError, RaftGroupService, Runtime, Status, Term};
+use jraft_spi::snapshot::TABLE_NAME;
 use tokio::sync::{mpsc, oneshot};
 
 /// Returns all files under `dir`, except those that a rejected installation may change: the log
@@ -318,9 +319,13 @@ impl LeaderFixture {
         (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
         configure(&mut options);
         let builder = RaftGroupService::builder("scripted", PEERS[0]).initial_conf(PEERS.join(","));
+        let runtime = runtime_builder()
+            .env(runtime.env())
+            .rpc_factory(Arc::new(transport.clone()))
+            .build()
+            .unwrap();
         let builder = builder.runtime(&runtime).options(options).data_dir(dir.path());
-        let service =
-            builder.rpc(Arc::new(transport.clone())).start(TextMachine::default()).await.unwrap();
+        let service = builder.start(TextMachine::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         service.node().propose::<()>("secret").await.unwrap();
         service.node().snapshot().await.unwrap();
@@ -436,8 +441,8 @@ fn leader_serves_files_only_from_offered_snapshot() {
 fn snapshot_stays_open_while_peer_reads() {
     in_virtual_time(async {
         let mut leader = LeaderFixture::start(|options| {
-            options.rpc.rpc_default_timeout = 200;
-            options.rpc.rpc_install_snapshot_timeout = 800;
+            options.rpc_default_timeout = 200;
+            options.rpc_install_snapshot_timeout = 800;
         })
         .await;
         let (first, responder) = leader.installs.recv().await.unwrap();

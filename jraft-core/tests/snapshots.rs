@@ -1,9 +1,7 @@
 //! Saving, restoring and installing snapshots. Follows SOFAJRaft's `NodeTest`.
 
-use std::sync::Arc;
-
 use crate::support::{in_virtual_time, runtime, sleep_ms};
-use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::storage::{LogEngine, SharedLogEngine};
@@ -35,7 +33,6 @@ const MEMBERS: [&str; 3] = ["a:1", "b:1", "c:1"];
 /// Three members whose storage survives restarts.
 struct Group {
     runtime: Runtime,
-    network: Network,
     storage: [Storage; 3],
     configure: Configure,
     members: [Option<Service>; 3],
@@ -55,9 +52,9 @@ impl Default for Storage {
 
 impl Group {
     async fn start(configure: Configure) -> Self {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let storage = Default::default();
-        let mut group = Self { runtime, network, storage, configure, members: [None, None, None] };
+        let mut group = Self { runtime, storage, configure, members: [None, None, None] };
         for i in 0..3 {
             group.start_member(i).await;
         }
@@ -74,7 +71,7 @@ impl Group {
                 options.raft.log_retention_bytes = 0;
             })
             .configure(configure)
-            .in_memory(&self.network)
+            .in_memory()
             .log_engine(&storage.log)
             .snapshot_storage(storage.snapshots.clone());
         self.members[i] = Some(builder.start_app(Sum::default()).await.unwrap());
@@ -129,7 +126,7 @@ impl Group {
         group.start_member(2).await;
         assert_eq!(group.read(2).await, (222, 222));
         assert!(group.member(2).node().status().snapshot.index.0 > 200);
-        let log_report = |i: usize| group.member(i).node().report().log;
+        let log_report = |i: usize| group.member(i).node().metrics().log;
         while log_report(2).snapshot_install_ms.is_none() {
             sleep_ms(10).await;
         }
@@ -256,11 +253,8 @@ async fn wait_for_leadership(service: &RaftGroupService) {
 fn snapshot_fails_if_unsupported() {
     in_virtual_time(async {
         let service = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime());
-        let service = service
-            .in_memory(&Network::new())
-            .start(UnloadableMachine { can_save: false })
-            .await
-            .unwrap();
+        let service =
+            service.in_memory().start(UnloadableMachine { can_save: false }).await.unwrap();
         wait_for_leadership(&service).await;
         service.node().propose::<()>("x").await.unwrap();
         for _ in 0..2 {
@@ -278,7 +272,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
         let (storage, runtime) = (Storage::default(), runtime());
         let start = || {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&Network::new());
+            let builder = builder.runtime(&runtime).in_memory();
             let builder = builder.log_engine(&storage.log);
             builder
                 .snapshot_storage(storage.snapshots.clone())
@@ -303,7 +297,7 @@ fn start_fails_repeatedly_if_snapshot_cannot_be_loaded() {
 #[test]
 fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
     in_virtual_time(async {
-        let (runtime, network, mut engine) = (runtime(), Network::new(), MemoryLogEngine::new());
+        let (runtime, mut engine) = (runtime(), MemoryLogEngine::new());
         let mut log = engine.open(&"sum".parse().unwrap()).unwrap().storage;
         let storage = Storage { log: SharedLogEngine::new(engine), ..Storage::default() };
         let start_single_node = async |storage: &Storage, sync: bool| {
@@ -314,7 +308,7 @@ fn recovers_from_snapshot_ahead_of_log_if_fsync_is_disabled() {
                     options.election_timeout_ms = 300;
                     options.raft.sync = sync;
                 })
-                .in_memory(&network)
+                .in_memory()
                 .log_engine(&storage.log)
                 .snapshot_storage(storage.snapshots.clone());
             builder.start_app(Sum::default()).await
@@ -374,9 +368,7 @@ fn non_utf8_file_name_fails_only_one_snapshot() {
             .initial_conf("a:1")
             .runtime(&runtime())
             .options(crate::support::test_options());
-        let builder = builder
-            .rpc(Arc::new(crate::support::scripted_transport::ScriptedTransport::new()))
-            .data_dir(dir.path());
+        let builder = builder.data_dir(dir.path());
         let service = builder.start(InvalidFileName { has_saved: false }).await.unwrap();
         wait_for_leadership(&service).await;
         service.node().propose::<()>("x").await.unwrap();

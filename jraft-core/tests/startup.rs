@@ -3,7 +3,7 @@
 
 use std::net::TcpStream;
 
-use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError, memory::Network};
+use jraft_core::{AppHandle, RaftGroupBuilder, RaftGroupService, StartError};
 
 #[cfg(feature = "bolt")]
 use {crate::recovery::builder, crate::support::sleep_ms, jraft_rpc::io::PipeNet};
@@ -17,11 +17,11 @@ type StartResult = Result<RaftGroupService<AppHandle<Counter>>, StartError>;
 #[test]
 fn node_without_configuration_waits_to_be_added() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let start = async |address: &str, conf: &str| -> StartResult {
             let builder =
                 RaftGroupService::builder("sum", address).initial_conf(conf).runtime(&runtime);
-            builder.in_memory(&network).start_app(Counter::default()).await
+            builder.in_memory().start_app(Counter::default()).await
         };
         let first = start("a:1", "a:1").await.unwrap();
         first.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();

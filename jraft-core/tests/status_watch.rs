@@ -8,19 +8,18 @@ use std::time::Duration;
 use crate::support::faulty_transport::FaultyTransport;
 use crate::support::{
     PEERS, Sum, TestCluster, encode_number, in_real_time, in_virtual_time, poll_once, runtime,
-    sleep_ms, test_options,
+    runtime_with_rpc, sleep_ms, test_options,
 };
-use jraft_core::admin::NodeManager;
-use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::{
+use jraft_core::status::{NodeStatus, Role};
+use jraft_core::{LogId, LogIndex, Node, PeerId, RaftGroupService, Term};
+use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest, RaftResponse,
     RequestVoteRequest,
 };
-use jraft_core::status::{NodeStatus, Role};
-use jraft_core::{LogId, LogIndex, Node, PeerId, RaftGroupService, Term, memory};
+use jraft_spi::rpc::RaftServerService;
 
 /// Sends a request directly to the node, as a peer would.
-async fn send_request(manager: &NodeManager, request: RaftRequest) -> RaftResponse {
+async fn send_request(manager: &dyn RaftServerService, request: RaftRequest) -> RaftResponse {
     let response = manager.handle_async(request);
     within_millis(500, response).await.expect("the request must succeed")
 }
@@ -77,14 +76,13 @@ fn heartbeat(term: u64) -> RaftRequest {
 #[test]
 fn node_responds_while_its_rpcs_hang() {
     in_virtual_time(async {
-        let runtime = runtime();
+        let runtime = runtime_with_rpc(FaultyTransport::Hanging);
         let mut options = test_options();
         options.election_timeout_ms = 250;
         options.raft.max_election_delay_ms = 10;
         let builder = RaftGroupService::builder("test", "a:1").initial_conf(PEERS.join(","));
-        let builder =
-            builder.runtime(&runtime).options(options).rpc(Arc::new(FaultyTransport::Hanging));
-        let builder = builder.in_memory(&memory::Network::new());
+        let builder = builder.runtime(&runtime).options(options);
+        let builder = builder.in_memory();
         let service = builder.start(Sum::default()).await.unwrap();
         let node: &Node = service.node();
         let manager = runtime.node_manager();
@@ -186,7 +184,7 @@ fn leader_watch_is_not_woken_by_appends() {
             .initial_conf("a:1")
             .runtime(&runtime)
             .options(test_options())
-            .in_memory(&memory::Network::new())
+            .in_memory()
             .start(Sum::default())
             .await
             .unwrap();
@@ -251,7 +249,7 @@ fn role_changes_are_logged_with_terms_and_reason() {
         let logger = slog::Logger::root(slog::Drain::fuse(lines.clone()), slog::o!());
         let builder =
             RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
-        let builder = builder.runtime(&runtime()).logger(logger).in_memory(&memory::Network::new());
+        let builder = builder.runtime(&runtime()).logger(logger).in_memory();
         let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         service.shutdown().await.unwrap();
@@ -290,7 +288,7 @@ fn blocked_logger_stalls_neither_node_nor_shutdown() {
         let logger = slog::Logger::root(HangingDrain, slog::o!());
         let builder =
             RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
-        let builder = builder.logger(logger).in_memory(&memory::Network::new());
+        let builder = builder.logger(logger).in_memory();
         let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);

@@ -6,12 +6,12 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use jraft_core::memory::Network;
 use jraft_core::{LogIndex, Node, RaftError, RaftGroupService, Rejection, Runtime};
 
 use crate::support::cluster::{Cluster, Disk, Recorder};
 use crate::support::{
-    PEERS, TEST_TIMEOUT, in_virtual_time, poll_once, runtime, sleep_ms, wait_until,
+    PEERS, TEST_TIMEOUT, in_virtual_time, network, poll_once, runtime, runtime_options, sleep_ms,
+    wait_until,
 };
 
 type ReadResult = Result<Option<(u64, Bytes)>, Rejection>;
@@ -100,7 +100,7 @@ fn evicted_entries_are_read_from_disk() {
         let expected: Vec<_> = (0..10).map(|n| hello_entry(n + 2, n).unwrap().unwrap()).collect();
         for (i, disk) in cluster.disks.iter().enumerate() {
             let node = cluster.node(i);
-            wait_until(|| node.report().log.memory_bytes == 0).await;
+            wait_until(|| node.metrics().log.memory_bytes == 0).await;
             assert_eq!(node.status().last_log.index.0, 11);
             disk.faults.read_threads.lock().unwrap().clear();
             assert_eq!(scan(node).await, expected);
@@ -136,7 +136,7 @@ fn range_is_read_from_disk_only_up_to_durable_index() {
         let (node, faults) = (cluster.node(0), &cluster.disks[0].faults);
         cluster.commit(0..2).await;
         cluster.wait_for_commands(2).await;
-        wait_until(|| node.report().log.memory_bytes == 0).await;
+        wait_until(|| node.metrics().log.memory_bytes == 0).await;
         *faults.stalled_syncs.lock().unwrap() = Some(Vec::new());
         cluster.commit(2..4).await;
         cluster.wait_for_commands(4).await;
@@ -163,7 +163,7 @@ fn uncommitted_entry_is_not_returned() {
 async fn cluster_with_entries_on_disk() -> Cluster {
     let cluster = Cluster::start(|_| {}).await;
     cluster.commit(0..2).await;
-    wait_until(|| cluster.node(0).report().log.memory_bytes == 0).await;
+    wait_until(|| cluster.node(0).metrics().log.memory_bytes == 0).await;
     cluster
 }
 
@@ -227,12 +227,13 @@ fn cancelled_reads_do_not_accumulate() {
 fn reads_wal_after_restart_without_tokio() {
     use jraft_core::block_on;
 
-    let (dir, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+    let (dir, runtime) = (
+        tempfile::tempdir().unwrap(),
+        Runtime::builder().in_memory(&network()).options(runtime_options()).build().unwrap(),
+    );
     for round in 0..2 {
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let builder = builder.options(crate::support::test_options()).data_dir(dir.path());
-        let builder = builder
-            .rpc(std::sync::Arc::new(crate::support::faulty_transport::FaultyTransport::Hanging));
         let service = block_on(builder.start(Recorder::default())).unwrap();
         let node = service.node();
         block_on(node.wait_for_leader(TEST_TIMEOUT)).unwrap();
@@ -246,11 +247,11 @@ fn reads_wal_after_restart_without_tokio() {
 #[test]
 fn forwarding_group_hides_envelopes_and_internal_entries() {
     in_virtual_time(async {
-        let (runtime, network, disks) = (runtime(), Network::new(), <[Disk; 3]>::default());
+        let (runtime, disks) = (runtime(), <[Disk; 3]>::default());
         let mut services = Vec::new();
         for (address, disk) in PEERS.into_iter().zip(&disks) {
             let builder = RaftGroupService::builder("g", address).initial_conf(PEERS.join(","));
-            let builder = disk.attach(builder.runtime(&runtime).in_memory(&network));
+            let builder = disk.attach(builder.runtime(&runtime).in_memory());
             services.push(builder.start_forwarding(Recorder::default()).await.unwrap());
         }
         let mut expected = Vec::new();
@@ -262,7 +263,7 @@ fn forwarding_group_hides_envelopes_and_internal_entries() {
         }
         // A state hash check writes a data entry that is not a command.
         let node = services[0].node();
-        let cli = jraft_core::admin::CliService::in_memory(&runtime, &network);
+        let cli = jraft_core::admin::CliService::new(&runtime);
         let check = cli.check_hash(node.group(), &node.status().conf).await.unwrap();
         assert!(check.is_consistent());
 
@@ -286,7 +287,7 @@ fn app_commands_are_returned_as_messagepack() {
         let runtime = runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let counter = crate::support::counter::Counter::default();
-        let service = builder.in_memory(&Network::new()).start_app(counter).await.unwrap();
+        let service = builder.in_memory().start_app(counter).await.unwrap();
         let (_, index) = service.handle().propose(300).with_index().await.unwrap();
         // `cd 01 2c` is the MessagePack encoding of 300.
         assert_eq!(scan(service.node()).await, [(index.0, Bytes::from_static(b"\xcd\x01\x2c"))]);

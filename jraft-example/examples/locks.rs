@@ -154,7 +154,7 @@ async fn wait_until_free(locks: LocksHandle, Path(name): Path<String>) -> Respon
 
 /// A rolling restart waits for this before it stops the next member.
 async fn readiness(locks: LocksHandle) -> Response {
-    match locks.node().report().checks.into_iter().find_map(|check| check.problem) {
+    match locks.node().report().failed_checks.into_values().next() {
         Some(problem) => Err((StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n"))),
         None => Ok("ready\n".to_owned()),
     }

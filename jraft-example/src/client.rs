@@ -131,7 +131,7 @@ pub async fn run(
     let timeout = Duration::from_millis(args.timeout_ms);
     let hint = Hint {
         text: format!(
-            "run `jraft-admin {group} {peers} why` to check whether the group has a leader"
+            "run `jraft-admin {peers} -g {group} why` to check whether the group has a leader"
         ),
         print_after: real_time::now() + timeout / 2,
     };

@@ -113,7 +113,7 @@ impl Stats {
             applied: status.applied.0,
             snapshot: status.snapshot.index.0,
             value: read_value.await?,
-            fsyncs: node.fsyncs(),
+            fsyncs: node.metrics().log.fsyncs,
         };
         let name = Self::request_name(node.group());
         Ok(UserMessage::new(name, serde_json::json!(stats).to_string()))

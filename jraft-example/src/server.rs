@@ -114,7 +114,10 @@ pub async fn run(args: ServerArgs, base: NodeOptions) -> Result<ExitCode, Box<dy
     // Install the signal handlers first: a supervisor may send a signal as soon as the port is
     // open.
     let signal = real_time::shutdown_signal()?;
-    let runtime = args.certificates.runtime_builder_with_access(&args.access);
+    let runtime = args
+        .certificates
+        .runtime_builder_with_access(&args.access)
+        .options(options.runtime.clone());
     let metrics = if args.metrics_totals { MetricsLevel::Totals } else { MetricsLevel::PerGroup };
     let runtime = runtime.logger(logging::to_stderr(Level::Info)).metrics(metrics).build()?;
     // Serve the status port first, so that a long log recovery can be monitored.

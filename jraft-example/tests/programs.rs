@@ -98,7 +98,7 @@ async fn unreachable_group_exits_as_rejected() {
     assert_eq!(output.status.code(), Some(1), "{}", stderr(&output));
     assert!(stderr(&output).starts_with("rejected, nothing was changed: "));
     let hint =
-        "run `jraft-admin counter 127.0.0.1:1 why` to check whether the group has a leader\n";
+        "run `jraft-admin 127.0.0.1:1 -g counter why` to check whether the group has a leader\n";
     assert!(stderr(&output).ends_with(hint), "{}", stderr(&output));
     assert_eq!(stdout(&output), "");
     assert_eq!(run_watch_until("127.0.0.1:1", |_| true).await, Some(1));

@@ -16,7 +16,7 @@ use jraft_rpc::convert::{decode_request, encode_batch, encode_request};
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{LogEntry, RpcOptions};
+use jraft_spi::{LogEntry, RuntimeOptions};
 use support::*;
 use tokio::time::Instant;
 
@@ -86,7 +86,7 @@ fn bench_tcp_calls() {
         run(async {
             let net: Arc<dyn Net> = Arc::new(TcpNet);
             let node: Arc<FakeNode> = Arc::default();
-            let server = Server::start(net, Arc::clone(&node), RpcOptions::default()).await;
+            let server = Server::start(net, Arc::clone(&node), RuntimeOptions::default()).await;
             let client = server.factory.client();
             let mut pending_calls = std::collections::VecDeque::new();
             let started = Instant::now();

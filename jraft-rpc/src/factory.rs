@@ -9,7 +9,7 @@ use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserProcessors,
 };
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use slog::{Logger, info, warn};
 
 use crate::client::BoltClient;
@@ -19,32 +19,17 @@ use crate::observed_addrs::ObservedAddrs;
 use crate::server::{Context, Listener, PortLimits, PortMetrics, listen_error};
 
 /// A [`RaftRpcFactory`] that creates Bolt clients and servers on a [`Net`].
-///
-/// A jraft `Runtime` uses it by default. Create one yourself to run a node on another network:
-///
-/// ```
-/// use std::sync::Arc;
-///
-/// use jraft_rpc::BoltRpcFactory;
-/// use jraft_rpc::io::PipeNet;
-/// use jraft_spi::RpcOptions;
-/// use jraft_spi::env::Env;
-///
-/// fn in_memory_transport(env: Env, net: &PipeNet) -> BoltRpcFactory {
-///     BoltRpcFactory::new(env, Arc::new(net.clone()), RpcOptions::default())
-/// }
-/// ```
 #[derive(Clone)]
 pub struct BoltRpcFactory {
     env: Env,
     net: Arc<dyn Net>,
-    options: RpcOptions,
+    options: RuntimeOptions,
     observed_addrs: ObservedAddrs,
 }
 
 impl BoltRpcFactory {
     /// Creates a factory whose clients and servers run on the event loop of `env`.
-    pub fn new(env: Env, net: Arc<dyn Net>, options: RpcOptions) -> Self {
+    pub fn new(env: Env, net: Arc<dyn Net>, options: RuntimeOptions) -> Self {
         Self { env, net, options, observed_addrs: ObservedAddrs::default() }
     }
 

@@ -1,11 +1,7 @@
 //! The RPC transport of jraft: a client and a server for bolt, SOFAJRaft's wire protocol.
 //!
-//! Applications get this crate through `jraft-core` and rarely use it directly.
-//!
-//! - [`BoltRpcFactory`] creates the clients and servers of a node.
-//! - [`bolt`] defines the frame format, with a codec for tools and proxies.
-//! - [`io`] abstracts the network: [`io::TcpNet`] for production and [`io::PipeNet`] for tests.
-//!   With the feature `tls`, `io::tls` adds mutual TLS to either.
+//! Applications use this crate through `jraft-core`, which re-exports the TLS settings and the
+//! traits for a custom network. It has no stable API of its own.
 //!
 //! # Differences from SOFAJRaft
 //!
@@ -17,18 +13,20 @@
 //! - Only protocol V1 is supported, which all SOFAJRaft nodes use. A V2 frame closes the
 //!   connection.
 //! - Frames, queues, connections and requests in flight are bounded. See
-//!   [`RpcOptions`](jraft_spi::RpcOptions).
+//!   [`RuntimeOptions`](jraft_spi::RuntimeOptions).
 //! - Transport errors carry a status code, but no serialized Java exception.
 //! - Invalid entries are rejected with `EINVAL`, whereas a SOFAJRaft follower sends no response.
 
 #![warn(missing_debug_implementations)]
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
 pub mod bolt;
 mod client;
 #[doc(hidden)]
 pub mod convert;
 mod factory;
+#[doc(hidden)]
 pub mod io;
 mod log_limit;
 mod observed_addrs;
@@ -36,6 +34,7 @@ mod out_queue;
 mod server;
 mod stream_io;
 
+#[doc(hidden)]
 pub use factory::BoltRpcFactory;
 #[doc(hidden)]
 pub use observed_addrs::ObservedAddrs;

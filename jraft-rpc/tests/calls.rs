@@ -6,7 +6,7 @@ use crate::support::*;
 use jraft_rpc::io::{Net, PipeNet, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{RaftError, RpcOptions, Status, Term};
+use jraft_spi::{RaftError, RuntimeOptions, Status, Term};
 
 fn networks() -> [Arc<dyn Net>; 2] {
     [Arc::new(TcpNet), Arc::new(PipeNet::new())]
@@ -20,7 +20,7 @@ fn networks() -> [Arc<dyn Net>; 2] {
 fn raft_requests_round_trip() {
     for net in networks() {
         run(async {
-            let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+            let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
             let client = server.factory.client();
             let call = |request| client.call(&server.endpoint, request, TIMEOUT);
             assert_eq!(call(RaftRequest::Ping).await, Ok(RaftResponse::Ping));
@@ -70,7 +70,7 @@ fn raft_requests_round_trip() {
 fn dispatches_user_requests_by_name() {
     for net in networks() {
         run(async {
-            let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+            let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
             let client = server.factory.client();
             let invoke = |name: &str, body: &'static [u8]| {
                 client.invoke(&server.endpoint, UserMessage::new(name, body), TIMEOUT)
@@ -100,7 +100,7 @@ fn append_responses_are_ordered_except_heartbeats() {
     for net in networks() {
         run(async {
             let server =
-                Server::start(net, FakeNode::holding_append_responses(), RpcOptions::default())
+                Server::start(net, FakeNode::holding_append_responses(), RuntimeOptions::default())
                     .await;
             let client = server.factory.client();
             let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
@@ -138,7 +138,7 @@ fn append_responses_are_ordered_except_heartbeats() {
 fn condition_of_membership_change_reaches_node() {
     run_paused(async {
         let net = Arc::new(PipeNet::new());
-        let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+        let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
         let command = CliCommand::ChangePeersIf {
             peers: vec!["c:1".parse().unwrap()],
             expected: "b:1,a:1,l:1/learner".parse().unwrap(),

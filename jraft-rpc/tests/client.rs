@@ -16,7 +16,7 @@ use jraft_rpc::io::{Accept, Net, PipeNet, Stream, TcpNet};
 use jraft_spi::env::{BoxFuture, ready};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -270,7 +270,7 @@ fn calls_time_out_individually_ignoring_late_responses() {
 fn preserves_call_order_from_any_thread() {
     run(async {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
-        let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+        let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
         let client = server.factory.client();
         let mut calls = Vec::new();
         for first_index in 1..=2000 {
@@ -361,7 +361,7 @@ fn stalled_server_causes_backpressure() {
 #[test]
 fn oversized_request_is_not_sent() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_frame_bytes = 2000;
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, Arc::default(), options).await;
@@ -423,7 +423,7 @@ fn shutdown_is_not_logged() {
         let net = PipeNet::new();
         let (endpoint, dyn_net): (_, Arc<dyn Net>) =
             ("a:1".parse().unwrap(), Arc::new(net.clone()));
-        let factory = BoltRpcFactory::new(env_with_log(log), dyn_net, RpcOptions::default());
+        let factory = BoltRpcFactory::new(env_with_log(log), dyn_net, RuntimeOptions::default());
         let node: Arc<FakeNode> = Arc::default();
         let _listener = factory.listen(&endpoint, node, echo_processors()).await.unwrap();
         let clients = [factory.client(), factory.client()];
@@ -478,7 +478,8 @@ fn closing_listener_drops_connections_and_frees_port() {
             let endpoint = format!("127.0.0.1:{}", port_reservation.local_addr().unwrap().port());
             let node = FakeNode::holding_append_responses();
             let server =
-                Server::start_at(&endpoint, Arc::clone(&net), node, RpcOptions::default()).await;
+                Server::start_at(&endpoint, Arc::clone(&net), node, RuntimeOptions::default())
+                    .await;
             let client = server.factory.client();
             let call = client.call(&server.endpoint, append(1, 1), TIMEOUT);
             wait_until("the request arrives", || server.node.held_replies.lock().len() == 1).await;
@@ -493,7 +494,7 @@ fn closing_listener_drops_connections_and_frees_port() {
             assert!(matches!(call.await, Err(RpcError::ConnectionLost { .. })));
             assert!(client.call(&server.endpoint, RaftRequest::Ping, TIMEOUT).await.is_err());
             let reopened_server =
-                Server::start_at(&endpoint, net, Arc::default(), RpcOptions::default()).await;
+                Server::start_at(&endpoint, net, Arc::default(), RuntimeOptions::default()).await;
             while let Err(error) =
                 client.call(&reopened_server.endpoint, RaftRequest::Ping, TIMEOUT).await
             {
@@ -534,7 +535,7 @@ fn reconnects_after_enoent_and_dns_change() {
             Arc::new(SingleAddressNet { pipes: PipeNet::new(), address: Mutex::new(old_addr) });
         let start = async |endpoint| {
             let net = Arc::clone(&net) as Arc<dyn Net>;
-            Server::start_at(endpoint, net, Arc::default(), RpcOptions::default()).await
+            Server::start_at(endpoint, net, Arc::default(), RuntimeOptions::default()).await
         };
         let (old_server, new_server) = (start(old_addr).await, start(new_addr).await);
         let client = old_server.factory.client();
@@ -562,7 +563,7 @@ fn reconnects_after_enoent_and_dns_change() {
 fn reaches_candidate_at_its_observed_address() {
     run(async {
         let net: Arc<dyn Net> = Arc::new(TcpNet);
-        let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+        let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
         let client = server.factory.client();
         let member: Endpoint =
             format!("member.invalid:{}", server.endpoint.port()).parse().unwrap();

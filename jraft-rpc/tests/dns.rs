@@ -10,7 +10,7 @@ use jraft_rpc::io::{Accept, Net, PipeNet, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::RaftRequest;
 use jraft_spi::rpc::RaftRpcFactory;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use parking_lot::Mutex;
 
 use crate::support::*;
@@ -45,13 +45,13 @@ impl DnsNet {
     }
 
     async fn start_server(&self, address: &str) -> Server {
-        Server::start_at(address, Arc::new(self.clone()), Arc::default(), RpcOptions::default())
+        Server::start_at(address, Arc::new(self.clone()), Arc::default(), RuntimeOptions::default())
             .await
     }
 
     /// Returns a function that pings `MEMBER`, always through the same client.
     fn pinger(&self) -> impl AsyncFn() -> Result<(), String> {
-        let factory = BoltRpcFactory::new(env(), Arc::new(self.clone()), RpcOptions::default());
+        let factory = BoltRpcFactory::new(env(), Arc::new(self.clone()), RuntimeOptions::default());
         let client = factory.client();
         async move || {
             let result = client.call(&MEMBER.parse().unwrap(), RaftRequest::Ping, TIMEOUT).await;

@@ -13,7 +13,7 @@ use jraft_spi::env::BoxFuture;
 use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RaftError, RpcOptions};
+use jraft_spi::{Endpoint, RaftError, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ fn ping_frame(id: i32) -> Vec<u8> {
 #[test]
 fn expired_user_requests_free_capacity() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_open_requests_per_connection = 2;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let mut raw_client = server.connect_raw().await;
@@ -47,7 +47,7 @@ fn expired_user_requests_free_capacity() {
 #[test]
 fn connection_awaiting_responses_is_not_idle() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_open_requests_per_connection = 1;
         let server =
             Server::start(Arc::new(PipeNet::new()), FakeNode::holding_append_responses(), options)
@@ -101,7 +101,7 @@ fn stalled_processors_do_not_block_other_requests_of_connection() {
     // Each case exceeds the limit on either the number or the size of requests.
     for (names, requests, len) in [(1, 200, 0), (10, 20, 0), (1, 30, 100_000), (30, 1, 100_000)] {
         run_paused(async move {
-            let mut options = RpcOptions::default();
+            let mut options = RuntimeOptions::default();
             (options.max_open_requests_per_connection, options.max_frame_bytes) = (100, 1 << 20);
             let stalled = Arc::<StalledProcessor>::default();
             let names: Vec<_> = (0..names).map(|group| format!("test.Stalled/{group}")).collect();
@@ -137,7 +137,7 @@ fn frame_paused_by_backpressure_does_not_time_out() {
         let (deferred_processor, net, node) =
             (Arc::<DeferredProcessor>::default(), PipeNet::new(), Arc::<FakeNode>::default());
         let dyn_net: Arc<dyn Net> = Arc::new(net.clone());
-        let factory = jraft_rpc::BoltRpcFactory::new(env(), dyn_net, RpcOptions::default());
+        let factory = jraft_rpc::BoltRpcFactory::new(env(), dyn_net, RuntimeOptions::default());
         let processor = Arc::clone(&deferred_processor) as Arc<dyn UserProcessor>;
         let processors = Arc::new(Processors([("test.Later".to_owned(), processor)].into()));
         let listener = factory.listen(&"a:1".parse().unwrap(), node, processors).await.unwrap();
@@ -161,7 +161,7 @@ fn frame_paused_by_backpressure_does_not_time_out() {
 #[test]
 fn limits_memory_across_connections() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_frame_bytes = 1 << 20;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let frame = encode_user_request(UserMessage::new("test.Echo", vec![0; 1 << 20]));
@@ -246,7 +246,8 @@ fn aborted_connection_does_not_delay_accept() {
         {
             let net =
                 FailingNet(PipeNet::new(), Arc::new(Mutex::new((0..3).map(|_| error()).collect())));
-            let server = Server::start(Arc::new(net), Arc::default(), RpcOptions::default()).await;
+            let server =
+                Server::start(Arc::new(net), Arc::default(), RuntimeOptions::default()).await;
             let started = Instant::test_now();
             let mut raw_client = server.connect_raw().await;
             raw_client.send(&ping_frame(1)).await;
@@ -261,7 +262,7 @@ fn evicts_silent_connection_when_out_of_descriptors() {
     run_paused(async {
         let net = FailingNet(PipeNet::new(), Arc::default());
         let server =
-            Server::start(Arc::new(net.clone()), Arc::default(), RpcOptions::default()).await;
+            Server::start(Arc::new(net.clone()), Arc::default(), RuntimeOptions::default()).await;
         let (mut silent_client, mut busy_client) =
             (server.connect_raw().await, server.connect_raw().await);
         wait_ms(2000).await;

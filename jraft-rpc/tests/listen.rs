@@ -6,11 +6,11 @@ use crate::support::*;
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 
 async fn listen(endpoint: &str) -> Server {
     let net: Arc<dyn Net> = Arc::new(TcpNet);
-    Server::start_at(endpoint, net, Arc::default(), RpcOptions::default()).await
+    Server::start_at(endpoint, net, Arc::default(), RuntimeOptions::default()).await
 }
 
 async fn ping(server: &Server, host: &str) -> Result<RaftResponse, RpcError> {

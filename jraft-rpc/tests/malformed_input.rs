@@ -14,7 +14,7 @@ use bytes::Bytes;
 use jraft_rpc::bolt::{Class, Frame, RequestFrame, ResponseFrame, ResponseStatus};
 use jraft_rpc::convert::encode_request;
 use jraft_rpc::io::{Net, PipeNet, TcpNet};
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 use tokio::sync::mpsc;
@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 /// Runs `test` over a pipe and over TCP. Checks that a well-behaved client keeps its connection and
 /// can make calls before and after the test.
 fn run_with_healthy_client<F: Future<Output = ()>>(
-    options: RpcOptions,
+    options: RuntimeOptions,
     test: impl Fn(Arc<Server>) -> F,
 ) {
     let nets: [Arc<dyn Net>; 2] = [Arc::new(PipeNet::new()), Arc::new(TcpNet)];
@@ -91,7 +91,7 @@ fn garbage_closes_only_its_own_connection() {
         frame(b"x", b"", b"", 1)[..18].iter().copied().chain([4, 0, 0, 1]).collect(),
         [ping(1), b"garbage after a valid frame".to_vec()].concat(),
     ];
-    run_with_healthy_client(RpcOptions::default(), |server| {
+    run_with_healthy_client(RuntimeOptions::default(), |server| {
         let cases = cases.clone();
         async move {
             for bytes in cases {
@@ -121,7 +121,7 @@ fn unknown_class_returns_server_exception() {
         Class::ErrorResponse.name().into(),
         Class::LearnersOpResponse.name().into(),
     ];
-    run_with_healthy_client(RpcOptions::default(), |server| {
+    run_with_healthy_client(RuntimeOptions::default(), |server| {
         let names = names.clone();
         async move {
             let mut raw_client = server.connect_raw().await;
@@ -139,7 +139,7 @@ fn unknown_class_returns_server_exception() {
 
 #[test]
 fn unparsable_content_returns_deserial_exception() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         for (class, content) in [
             (Class::PingRequest, &b""[..]),
@@ -189,7 +189,7 @@ const CLI_REQUESTS: [(Class, &str, bool); 10] = [
 // SOFAJRaft: BaseCliRequestProcessorTest.testInvalidPeerId
 #[test]
 fn rejects_invalid_cli_requests() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         for (class, target_field, is_target_required) in CLI_REQUESTS {
             let mut request = async |content: &[u8]| {
@@ -244,7 +244,7 @@ fn rejects_invalid_cli_requests() {
 
 #[test]
 fn one_way_request_and_append_without_header_get_no_response() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         let request = encode_request(&append(50, 0), 1).to_frame(1, 1);
         // Skip the fixed header (22 bytes), the class name (58) and the variable-length `header`
@@ -268,7 +268,7 @@ fn one_way_request_and_append_without_header_get_no_response() {
 
 #[test]
 fn tolerates_unusual_header_fields() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         for timeout in [0, -1, i32::MAX, i32::MIN] {
             let request = encode_request(&vote("counter", 3), 1).to_frame(9, timeout);
@@ -296,7 +296,7 @@ fn tolerates_unusual_header_fields() {
 
 #[test]
 fn responds_to_ten_thousand_pipelined_pings() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut raw_client = server.connect_raw().await;
         let pings: Vec<u8> = (0..10_000).flat_map(ping).collect();
         let (read_half, mut write_half) = tokio::io::split(raw_client.frames.into_inner());
@@ -314,7 +314,7 @@ fn responds_to_ten_thousand_pipelined_pings() {
 // SOFAJRaft: AppendEntriesRequestProcessorTest.testTooManyPendingResponses
 #[test]
 fn stops_reading_at_in_flight_limit() {
-    let mut options = RpcOptions::default();
+    let mut options = RuntimeOptions::default();
     options.max_open_requests_per_connection = 4;
     run_with_healthy_client(options, |server| async move {
         *server.node.holds_append_responses.lock() = true;
@@ -342,7 +342,7 @@ fn stops_reading_at_in_flight_limit() {
 fn closes_stalled_and_idle_connections() {
     run_paused(async {
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
-        let server = Server::start(net, Arc::default(), RpcOptions::default()).await;
+        let server = Server::start(net, Arc::default(), RuntimeOptions::default()).await;
         let started = tokio::time::Instant::now();
         let mut idle_client = server.connect_raw().await;
         assert_eq!(idle_client.frame().await, None);
@@ -377,7 +377,7 @@ fn closes_stalled_and_idle_connections() {
 
 #[test]
 fn stalled_frames_do_not_affect_other_connections() {
-    run_with_healthy_client(RpcOptions::default(), |server| async move {
+    run_with_healthy_client(RuntimeOptions::default(), |server| async move {
         let mut stalled_clients = Vec::new();
         for _ in 0..500 {
             let mut raw_client = server.connect_raw().await;
@@ -395,7 +395,7 @@ fn stalled_frames_do_not_affect_other_connections() {
 #[test]
 fn expired_raft_request_frees_capacity() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_open_requests_per_connection = 2;
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let server = Server::start(net, FakeNode::holding_append_responses(), options).await;
@@ -420,7 +420,7 @@ fn logs_foreign_protocols_with_rate_limit() {
         let log = slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!());
         let net: Arc<dyn Net> = Arc::new(PipeNet::new());
         let endpoint = "a:1".parse().unwrap();
-        let options = RpcOptions::default();
+        let options = RuntimeOptions::default();
         let factory = jraft_rpc::BoltRpcFactory::new(env_with_log(log), Arc::clone(&net), options);
         let node: Arc<FakeNode> = Arc::default();
         let _listener = factory.listen(&endpoint, node, echo_processors()).await.unwrap();

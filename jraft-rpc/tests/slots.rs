@@ -10,12 +10,12 @@ use crate::support::*;
 use jraft_rpc::bolt::{Class, Frame};
 use jraft_rpc::convert::{encode_request, encode_user_request};
 use jraft_rpc::io::{Net, PipeNet};
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
 
 async fn server(max_connections: u32, net: Arc<dyn Net>) -> Server {
-    let mut options = RpcOptions::default();
+    let mut options = RuntimeOptions::default();
     options.max_connections = max_connections;
     Server::start(net, Arc::default(), options).await
 }

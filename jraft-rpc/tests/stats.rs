@@ -7,7 +7,7 @@ use crate::support::*;
 use bytes::Bytes;
 use jraft_rpc::bolt::{Frame, RequestFrame};
 use jraft_rpc::io::PipeNet;
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 use jraft_spi::rpc::*;
 
 fn request_frame(class: &'static [u8], content: Vec<u8>) -> Vec<u8> {
@@ -20,7 +20,7 @@ fn request_frame(class: &'static [u8], content: Vec<u8>) -> Vec<u8> {
 #[test]
 fn counts_bytes_and_bad_requests() {
     run_paused(async {
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_frame_bytes = 1024;
         let server = Server::start(Arc::new(PipeNet::new()), Arc::default(), options).await;
         let client = server.factory.client();
@@ -68,7 +68,8 @@ fn counts_failed_calls_by_reason() {
     run_paused(async {
         let net = Arc::new(PipeNet::new());
         let server =
-            Server::start(net, FakeNode::holding_append_responses(), RpcOptions::default()).await;
+            Server::start(net, FakeNode::holding_append_responses(), RuntimeOptions::default())
+                .await;
         let client = server.factory.client();
         let short_timeout = Duration::from_millis(20);
         client.call(&server.endpoint, append(1, 1), short_timeout).await.unwrap_err();

@@ -125,7 +125,8 @@ class Group:
         server.wait()
 
     def client_command(self, program, *arguments):
-        return [self.programs / program, "counter", ",".join(self.addresses),
+        group = ["--group", "counter"] if program == "jraft-admin" else ["counter"]
+        return [self.programs / program, *group, ",".join(self.addresses),
                 *tls_arguments("client"), *arguments]
 
     def client(self, program, *arguments):

@@ -108,7 +108,8 @@ class Group:
         self.start(member)
 
     def run_program(self, program, *arguments):
-        return subprocess.run([self.programs / program, "counter", self.peers, *arguments],
+        group = ["--group", "counter"] if program == "jraft-admin" else ["counter"]
+        return subprocess.run([self.programs / program, *group, self.peers, *arguments],
                               stdin=subprocess.DEVNULL, capture_output=True, text=True)
 
     def check_value(self, result, description):

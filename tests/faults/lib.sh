@@ -184,9 +184,9 @@ check_same_entries() { # checks that all jraft-bench members end with the same e
 check_cause() { # GROUP CAUSE...: checks that the last leader change had one of these causes (`none`: no change)
   local diagnosis code is_expected
   [ -x "$programs/jraft-admin" ] || { log "  NOT TESTED: $programs does not contain jraft-admin"; return; }
-  diagnosis=$(in_namespace "$client_ns" "$programs/jraft-admin" "$1" "$peers" why)
+  diagnosis=$(in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g "$1" why)
   log "  ${diagnosis//$'\n'/$'\n'          }"
-  code=$(in_namespace "$client_ns" "$programs/jraft-admin" "$1" "$peers" why --json)
+  code=$(in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g "$1" why --json)
   case $code in
     *'"changes":[]'*) code=none ;;
     *'"changes":'*) code=$(grep -o '"code":"[a-z_]*"' <<<"${code#*\"changes\":}" | head -1 | cut -d'"' -f4) ;;
@@ -252,7 +252,7 @@ check_within() { # SECONDS DESCRIPTION COMMAND...: checks that the command succe
   local start=$EPOCHREALTIME
   if retry_for "$1" "${@:3}"; then check "$2 within $1 s: $(seconds_since "$start") s" 1; else check "$2 within $1 s" 0; fi
 }
-admin_all() { in_namespace "$client_ns" "$programs/jraft-admin" --all-groups "$@"; } # PEERS COMMAND ...
+admin_all() { in_namespace "$client_ns" "$programs/jraft-admin" --all "$@"; } # PEERS COMMAND ...
 is_healthy() { admin_all "$1" status >"$work_dir/status.out" 2>&1; } # PEERS: succeeds if every member of every group is healthy
 
 # The scenario must define `inject_fault` and `remove_fault`. The arguments are passed to

@@ -51,7 +51,7 @@ def parse_arguments():
 def request_names(address):
     source = (ROOT / "jraft-rpc/src/bolt/class_names.rs").read_text()
     names = ["com.alipay.sofa.jraft.rpc." + name for name in re.findall(r'"(\w+\$\w+Request)"', source)]
-    names += [f"jraft.{name}" for name in ["Report", "Records", "Clock", "ListGroups"]]
+    names += [f"jraft.{name}" for name in ["Reports", "Records"]]
     names += [f"jraft.{name}/counter/{address}" for name in ["Batch", "HashCheck", "Trim"]]
     return names + ["jraft.Client/counter", "jraft.example.Stats/counter", "x" * MAX_PART_BYTES]
 

@@ -8,6 +8,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use jraft_core::option::RuntimeOptions;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::NodeStatus;
 use jraft_core::{
@@ -65,7 +66,17 @@ impl StateMachine for Recorder {
 /// Returns a runtime builder that uses production threads and the real clock, and discards log
 /// messages.
 pub fn runtime_without_logging() -> RuntimeBuilder {
-    Runtime::builder().logger(slog::Logger::root(slog::Discard, slog::o!()))
+    Runtime::builder()
+        .logger(slog::Logger::root(slog::Discard, slog::o!()))
+        .options(runtime_options())
+}
+
+/// Returns options with small segments, which make startup fast, because a node preallocates its
+/// first log segment.
+pub fn runtime_options() -> RuntimeOptions {
+    let mut options = RuntimeOptions::default();
+    options.wal_segment_bytes = 1 << 20;
+    options
 }
 
 /// Starts a node in the given data directory. If `peers` is empty, the node waits to be added to a
@@ -112,8 +123,6 @@ pub fn options(election_timeout_ms: u64) -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = election_timeout_ms;
     options.raft.max_election_delay_ms = 200;
-    // Small segments make startup fast, because a node preallocates its first log segment.
-    options.raft.wal_segment_bytes = 1 << 20;
     options
 }
 

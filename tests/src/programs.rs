@@ -14,29 +14,17 @@ use crate::until;
 /// Timeout for any wait on a process.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Builds a program as its users would, and returns its path.
-///
-/// `cargo test --workspace` also builds the program, but Cargo's feature unification enables the
-/// simulator hooks in that binary. This function therefore rebuilds it.
+/// Builds the programs of the workspace, and returns the path of one.
 pub fn program(name: &str) -> PathBuf {
     static DIR: OnceLock<PathBuf> = OnceLock::new();
     let dir = DIR.get_or_init(|| {
-        let output = cargo(&["build", "-p", "jraft-example", "-p", "jraft-bench", "--bins"]);
+        // Naming a test selects the features of `cargo test --workspace`, whose libraries are then
+        // reused.
+        let output = cargo(&["build", "--workspace", "--bins", "--test", "tidy"]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         profile_dir(&std::env::current_exe().unwrap()).to_owned()
     });
     dir.join(name)
-}
-
-/// Builds `jraft-admin` and returns its path.
-pub fn admin_program() -> PathBuf {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    let built = BUILT.get_or_init(|| {
-        let output = cargo(&["build", "-p", "jraft-admin"]);
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        profile_dir(&std::env::current_exe().unwrap()).join("jraft-admin")
-    });
-    built.clone()
 }
 
 /// Returns `target/PROFILE`, given the path `target/PROFILE/deps/TEST` of a test binary.

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use jraft_core::rpc::message::RaftRequest;
 use jraft_rpc::bolt::{Accepts, BoltCodec, Class, Frame, RequestFrame, ResponseFrame};
 use jraft_rpc::convert::encode_request;
 use jraft_rpc::io::Stream;
+use jraft_spi::message::RaftRequest;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::codec::{Decoder, Encoder};
 

@@ -111,7 +111,7 @@ impl World {
     pub fn runtime(&self) -> RuntimeBuilder {
         let mut env = self.0.env.clone();
         env.rng = Arc::new(SeededRng::new(self.0.seeds.lock().unwrap()()));
-        Runtime::builder().env(env).net(self.net())
+        Runtime::builder().env(env).transport(self.net()).options(crate::cluster::runtime_options())
     }
 
     /// Returns loopback addresses that nothing else in this world uses.

@@ -11,13 +11,8 @@ use std::time::{Duration, SystemTime};
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::env::{BoxFuture, Env};
 use jraft_core::members::Endpoint;
-use jraft_core::memory::Network;
-use jraft_core::option::RpcOptions;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::rpc::{
-    Access, RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener,
-    UserMessage, UserProcessors,
-};
+use jraft_core::option::RuntimeOptions;
+use jraft_core::rpc::Access;
 use jraft_core::task::Task;
 use jraft_core::{
     App, AppHandle, Error, RaftError, RaftGroupService, Rejection, Runtime, Status, TlsFiles,
@@ -26,6 +21,11 @@ use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::bolt::Class;
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, PipeNet};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
+    UserProcessors,
+};
 use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::programs::root;
 use tempfile::TempDir;
@@ -371,14 +371,14 @@ impl World {
     fn transport(&self, files: TlsFiles) -> Arc<Transport> {
         let tls = TlsNet::new(&self.env, Arc::new(self.pipes.clone()), files).unwrap();
         let net: Arc<dyn Net> = Arc::new(tls.clone());
-        let bolt = BoltRpcFactory::new(self.env.clone(), net, RpcOptions::default());
+        let bolt = BoltRpcFactory::new(self.env.clone(), net, RuntimeOptions::default());
         Arc::new(Transport { bolt, tls, processors: OnceLock::new() })
     }
 
     /// Returns a client that starts at the first member.
     fn counter(&self, transport: Arc<dyn RaftClientService>) -> GroupClient<Counter> {
         let runtime = Runtime::builder().env(self.env.clone()).build().unwrap();
-        let client = Client::with_transport(&runtime, transport, &endpoint(0).to_string());
+        let client = Client::with_rpc_client(&runtime, transport, &endpoint(0).to_string());
         client.unwrap().group("g").unwrap()
     }
 
@@ -389,12 +389,12 @@ impl World {
         let files = self.certificate(&[NAMES[index]]).members(NAMES.to_vec()).admins([ADMIN]);
         let transport = self.transport(files);
         let peers: Vec<_> = (0..size).map(|index| endpoint(index).to_string()).collect();
-        // `in_memory` supplies only the storage here, because `rpc` replaces its network.
+        let runtime =
+            Runtime::builder().env(self.env.clone()).rpc_factory(Arc::clone(&transport) as _);
         let builder = RaftGroupService::builder("g", peers[index].as_str())
             .initial_conf(peers.join(","))
-            .runtime(&Runtime::builder().env(self.env.clone()).build().unwrap())
-            .in_memory(&Network::new())
-            .rpc(Arc::clone(&transport) as _);
+            .runtime(&runtime.build().unwrap())
+            .in_memory();
         let member = builder.start_app(Counter::default()).await.unwrap();
         for access in [Access::Anyone, Access::MemberOrAdmin, Access::Member, Access::Admin] {
             let respond = |_, _| ready(Ok(UserMessage::new("done", "")));

@@ -4,9 +4,6 @@
 //!
 //! The nodes run in a [`World`], whose clock stops while their thread is stalled. A slow machine
 //! therefore causes no elections, and leadership moves only when a test causes it.
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
-
-mod admin_all_groups;
 
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
@@ -15,7 +12,7 @@ use std::time::Duration;
 
 use jraft_core::{App, AppHandle, RaftGroupService, block_on};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{admin_program, free_addresses};
+use jraft_tests::programs::{free_addresses, program};
 use jraft_tests::until;
 use jraft_tests::world::World;
 use serde::{Deserialize, Serialize};
@@ -29,8 +26,8 @@ struct Admin {
 impl Admin {
     /// Runs a command and returns its exit code, standard output and standard error.
     fn run(&self, command: &[&str]) -> (i32, String, String) {
-        let output = Command::new(admin_program())
-            .args(["unit", &self.peers])
+        let output = Command::new(program("jraft-admin"))
+            .args([&self.peers, "--group", "unit"])
             .args(command)
             .stdin(Stdio::null())
             .output()
@@ -93,8 +90,8 @@ fn commands_change_members_and_leadership() {
 
     let (dir, [new]) = (tempfile::tempdir().unwrap(), free_addresses());
     let service = start_new_node(cluster.world(), &new, &dir);
-    let (exit, _, err) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
-    assert!(exit == 1 && err.contains(&format!("{new} has no data")), "{err}");
+    let (exit, out, _) = Admin { peers: new.clone() }.run(&["reset-peers", &new, "--yes"]);
+    assert!(exit == 1 && out.contains("no surviving voter has data"), "{out}");
     assert_eq!(admin.run_ok(&["add-learner", &new]), [&new[..]]);
     cluster
         .world()
@@ -136,12 +133,15 @@ fn commands_change_members_and_leadership() {
         cluster.world().until_some("all members are healthy and have the same log", || {
             let (exit, status) = admin.json(&["status"]);
             let last = json!(service.node().status().last_log.index.0);
-            let rows = status["members"].as_array().unwrap();
-            (exit == 0 && rows.iter().all(|row| row["last_log_index"] == last)).then_some(status)
+            let rows = status["groups"][0]["members"].as_array().unwrap();
+            (exit == 0 && rows.iter().all(|row| row["last_log"]["index"] == last)).then_some(status)
         });
-    let rows = status["members"].as_array().unwrap();
+    let rows = status["groups"][0]["members"].as_array().unwrap();
     assert_eq!(rows.len(), 3, "{status}");
-    assert!(rows.iter().all(|row| row["reachable"] == true && row["kind"] == "voter"), "{status}");
+    assert!(
+        rows.iter().all(|row| row["role"] != "unreachable" && row["kind"] == "voter"),
+        "{status}"
+    );
     block_on(service.shutdown()).unwrap();
     cluster.shutdown();
 }
@@ -161,7 +161,7 @@ fn status_reports_halted_state_machines() {
     let expected = format!("the state machine has halted at entry {halt_index}: ");
     assert_eq!((exit, status.matches(&expected).count()), (1, 3), "{status}");
     let (_, status) = admin.json(&["status"]);
-    let rows = status["members"].as_array().unwrap();
+    let rows = status["groups"][0]["members"].as_array().unwrap();
     assert!(
         rows.iter().all(|row| row["halted_at"] == halt_index && row["unhealthy"] == true),
         "{status}"
@@ -328,8 +328,10 @@ fn failed_commands_report_reason_and_exit_code() {
     let has_no_leader = || cluster.node(0).status().leader.is_none();
     until("the remaining node has no leader", Duration::from_secs(60), has_no_leader);
     let (exit, status, _) = admin.run(&["status"]);
-    assert_eq!((exit, &admin.json(&["status"]).1["leader"]), (1, &Value::Null));
-    for part in ["No leader. 1 of 3 members reachable", "  unreachable; ", "  no leader; "] {
+    assert_eq!((exit, &admin.json(&["status"]).1["groups"][0]["leader"]), (1, &Value::Null));
+    for part in
+        ["No leader. 1 of 3 members reachable", "  voter, unreachable; ", "  voter, no leader; "]
+    {
         assert!(status.contains(part), "{part} is not in:\n{status}");
     }
     assert_eq!(
@@ -339,10 +341,10 @@ fn failed_commands_report_reason_and_exit_code() {
     );
     let reset = ["reset-peers", &survivor];
     let (exit, _, err) = admin.run(&reset);
-    assert!(exit == 1 && err.contains("there will be two groups"), "{err}");
+    assert!(exit == 1 && err.contains("will split in two"), "{err}");
     assert!(err.contains("Run it again and type yes, or add --yes"), "{err}");
     assert_eq!(cluster.node(0).status().conf.peers().len(), 3);
-    admin.run_ok(&[&reset[..], &["--yes"]].concat());
+    assert_eq!(admin.run(&[&reset[..], &["--yes"]].concat()).0, 0);
     assert!(cluster.node(0).is_leader());
     assert_eq!(admin.run_ok(&["peers"]), [&survivor[..]]);
     // Repeating the command succeeds without confirmation, because it changes nothing.
@@ -356,7 +358,7 @@ fn misspelled_group_name_is_reported() {
     let cluster = TestCluster::start("units", &cluster::options(1000));
     let admin = Admin { peers: cluster.address(0).to_owned() };
     let (exit, out, _) = admin.run(&["status"]);
-    assert!(exit == 1 && out.starts_with("unit: No node of this group found"), "{out}");
+    assert!(exit == 1 && out.starts_with("No node of group unit found"), "{out}");
     assert!(out.contains("this server hosts group units"), "{out}");
     cluster.shutdown();
 }
@@ -376,8 +378,9 @@ fn distinguishes_groups_with_same_name() {
     let (exit, out, _) = Admin { peers: peers.concat().join(",") }.run(&["why"]);
     assert_eq!((exit, out.matches(": it belongs to another group").count()), (1, 3), "{out}");
     for command in [&["remove", &peers[0][2]][..], &["transfer", "best"], &["check-hash"]] {
-        let (exit, _, err) = Admin { peers: peers.concat().join(",") }.run(command);
-        assert!(exit == 1 && err.contains("belong to different groups"), "{command:?}: {err}");
+        let (exit, out, err) = Admin { peers: peers.concat().join(",") }.run(command);
+        let text = out + &err;
+        assert!(exit == 1 && text.contains("belong to different groups"), "{command:?}: {text}");
     }
 
     // Add a learner whose address belongs to a leaderless node of the other group.
@@ -389,8 +392,12 @@ fn distinguishes_groups_with_same_name() {
     let (admin, foreign) = (Admin { peers: peers[0].join(",") }, &peers[1][0]);
     assert_eq!(admin.run_ok(&["add-learner", foreign]), [&foreign[..]]);
     let (exit, status) = admin.json(&["status"]);
-    assert_eq!((exit, &status["members"][3]["peer"]), (1, &json!(foreign)), "{status}");
-    assert_eq!(status["members"][3]["kind"], "other_group", "{status}");
+    assert_eq!(
+        (exit, &status["groups"][0]["members"][3]["peer"]),
+        (1, &json!(foreign)),
+        "{status}"
+    );
+    assert_eq!(status["groups"][0]["members"][3]["kind"], "other_group", "{status}");
     [cluster, other].into_iter().for_each(TestCluster::shutdown);
 }
 
@@ -433,7 +440,7 @@ fn commands_tolerate_and_report_hung_members() {
     let second = hang(&mut cluster, 1);
     until("the leader steps down", Duration::from_secs(60), || cluster.leader().is_none());
     let (exit, status, _) = admin.run(&["status"]);
-    assert!(exit == 1 && status.matches("  unreachable; ").count() == 2, "{status}");
+    assert!(exit == 1 && status.matches("  voter, unreachable; ").count() == 2, "{status}");
     let (exit, _, err) = admin.run(&["leader"]);
     for index in [0, 1] {
         let expected = format!("{} did not respond", cluster.address(index));

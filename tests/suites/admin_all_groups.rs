@@ -1,15 +1,15 @@
-//! Runs `jraft-admin --all-groups` and `jraft-admin groups` against processes with several groups.
+//! Runs `jraft-admin` against processes with several groups.
 
 use std::process::{Command, Stdio};
 
 use jraft_core::{NodeOptions, RaftGroupService, Runtime, block_on};
 use jraft_tests::cluster;
-use jraft_tests::programs::admin_program;
+use jraft_tests::programs::program;
 use jraft_tests::world::World;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// `jraft-admin groups PEERS` must not be mistaken for a command on the first of these.
+/// The first has the name of a command.
 const GROUPS: [&str; 6] = ["groups", "g1", "g2", "g3", "g4", "g5"];
 
 /// A runtime with all groups in one data directory.
@@ -44,7 +44,7 @@ impl Process {
 
 /// Runs `jraft-admin` with the words of `line`. Returns its exit code and all of its output.
 fn admin(line: &str) -> (i32, String) {
-    let mut command = Command::new(admin_program());
+    let mut command = Command::new(program("jraft-admin"));
     let output = command.args(line.split(' ')).stdin(Stdio::null()).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
@@ -57,7 +57,7 @@ fn assert_prints(line: &str, exit_code: i32, part: &str) {
 }
 
 fn wait_until_healthy(world: &World, seed: &str) {
-    let is_healthy = || admin(&format!("--all-groups {seed} status")).0 == 0;
+    let is_healthy = || admin(&format!("{seed} status")).0 == 0;
     world.until("all groups are healthy", is_healthy);
 }
 
@@ -74,11 +74,11 @@ fn start_three(world: &World) -> ([String; 3], [Process; 3]) {
 fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let world = World::with_tcp();
     let ([a, b, c], [first, second, third]) = start_three(&world);
-    let all = format!("--all-groups {a}");
+    let all = format!("{a} --all");
     assert_prints(&format!("{all} rebalance"), 0, &format!("{c} leads 2 of 6 groups"));
     assert_prints(&format!("{all} status"), 0, "tolerates 1 failure");
-    assert_prints(&format!("{all} transfer best"), 2, "`transfer` applies to one group");
-    assert_prints(&format!("groups {a} --on 127.0.0.1:1"), 1, "is not a member of any group");
+    assert_prints(&format!("{all} transfer best"), 2, "applies to one group");
+    assert_prints(&format!("{a} groups --on 127.0.0.1:1"), 1, "is not a member of any group");
     assert_prints(&format!("{all} top"), 0, "All 6 groups are healthy. 3 of 3 processes reachable");
     assert_prints(&format!("{all} snapshot {b}"), 0, "saved a snapshot of 6 groups");
     // The state machine of these groups does not support hash checks.
@@ -87,10 +87,10 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
         1,
         "failed in 6 groups (g1, g2, g3, g4, g5, groups): ",
     );
-    assert_prints("groups 127.0.0.1:1 status", 1, "`groups` was taken as a group name");
-    assert_prints(&format!("groups {a} status"), 0, "groups: Leader is");
-    assert_eq!(admin(&format!("groups {a}")).1.lines().count(), 1 + GROUPS.len());
-    assert_eq!(admin(&format!("groups {a} --unhealthy")).1.lines().count(), 1);
+    assert_prints(&format!("{a} replace {b} {c}"), 2, "add `--group NAME` or `--all`");
+    assert_prints(&format!("{a} -g groups status"), 0, "groups: Leader is");
+    assert_eq!(admin(&format!("{a} groups")).1.lines().count(), 1 + GROUPS.len());
+    assert_eq!(admin(&format!("{a} groups --unhealthy")).1.lines().count(), 1);
 
     third.stop();
     assert_prints(
@@ -110,7 +110,7 @@ fn diagnoses_and_replaces_stopped_process_in_all_groups() {
     let replace = format!("{all} replace {c} {d}");
     assert_prints(&replace, 1, "in 4 groups\nfailed in 2 groups (g1, groups): ");
     let remaining: Value =
-        serde_json::from_str(&admin(&format!("groups {a} --on {c} --json")).1).unwrap();
+        serde_json::from_str(&admin(&format!("{a} groups --on {c} --json")).1).unwrap();
     let start = |row: &Value| {
         let group = row["group"].as_str().unwrap();
         let path = dir.path().join(group);
@@ -132,7 +132,7 @@ fn group_with_conflicting_cluster_ids_fails_instead_of_being_skipped() {
     let processes = [(&a, &*a), (&b, &*b), (&new, "")]
         .map(|(me, peers)| Process::start(&world, me, peers, &["g1"]));
     [&a, &b].into_iter().for_each(|seed| wait_until_healthy(&world, seed));
-    let all = format!("--all-groups {a},{b}");
+    let all = format!("{a},{b} --all");
     let assert_fails = |command: &str| {
         assert_prints(&format!("{all} {command}"), 1, "belong to different groups");
     };
@@ -154,9 +154,9 @@ fn recovers_all_groups_from_two_lost_disks() {
     let (addresses, [first, second, third]) = start_three(&world);
     let ([a, b, c], peers) = (&addresses, addresses.join(","));
     [second, third].into_iter().for_each(Process::stop);
-    let status = format!("--all-groups {a} status");
+    let status = format!("{a} status");
     world.until("no group has a leader", || admin(&status).1.contains("6 without a leader"));
-    let reset = format!("--all-groups {a} reset-peers {peers} --yes");
+    let reset = format!("{a} --all reset-peers {peers} --yes");
     let wiped = [b, c].map(|me| Process::start(&world, me, &peers, &GROUPS));
     assert_prints(&status, 1, &format!("6 groups (such as g1): {b} has no data"));
     assert_prints(&reset, 0, "forced the configuration of 6 groups");
@@ -170,13 +170,12 @@ fn recovers_all_groups_from_two_lost_disks() {
 fn forces_configuration_of_all_groups_only_after_quorum_loss() {
     let world = World::with_tcp();
     let ([a, ..], [first, second, third]) = start_three(&world);
-    let reset = format!("--all-groups {a} reset-peers {a}");
+    let reset = format!("{a} --all reset-peers {a}");
     assert_prints(&format!("{reset} --yes"), 1, "is a running voter of g1");
     [second, third].into_iter().for_each(Process::stop);
-    let has_no_leaders =
-        || admin(&format!("--all-groups {a} status")).1.contains("6 without a leader");
+    let has_no_leaders = || admin(&format!("{a} status")).1.contains("6 without a leader");
     world.until("no group has a leader", has_no_leaders);
-    assert_prints(&format!("--all-groups {a} snapshot {a}"), 1, "may lack acknowledged writes");
+    assert_prints(&format!("{a} snapshot {a}"), 1, "may lack acknowledged writes");
     assert_prints(&reset, 1, "not confirmed");
     assert!(has_no_leaders());
     assert_prints(&format!("{reset} --yes"), 0, "forced the configuration of 6 groups");
@@ -194,13 +193,13 @@ fn recovers_group_that_lost_old_voters_of_joint_configuration() {
     let [first, second, third] =
         addresses.each_ref().map(|me| Process::start(&world, me, &peers, &["g1"]));
     wait_until_healthy(&world, a);
-    assert_prints(&format!("g1 {peers} transfer {a}"), 0, a);
+    assert_prints(&format!("{peers} -g g1 transfer {a}"), 0, a);
     wait_until_healthy(&world, a);
     [second, third].into_iter().for_each(Process::stop);
     let node = first.services[0].node();
     block_on(node.change_peers(vec![a.parse().unwrap()])).unwrap_err();
     assert_eq!(node.status().conf.to_string(), *a, "the joint configuration must be in the log");
-    assert_prints(&format!("--all-groups {a} reset-peers {a} --yes"), 0, "of 1 group");
+    assert_prints(&format!("{a} --all reset-peers {a} --yes"), 0, "of 1 group");
     assert!(node.is_leader());
     first.stop();
 }
@@ -223,9 +222,9 @@ fn reset_that_elects_no_leader_fails() {
         process
     });
     let reset = format!("reset-peers {a},{b} --yes --wait 1");
-    assert_prints(&format!("--all-groups {a} {reset}"), 1, "no leader");
-    assert_prints(&format!("g1 {a} reset-peers {peers} --yes"), 1, "must be running");
-    assert_prints(&format!("g1 {a} {reset}"), 3, "no leader");
+    assert_prints(&format!("{a} --all {reset}"), 1, "no leader");
+    assert_prints(&format!("{a} -g g1 reset-peers {peers} --yes"), 1, "must be running");
+    assert_prints(&format!("{a} -g g1 {reset}"), 3, "no leader");
     survivors.into_iter().for_each(Process::stop);
 }
 
@@ -248,9 +247,9 @@ fn start_eight_groups_on_four(world: &World) -> ([String; 4], [Process; 4]) {
 fn snapshot_covers_all_groups_or_names_the_others() {
     let world = World::with_tcp();
     let ([a, b, ..], processes) = start_eight_groups_on_four(&world);
-    assert_prints(&format!("--all-groups {a} snapshot {a}"), 1, "failed in 2 groups (g0, g4)");
-    assert_prints(&format!("--all-groups {a} snapshot {a},{b}"), 0, "a snapshot of 8 groups");
-    let (exit, json) = admin(&format!("--all-groups {a} snapshot --json"));
+    assert_prints(&format!("{a} snapshot {a}"), 1, "failed in 2 groups (g0, g4)");
+    assert_prints(&format!("{a} snapshot {a},{b}"), 0, "a snapshot of 8 groups");
+    let (exit, json) = admin(&format!("{a} snapshot --json"));
     let json: Value = serde_json::from_str(&json).unwrap();
     let saved = json["snapshots"].as_object().unwrap();
     assert_eq!((exit, saved.len()), (0, 8), "{json}");
@@ -271,11 +270,11 @@ fn commands_fail_if_a_process_may_host_further_groups() {
     let process = Process::start(&world, &a, &a, &["g1"]);
     wait_until_healthy(&world, &a);
     for command in ["status", "groups", "rebalance", &format!("snapshot {a}")] {
-        assert_prints(&format!("--all-groups {a} {command}"), 0, "");
+        assert_prints(&format!("{a} {command}"), 0, "");
         let note = format!("not covered: any group that only {down} hosts");
-        assert_prints(&format!("--all-groups {a},{down} {command}"), 1, &note);
+        assert_prints(&format!("{a},{down} {command}"), 1, &note);
     }
-    let (_, json) = admin(&format!("groups {a},{down} --json"));
+    let (_, json) = admin(&format!("{a},{down} groups --json"));
     assert!(serde_json::from_str::<Value>(&json).unwrap()["not_covered"][&down].is_string());
     process.stop();
 }
@@ -288,7 +287,7 @@ fn rebalance_names_groups_without_leader() {
     let mut process = Process::start(&world, &a, &a, &["g1"]);
     wait_until_healthy(&world, &a);
     process.add(&world, "g2", &a, "", &cluster::options(1000));
-    assert_prints(&format!("--all-groups {a} rebalance"), 1, "failed in 1 group (g2): no leader");
+    assert_prints(&format!("{a} rebalance"), 1, "failed in 1 group (g2): no leader");
     process.stop();
 }
 
@@ -298,6 +297,6 @@ fn status_fails_until_a_group_has_started() {
     let world = World::with_tcp();
     let ([a], runtime) = (world.addresses(), world.runtime().build().unwrap());
     block_on(runtime.listen(&*a)).unwrap();
-    assert_prints(&format!("--all-groups {a} status"), 1, "No groups found");
+    assert_prints(&format!("{a} status"), 1, "No groups found");
     block_on(runtime.shutdown()).unwrap();
 }

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use jraft_tests::programs::{admin_program, cargo, free_addresses, root};
+use jraft_tests::programs::{cargo, free_addresses, program, root};
 use jraft_tests::{print_uncaptured, until, wait};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -142,8 +142,9 @@ impl Members {
 
     /// Runs `jraft-admin` and returns whether it succeeded, and its output.
     fn admin(&self, command: &[&str]) -> (bool, String) {
-        let group = ["locks", &self.peers.join(",")];
-        let output = Command::new(admin_program()).args(group).args(command).output().unwrap();
+        let group = [&self.peers.join(","), "--group", "locks"];
+        let output =
+            Command::new(program("jraft-admin")).args(group).args(command).output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         (output.status.success(), text)
     }
@@ -314,9 +315,9 @@ fn rolling_upgrade_causes_no_client_errors() {
 fn nondeterministic_member_is_identified() {
     let dir = tempfile::tempdir().unwrap();
     let [deterministic, nondeterministic] = build(dir.path(), &READ_CLOCK);
-    // `admin_program` builds the tool on first use. Call it now, so that the durations recorded
+    // `program` builds the tool on first use. Call it now, so that the durations recorded
     // below exclude the build.
-    admin_program();
+    program("jraft-admin");
     let members = Members::start(dir, [&deterministic, &nondeterministic, &deterministic]);
     let compare = || {
         let start = Instant::now();

@@ -304,8 +304,8 @@ fn hung_members_delay_admin_client_only_briefly() {
     };
     let limit = Duration::from_millis(2010);
     let count_responding = || {
-        let responses = world.timeout(limit, cli.get_member_statuses(&group, &conf)).unwrap();
-        responses.iter().filter(|response| response.status().is_some()).count()
+        let discover = cli.discover(Default::default(), conf.peers(), Duration::from_secs(2));
+        world.timeout(limit, discover).unwrap().groups[&group].nodes.len()
     };
 
     let _first_listener = hang(&mut cluster, 0);

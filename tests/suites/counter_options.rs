@@ -6,14 +6,14 @@ use std::time::Duration;
 use clap::Parser;
 use jraft_core::env::BoxFuture;
 use jraft_core::members::Endpoint;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteResponse};
-use jraft_core::rpc::{
-    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
-    UserProcessors,
-};
 use jraft_core::{NodeOptions, Term};
 use jraft_example::counter::Counter;
 use jraft_example::server::{self, ServerArgs};
+use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteResponse};
+use jraft_spi::rpc::{
+    RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
+    UserProcessors,
+};
 use jraft_tests::world::World;
 
 /// A fake network in which the other members grant every pre-vote and reject every vote.
@@ -114,8 +114,8 @@ fn vote_requests_sent(settings: &[&str]) -> Vec<SentRequest> {
     let args = ServerArgs::parse_from(command_line);
     let options = args.settings.apply_to(NodeOptions::default()).unwrap();
     let peer_stub = Arc::new(PreVoteOnlyPeers::default());
-    let builder = server::builder(&args, options, &world.runtime().build().unwrap())
-        .rpc(Arc::new(Factory(Arc::clone(&peer_stub))));
+    let runtime = world.runtime().rpc_factory(Arc::new(Factory(Arc::clone(&peer_stub))));
+    let builder = server::builder(&args, options, &runtime.build().unwrap());
     let service = world.block_on(builder.start_app(Counter::default())).unwrap();
     let count_votes =
         |sent: &[SentRequest]| sent.iter().filter(|sent| **sent != SentRequest::PreVote).count();

@@ -5,6 +5,8 @@
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 mod access;
+mod admin;
+mod admin_all_groups;
 mod cluster;
 mod counter_options;
 // The simulator test of the `locks` example is compiled here. If `jraft-example` itself depended on
@@ -17,3 +19,4 @@ mod redb_example;
 mod scripts;
 mod status_port;
 mod tls;
+mod wire;

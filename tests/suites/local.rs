@@ -37,7 +37,7 @@ fn check_kill_loop(flags: &[&str], rounds: &str) {
 }
 
 #[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
+#[ignore = "starts real processes"]
 fn kills_neither_lose_nor_duplicate_commands() {
     let rounds = env_setting("JRAFT_KILL_ROUNDS").unwrap_or_else(|| "10".to_owned());
     check_kill_loop(&["--leader"], &rounds);
@@ -46,7 +46,7 @@ fn kills_neither_lose_nor_duplicate_commands() {
 
 /// The scenario `on-disk` in `tests/faults` is the long version of this test.
 #[test]
-#[ignore = "rebuilds the example programs, and kills processes for 10 seconds"]
+#[ignore = "kills processes for 10 seconds"]
 fn state_on_disk_survives_kills_and_lost_disks() {
     check_kill_loop(&["--on-disk", "--leader"], "5");
     check_kill_loop(&["--on-disk", "--random", "--mode", "wipe", "--groups", "3"], "2");
@@ -77,7 +77,7 @@ fn run_client(peers: &str, command: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
+#[ignore = "starts real processes"]
 fn restart_keeps_value() {
     let dir = tempfile::tempdir().unwrap();
     let [me] = free_addresses();
@@ -98,7 +98,7 @@ fn restart_keeps_value() {
 }
 
 #[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
+#[ignore = "starts real processes"]
 fn restart_of_whole_group_keeps_value() {
     let dir = tempfile::tempdir().unwrap();
     let addresses: [String; 3] = free_addresses();
@@ -116,7 +116,7 @@ fn restart_of_whole_group_keeps_value() {
 }
 
 #[test]
-#[ignore = "rebuilds the example programs and takes minutes"]
+#[ignore = "starts real processes"]
 fn data_directory_has_one_owner() {
     let dir = tempfile::tempdir().unwrap();
     let [me, other] = free_addresses();

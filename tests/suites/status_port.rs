@@ -65,16 +65,15 @@ fn counters(metrics: &str) -> Vec<(&str, f64)> {
 #[test]
 fn readiness_requires_leader_but_liveness_does_not() {
     let world = World::with_tcp();
-    let runtime = world.runtime().build().unwrap();
+    let runtime = world.runtime().in_memory(&Network::new()).build().unwrap();
     let port = block_on(runtime.serve_status("127.0.0.1:0")).unwrap();
     assert_eq!(get(&port, "/readyz").0, 503, "a process without nodes must not be ready");
     assert_eq!(get(&port, "/livez").0, 200);
-    let network = Network::new();
     let mut services: Vec<_> = ["a:1", "b:1", "c:1"]
         .into_iter()
         .map(|me| {
             let builder = RaftGroupService::builder("unit", me).initial_conf("a:1,b:1,c:1");
-            let builder = builder.runtime(&runtime).in_memory(&network);
+            let builder = builder.runtime(&runtime).in_memory();
             block_on(builder.start_app(Counter::default())).unwrap()
         })
         .collect();
@@ -318,8 +317,8 @@ fn page_summarizes_many_groups_despite_hung_member() {
     assert!(!get(&port, "/?q=%22%3E%3Cb%3E").1.contains("<b>"));
     assert!(get(&port, "/?group=alone").1.contains(&format!("Leader is {me}")));
     let json: serde_json::Value = serde_json::from_str(&get(&port, "/status.json").1).unwrap();
-    assert_eq!(json["cluster"]["total_groups"], 61);
-    assert_eq!(json["cluster"]["groups"].as_array().unwrap().len(), 50);
+    assert_eq!(json["total_groups"], 61);
+    assert_eq!(json["groups"].as_array().unwrap().len(), 50);
     block_on(runtime.shutdown()).unwrap();
 }
 

@@ -49,7 +49,13 @@ impl App for Counter {
 fn stuck_state_machines_disturb_no_other_group() {
     let dir = tempfile::tempdir().unwrap();
     let addresses: [String; 3] = free_addresses();
-    let runtimes = [(); 3].map(|()| Runtime::builder().log_memory_bytes(1 << 20).build().unwrap());
+    let runtimes = [(); 3].map(|()| {
+        Runtime::builder()
+            .options(jraft_tests::cluster::runtime_options())
+            .log_memory_bytes(1 << 20)
+            .build()
+            .unwrap()
+    });
     let start = |group: usize, process: usize| {
         RaftGroupService::builder(format!("g{group}"), addresses[process].as_str())
             .initial_conf(addresses.join(","))
@@ -59,7 +65,6 @@ fn stuck_state_machines_disturb_no_other_group() {
                 // The load of a busy machine must cause neither an election nor a timeout.
                 options.election_timeout_ms = 10_000;
                 options.request_timeout_ms = 60_000;
-                options.raft.wal_segment_bytes = 1 << 20;
             })
             .start_app(Counter::default())
     };

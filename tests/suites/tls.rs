@@ -2,7 +2,6 @@
 //! plaintext.
 //!
 //! `jraft-rpc/tests/tls` tests individual connections.
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,14 +15,14 @@ use jraft_core::admin::CliService;
 use jraft_core::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_core::members::Endpoint;
 use jraft_core::option::PlaintextPolicy;
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::StatusPort;
 use jraft_core::{Configuration, Runtime, TlsFiles, block_on};
 use jraft_rpc::io::tls::TlsNet;
 use jraft_rpc::io::{Net, TcpNet};
+use jraft_spi::message::RaftRequest;
 use jraft_tests::certificates::{Authority, certificate_params, write_tls_files};
 use jraft_tests::cluster::{self, TestCluster};
-use jraft_tests::programs::{admin_program, free_addresses, program, root};
+use jraft_tests::programs::{free_addresses, program, root};
 use jraft_tests::until;
 use jraft_tests::wire::request_frame;
 use jraft_tests::world::World;
@@ -224,7 +223,7 @@ fn only_admins_can_transfer_leadership() {
             let transfer = cli.transfer_leader(&group, &peers, None).await;
             let transfer = transfer.map_err(|error| error.to_string());
             assert_eq!(transfer.is_err_and(is_denied), !is_admin);
-            let status = cli.node_status(&group, peer).await;
+            let status = cli.node_report(&group, peer).await;
             assert_eq!(status.is_ok(), is_admin || is_member, "{status:?}");
         }
     });
@@ -326,9 +325,12 @@ fn admin_tool_supports_tls() {
         start_group_in(&world, "tool", |index| certificates.issue(&format!("m{index}")));
     cluster.commit_value(1);
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(admin_program());
-        // The arguments are the group name, a member's address and the subcommand.
-        command.args(["tool", cluster.address(0), "leader"]).args(arguments).output().unwrap()
+        let mut command = Command::new(program("jraft-admin"));
+        command
+            .args([cluster.address(0), "--group", "tool", "leader"])
+            .args(arguments)
+            .output()
+            .unwrap()
     };
     let path = certificates.path("m0");
     let file = |name| path.join(name).display().to_string();
@@ -356,19 +358,14 @@ fn admin_tool_reports_access_errors() {
     cluster.commit_value(1);
     drop(certificates.issue("client"));
     for (name, arguments, expected) in [
-        (
-            "client",
-            &["status"][..],
-            "status unavailable: only members and admins may send this request",
-        ),
-        ("client", &["snapshot", cluster.address(0)], "only admins may send this request"),
-        ("client", &["status", "--all-groups"], "only members and admins may send this request"),
+        ("client", &["status"][..], "only members and admins may send this request"),
+        ("client", &["status", "-g", "denied"], "only members and admins may send this request"),
+        ("client", &["transfer", "best", "-g", "denied"], "only admins may send this request"),
         // With `--member other`, the tool connects only to nodes whose certificate names "other".
-        ("m0", &["leader", "--member", "other"], "is not listed in `members`"),
+        ("m0", &["leader", "-g", "denied", "--member", "other"], "is not listed in `members`"),
     ] {
-        let mut command = Command::new(admin_program());
-        let group = (!arguments.contains(&"--all-groups")).then_some("denied");
-        command.current_dir(certificates.path(name)).args(group).arg(cluster.address(0));
+        let mut command = Command::new(program("jraft-admin"));
+        command.current_dir(certificates.path(name)).arg(cluster.address(0));
         command.args(arguments).args(["--cert", "own.pem", "--key", "own.key", "--ca", "ca.pem"]);
         let output = command.output().unwrap();
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();

@@ -4,20 +4,19 @@
 //!
 //! `jraft-rpc/tests/malformed_input.rs` tests the transport without a node, and also covers TCP.
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 
 use std::fs;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::env::{Rng, SeededRng};
-use jraft_core::rpc::message::{
-    AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest,
-    RequestVoteRequest, TimeoutNowRequest,
-};
 use jraft_core::storage::LogEntry;
 use jraft_core::{LogId, LogIndex, RaftError, RaftGroupService, Term};
 use jraft_rpc::bolt::{Class, Frame, ResponseStatus};
+use jraft_spi::message::{
+    AppendEntriesRequest, AppendKind, EntryBatch, GetLeaderRequest, RaftRequest,
+    RequestVoteRequest, TimeoutNowRequest,
+};
 use jraft_tests::cluster::{self, TestCluster};
 use jraft_tests::wire::{RawConnection, ReadOutcome, class, frame, recorded, request_frame};
 use jraft_tests::world::World;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
@@ -29,6 +30,7 @@ impl Counter {
 
 /// A value that can go up and down.
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
@@ -48,6 +50,7 @@ impl Gauge {
 /// A quantile is reported as the upper bound of its bucket. For durations above 62.5 µs, this
 /// overestimates the true value by at most 25%.
 #[derive(Default)]
+#[doc(hidden)]
 pub struct Histogram {
     /// The buckets, in chunks that are allocated on first use. A process can have thousands of
     /// histograms, most of which are empty or cover a narrow range.

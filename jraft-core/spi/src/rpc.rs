@@ -1,8 +1,8 @@
-//! Traits between a node and its transport.
+//! Application requests, and the traits between a node and its RPC layer. Corresponds to
+//! SOFAJRaft's `rpc` package.
 //!
-//! A custom transport implements [`RaftRpcFactory`], [`RaftClientService`] and [`RpcListener`]. It
-//! delivers incoming requests to the [`RaftServerService`] and [`UserProcessors`] that the library
-//! provides. Corresponds to SOFAJRaft's `rpc` package.
+//! The hidden traits carry protocol messages, and are not a stable API. A custom transport carries
+//! byte streams instead; see `RuntimeBuilder::transport`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -92,10 +92,10 @@ fn round_timeout(timeout: Duration) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX) / unit * unit)
 }
 
-/// Creates the clients and listeners of one transport. A runtime has one factory per transport.
+/// Creates the clients and listeners of one transport.
+#[doc(hidden)]
 pub trait RaftRpcFactory: Send + Sync + 'static {
-    /// Creates a client. Each node calls this once. To share connections between groups, return
-    /// the same client to all of them.
+    /// Creates a client. The nodes that have the same address and event loop share one.
     fn client(&self) -> Arc<dyn RaftClientService>;
 
     /// Starts listening on `endpoint`. The future completes when the listener accepts connections.
@@ -118,6 +118,7 @@ pub trait RaftRpcFactory: Send + Sync + 'static {
 }
 
 /// An open listener. Dropping it closes it in the background.
+#[doc(hidden)]
 pub trait RpcListener: Send + Sync {
     /// Returns the address that clients connect to.
     fn endpoint(&self) -> &Endpoint;
@@ -136,9 +137,11 @@ pub trait RpcListener: Send + Sync {
 }
 
 /// Receives the result of [`RaftClientService::call_then`]. It does not block.
+#[doc(hidden)]
 pub type ResponseCallback = Box<dyn FnOnce(Result<RaftResponse, RpcError>) + Send>;
 
 /// The client side of a transport.
+#[doc(hidden)]
 pub trait RaftClientService: Send + Sync + 'static {
     /// Sends a Raft request. It is queued before `call` returns; the future only awaits the
     /// response.
@@ -219,6 +222,7 @@ pub trait RaftClientService: Send + Sync + 'static {
 }
 
 /// Handles incoming Raft requests. The library implements it, and transports call it.
+#[doc(hidden)]
 pub trait RaftServerService: Send + Sync + 'static {
     /// Submits `request`. Requests are processed in call order.
     ///
@@ -251,6 +255,7 @@ pub trait RaftServerService: Send + Sync + 'static {
 }
 
 /// A registry of application request processors.
+#[doc(hidden)]
 pub trait UserProcessors: Send + Sync + 'static {
     /// Returns the processor registered under `name`, if any.
     fn find(&self, name: &str) -> Option<Arc<dyn UserProcessor>>;

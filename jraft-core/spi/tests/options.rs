@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use jraft_spi::{
     ApplyTaskMode, NodeOptions, OptionError, OptionRow, OptionWarning, RaftOptions, ReadOnlyOption,
-    RpcOptions,
+    RuntimeOptions,
 };
 
 /// One row per SOFAJRaft option, obtained by Java reflection. The columns are the options class,
@@ -188,10 +188,10 @@ fn defaults_are_valid_without_warnings() {
     let options = NodeOptions::default();
     options.validate().unwrap();
     assert_eq!(options.warnings(), []);
-    assert_eq!(options.raft.wal_segment_bytes, 64 * 1024 * 1024);
-    assert_eq!(options.rpc.max_frame_bytes, 64 * 1024 * 1024);
-    assert_eq!(options.rpc.max_connections, 1024);
-    assert_eq!(options.rpc.max_open_requests_per_connection, 4096);
+    assert_eq!(options.runtime.wal_segment_bytes, 64 * 1024 * 1024);
+    assert_eq!(options.runtime.max_frame_bytes, 64 * 1024 * 1024);
+    assert_eq!(options.runtime.max_connections, 1024);
+    assert_eq!(options.runtime.max_open_requests_per_connection, 4096);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn set_accepts_every_name_style() {
     let mut options = NodeOptions::default();
     options.set_pair(" rpcOptions.rpcDefaultTimeout = 9 ").unwrap();
     options.set_pair("electionTimeoutMs=77").unwrap();
-    assert_eq!((options.rpc.rpc_default_timeout, options.election_timeout_ms), (9, 77));
+    assert_eq!((options.rpc_default_timeout, options.election_timeout_ms), (9, 77));
 }
 
 #[test]
@@ -255,17 +255,17 @@ fn merges_nested_and_flat_toml_and_json() {
     expected.apply_task_mode = ApplyTaskMode::Blocking;
     expected.raft.step_down_when_vote_timedout = false;
     expected.raft.max_logs_in_memory_bytes = -1;
-    expected.rpc.rpc_default_timeout = 700;
+    expected.runtime.max_connections = 700;
     for file in [
         "election_timeout_ms = 300\napply_task_mode = 'blocking'\n\
          [raft]\nstep_down_when_vote_timedout = false\nmax_logs_in_memory_bytes = -1\n\
-         [rpc]\nrpc_default_timeout = 700",
+         [runtime]\nmax_connections = 700",
         "electionTimeoutMs = 300\napplyTaskMode = 'Blocking'\n\
          raftOptions = { stepDownWhenVoteTimedout = false, maxLogsInMemoryBytes = -1 }\n\
-         rpcOptions = { rpcDefaultTimeout = 700 }",
-        "election_timeout_ms = '300'\napplyTaskMode = 'Blocking'\nrpc_default_timeout = 700\n\
+         runtime = { maxConnections = 700 }",
+        "election_timeout_ms = '300'\napplyTaskMode = 'Blocking'\nmax_connections = 700\n\
          step_down_when_vote_timedout = 'false'\nmaxLogsInMemoryBytes = -1",
-        "election_timeout_ms = 300\napplyTaskMode = 'Blocking'\nrpc.rpcDefaultTimeout = 700\n\
+        "election_timeout_ms = 300\napplyTaskMode = 'Blocking'\nruntime.maxConnections = 700\n\
          raft.stepDownWhenVoteTimedout = false\nraft_options.maxLogsInMemoryBytes = -1",
     ] {
         let mut options = NodeOptions::default();
@@ -302,11 +302,11 @@ fn raft_and_rpc_sections_accept_only_their_own_options() {
         (raft.max_replicator_inflight_msgs, raft.max_body_size, raft.max_entries_size),
         (3, 4, 1024)
     );
-    let rpc: RpcOptions = serde_json::from_str(r#"{"rpcDefaultTimeout": 8}"#).unwrap();
-    assert_eq!(rpc.rpc_default_timeout, 8);
+    let runtime: RuntimeOptions = serde_json::from_str(r#"{"rpcConnectTimeoutMs": 8}"#).unwrap();
+    assert_eq!(runtime.rpc_connect_timeout_ms, 8);
     let error =
-        serde_json::from_str::<RpcOptions>(r#"{"maxReplicatorInflightMsgs": 8}"#).unwrap_err();
-    let expected = "unknown option `rpc.maxReplicatorInflightMsgs`; did you mean `raft.maxReplicatorInflightMsgs`?";
+        serde_json::from_str::<RuntimeOptions>(r#"{"maxReplicatorInflightMsgs": 8}"#).unwrap_err();
+    let expected = "unknown option `runtime.maxReplicatorInflightMsgs`; did you mean `raft.maxReplicatorInflightMsgs`?";
     assert!(error.to_string().starts_with(expected), "{error}");
 }
 
@@ -342,8 +342,8 @@ fn suggests_nearest_name_in_same_case_style() {
         ("election_timeoutMs", Some("electionTimeoutMs")),
         ("sycn", Some("sync")),
         ("raft.maxReplicatorInflihgtMsgs", Some("raft.maxReplicatorInflightMsgs")),
-        ("raft.rpc_default_timeout", Some("rpc.rpc_default_timeout")),
-        ("rpc.election_timeout_ms", Some("election_timeout_ms")),
+        ("raft.max_connections", Some("runtime.max_connections")),
+        ("runtime.election_timeout_ms", Some("election_timeout_ms")),
         ("timerPoolsize", Some("timerPoolSize")),
         ("colour", None),
         ("", None),
@@ -468,7 +468,7 @@ fn validate_checks_assigned_fields() {
              heartbeats are at least 10 ms apart, so a shorter timeout would depose healthy leaders",
         ),
         (
-            |o| o.rpc.max_connections = 0,
+            |o| o.runtime.max_connections = 0,
             "option `max_connections` cannot be `0`: expected an integer from 1 to 2147483647",
         ),
         (
@@ -477,7 +477,7 @@ fn validate_checks_assigned_fields() {
              expected -1 or an integer from 1 to 9223372036854775807",
         ),
         (
-            |o| o.rpc.max_frame_bytes = 524_288,
+            |o| o.runtime.max_frame_bytes = 524_288,
             "option `max_frame_bytes` cannot be `524288`: \
              expected more than `max_body_size` (524288), so that a full request fits in a frame",
         ),

@@ -1,21 +1,20 @@
 //! The admin client. Corresponds to SOFAJRaft's `CliServiceImpl`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{self, StreamExt};
 use jraft_spi::env::Env;
 use jraft_spi::message::{CliCommand, CliRequest, CliResponse};
 use jraft_spi::message::{GetLeaderRequest, RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, RpcError};
-use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Rejection};
-use crate::memory::Network;
-use crate::node_status::NodeStatus;
-use crate::report::NodeReport;
 use crate::service::admin::codec::{decode, encode};
-use crate::service::admin::processors::{REPORT_RPC, Target};
 use crate::service::{Runtime, UserClient};
 
 /// Timeout for a request that a node can serve immediately.
@@ -25,6 +24,16 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// change if a new voter is unresponsive, and the request fails if the connection to the leader is
 /// lost.
 const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// The result of an operation on many groups, for each group that the operation had to change.
+pub type GroupResults = BTreeMap<GroupId, Result<(), Error>>;
+
+/// Which members a leader lists.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Members {
+    All,
+    Alive,
+}
 
 /// A client that administers groups of jraft or SOFAJRaft nodes over the network.
 ///
@@ -38,8 +47,8 @@ const DEFAULT_CHANGE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// [`get_peers`](Self::get_peers) before retrying. A SOFAJRaft leader that steps down during a
 /// membership change responds with `EPERM`, which cannot be distinguished from a rejection.
 ///
-/// Queries fail with a [`Status`] and are always safe to retry. `EHOSTDOWN` means that there is no
-/// connection, `EAGAIN` that there is no leader, and `ETIMEDOUT` that there was no response.
+/// Queries fail with a [`Rejection`] and are always safe to retry. Its code is `EHOSTDOWN` if there
+/// is no connection, `EAGAIN` if there is no leader, and `ETIMEDOUT` if there was no response.
 ///
 /// # Cancel safety
 /// All queries are cancel safe. Dropping the future of a change discards the response but does not
@@ -62,12 +71,12 @@ pub struct CliService {
     pub(super) env: Env,
     client: UserClient,
     change_timeout: Duration,
-    pub(super) progress: Option<Progress>,
+    progress: Option<Progress>,
 }
 
 /// The callback of [`CliService::on_progress`].
 #[derive(Clone)]
-pub(super) struct Progress(pub(super) Arc<dyn Fn(usize, usize) + Send + Sync>);
+struct Progress(Arc<dyn Fn(usize, usize) + Send + Sync>);
 
 impl std::fmt::Debug for Progress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -78,15 +87,7 @@ impl std::fmt::Debug for Progress {
 impl CliService {
     /// Creates a client that uses the transport and TLS settings of `runtime`.
     pub fn new(runtime: &Runtime) -> Self {
-        Self::with_client(runtime, runtime.user_client())
-    }
-
-    /// Creates a client for the nodes of an in-memory network.
-    pub fn in_memory(runtime: &Runtime, network: &Network) -> Self {
-        Self::with_client(runtime, runtime.in_memory_client(network))
-    }
-
-    fn with_client(runtime: &Runtime, client: UserClient) -> Self {
+        let client = runtime.user_client();
         Self { env: runtime.env(), client, change_timeout: DEFAULT_CHANGE_TIMEOUT, progress: None }
     }
 
@@ -100,14 +101,52 @@ impl CliService {
         self
     }
 
+    /// Sets a callback for the progress of operations on many groups, such as
+    /// [`replace_everywhere`](Self::replace_everywhere).
+    ///
+    /// It receives the number of finished groups and the total: once at the start, and then after
+    /// each group. It must not block.
+    #[must_use = "this returns the modified service"]
+    pub fn on_progress(mut self, callback: impl Fn(usize, usize) + Send + Sync + 'static) -> Self {
+        self.progress = Some(Progress(Arc::new(callback)));
+        self
+    }
+
+    pub(super) fn report_progress(&self, finished: usize, total: usize) {
+        if let Some(Progress(callback)) = &self.progress {
+            callback(finished, total);
+        }
+    }
+
+    /// Runs `operations`, at most `limit` at a time, and reports the progress.
+    #[doc(hidden)]
+    pub async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
+    where
+        F: Future<Output = (GroupId, Result<(), Error>)>,
+    {
+        let total = operations.len();
+        let mut running = stream::iter(operations).buffer_unordered(limit);
+        let mut results = GroupResults::new();
+        loop {
+            self.report_progress(results.len(), total);
+            let Some((group, result)) = running.next().await else { return results };
+            results.insert(group, result);
+        }
+    }
+
     /// Asks `peer` which node is the leader. Does not check that the returned node is still the
     /// leader.
     ///
     /// # Errors
     /// Returns `EAGAIN` if `peer` knows no leader, `EPERM` if `peer` is not a member, `ENOENT` if
     /// there is no such node, and `EHOSTDOWN` or `ETIMEDOUT` if `peer` is unreachable.
-    pub async fn leader_known_to(&self, group: &GroupId, peer: &PeerId) -> Result<PeerId, Status> {
-        self.request_leader(group, peer, REQUEST_TIMEOUT).await
+    pub async fn leader_known_to(
+        &self,
+        group: &GroupId,
+        peer: &PeerId,
+    ) -> Result<PeerId, Rejection> {
+        let leader = self.request_leader(group, peer, REQUEST_TIMEOUT).await;
+        leader.map_err(Rejection::from_remote_status)
     }
 
     /// Asks `peer` which node is the leader, with the given timeout.
@@ -130,35 +169,19 @@ impl CliService {
         }
     }
 
-    /// Returns the status of one node. Does not need a leader.
-    ///
-    /// # Errors
-    /// Returns `ENOENT` if there is no such node or it runs SOFAJRaft, `EACCES` if access is
-    /// denied, and `EHOSTDOWN` or `ETIMEDOUT` if it is unreachable.
-    pub async fn node_status(&self, group: &GroupId, peer: &PeerId) -> Result<NodeStatus, Status> {
-        Ok(self.node_report(group, peer).await?.status)
-    }
-
-    /// Returns the report of one node. Fails as [`node_status`](Self::node_status) does.
-    #[doc(hidden)]
-    pub async fn node_report(&self, group: &GroupId, peer: &PeerId) -> Result<NodeReport, Status> {
-        self.query(REPORT_RPC, group, peer, REQUEST_TIMEOUT).await
-    }
-
     pub(super) fn transport(&self) -> &dyn RaftClientService {
         &**self.client.transport()
     }
 
-    /// Calls the admin RPC `name` on one node and decodes the response.
+    /// Calls the admin RPC `name` and decodes the response.
     pub(super) async fn query<T: DeserializeOwned>(
         &self,
         name: &str,
-        group: &GroupId,
-        peer: &PeerId,
+        to: &Endpoint,
+        request: &impl Serialize,
         timeout: Duration,
     ) -> Result<T, Status> {
-        let request = encode(name, &Target { group: group.clone(), peer: peer.clone() })?;
-        let response = self.client.invoke(peer.endpoint(), request, timeout).await;
+        let response = self.client.invoke(to, encode(name, request)?, timeout).await;
         decode(&response.map_err(rpc_status)?.body)
     }
 
@@ -171,8 +194,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Configuration, Status> {
-        self.members_from_leader(group, conf, /* only_alive */ false).await
+    ) -> Result<Configuration, Rejection> {
+        self.members_from_leader(group, conf, Members::All).await
     }
 
     /// Returns the members that are alive: the voters and learners that responded to the leader
@@ -185,8 +208,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Configuration, Status> {
-        self.members_from_leader(group, conf, /* only_alive */ true).await
+    ) -> Result<Configuration, Rejection> {
+        self.members_from_leader(group, conf, Members::Alive).await
     }
 
     /// Returns the voters in the leader's configuration.
@@ -198,8 +221,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members_from_leader(group, conf, /* only_alive */ false).await?.peers().to_vec())
+    ) -> Result<Vec<PeerId>, Rejection> {
+        Ok(self.members_from_leader(group, conf, Members::All).await?.peers().to_vec())
     }
 
     /// Returns the voters that are alive: those that responded to the leader recently, and the
@@ -212,8 +235,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members_from_leader(group, conf, /* only_alive */ true).await?.peers().to_vec())
+    ) -> Result<Vec<PeerId>, Rejection> {
+        Ok(self.members_from_leader(group, conf, Members::Alive).await?.peers().to_vec())
     }
 
     /// Returns the learners in the leader's configuration.
@@ -225,8 +248,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members_from_leader(group, conf, /* only_alive */ false).await?.learners().to_vec())
+    ) -> Result<Vec<PeerId>, Rejection> {
+        Ok(self.members_from_leader(group, conf, Members::All).await?.learners().to_vec())
     }
 
     /// Returns the learners that responded to the leader recently.
@@ -238,8 +261,8 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<Vec<PeerId>, Status> {
-        Ok(self.members_from_leader(group, conf, /* only_alive */ true).await?.learners().to_vec())
+    ) -> Result<Vec<PeerId>, Rejection> {
+        Ok(self.members_from_leader(group, conf, Members::Alive).await?.learners().to_vec())
     }
 
     /// Adds a voter and returns all voters. The new voter catches up before it counts toward the
@@ -434,7 +457,7 @@ impl CliService {
         conf: &Configuration,
         target: Option<&PeerId>,
     ) -> Result<(), Error> {
-        let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
+        let leader = self.get_leader(group, conf).await?;
         let command = CliCommand::TransferLeader(target.cloned());
         let response = self.send_command(group, &leader, command, REQUEST_TIMEOUT).await;
         response.map(drop).map_err(Error::from_transfer_response)
@@ -491,10 +514,11 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-        only_alive: bool,
-    ) -> Result<Configuration, Status> {
+        members: Members,
+    ) -> Result<Configuration, Rejection> {
         let leader = self.get_leader(group, conf).await?;
-        self.request_members(group, &leader, only_alive, REQUEST_TIMEOUT).await
+        let members = self.request_members(group, &leader, members, REQUEST_TIMEOUT).await;
+        members.map_err(Rejection::from_remote_status)
     }
 
     /// Asks `leader` for the voters and learners, or only for those that are alive.
@@ -502,10 +526,10 @@ impl CliService {
         &self,
         group: &GroupId,
         leader: &PeerId,
-        only_alive: bool,
+        members: Members,
         timeout: Duration,
     ) -> Result<Configuration, Status> {
-        let command = CliCommand::GetPeers { only_alive };
+        let command = CliCommand::GetPeers { only_alive: members == Members::Alive };
         match self.send_command(group, leader, command, timeout).await? {
             CliResponse::Members(conf) => Ok(conf),
             _ => Err(unexpected_response(leader)),
@@ -519,7 +543,7 @@ impl CliService {
         conf: &Configuration,
         command: CliCommand,
     ) -> Result<Vec<PeerId>, Error> {
-        let leader = self.get_leader(group, conf).await.map_err(Rejection::from_remote_status)?;
+        let leader = self.get_leader(group, conf).await?;
         let response = self.send_command(group, &leader, command, self.change_timeout).await;
         match response.map_err(Error::from_response)? {
             CliResponse::AddPeer(change)
@@ -569,7 +593,7 @@ pub(super) fn rpc_status(error: RpcError) -> Status {
     }
 }
 
-pub(super) fn no_leader_known(peer: &PeerId) -> Status {
+fn no_leader_known(peer: &PeerId) -> Status {
     Status::new(RaftError::EAGAIN, format!("{peer} knows no leader"))
 }
 

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cli_service::{CliService, REQUEST_TIMEOUT, rpc_status};
-use super::members::all_members;
+use crate::error::Rejection;
 use crate::node_status::Halted;
 use crate::service::admin::codec::{decode, encode};
 
@@ -132,7 +132,7 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<HashCheck, Status> {
+    ) -> Result<HashCheck, Rejection> {
         let members = self.members(group, conf).await?;
         let checker = HashChecker { env: &self.env, client: self.transport(), group };
         let deadline = self.env.clock.now() + REQUEST_TIMEOUT;
@@ -143,7 +143,7 @@ impl CliService {
                 Err(error) if error.is(RaftError::EBUSY) && self.env.clock.now() < deadline => {
                     self.env.sleep(POLL_INTERVAL).await;
                 }
-                result => break result?,
+                result => break result.map_err(Rejection::from_remote_status)?,
             }
         };
         let check = checker.collect(&members, index).await;
@@ -168,7 +168,7 @@ impl HashChecker<'_> {
     /// Waits until each member has hashed its state at `index`, or has failed to.
     pub(crate) async fn collect(&self, members: &Configuration, index: LogIndex) -> HashCheck {
         let requests = FuturesUnordered::new();
-        for peer in all_members(members) {
+        for peer in members.peers().iter().chain(members.learners()) {
             requests.push(async move {
                 let hashes = self.poll_hashes(peer, index).await.unwrap_or_else(|reason| {
                     BTreeMap::from([(index, StateHash::Unavailable(reason))])
@@ -184,7 +184,7 @@ impl HashChecker<'_> {
     pub(crate) async fn broadcast_divergence(&self, members: &Configuration, check: &HashCheck) {
         let request = HashCheckRequest::Diverged { index: check.index, message: check.to_string() };
         let mut requests = FuturesUnordered::new();
-        for peer in all_members(members) {
+        for peer in members.peers().iter().chain(members.learners()) {
             requests.push(self.call::<()>(peer, &request));
         }
         while requests.next().await.is_some() {}

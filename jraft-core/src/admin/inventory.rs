@@ -1,270 +1,215 @@
-//! Lists the groups of one process or of a whole cluster, and runs an operation on many groups.
+//! What the processes of a cluster report about their groups. A single group is a cluster that has
+//! one group.
+
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden from the documentation")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
 
-use super::cli_service::{CliService, Progress, REQUEST_TIMEOUT, rpc_status};
-use crate::error::Error;
-use crate::group_summary::GroupSummary;
-use crate::service::admin::codec::{decode, encode};
-use crate::service::admin::list_groups::{LIST_GROUPS_RPC, NodeKey, Page, PageRequest};
+use crate::report::{NodeMetrics, NodeReport};
 
-/// The most nodes that are accepted from one process, so that a faulty one cannot exhaust memory.
-const MAX_LISTED_NODES: usize = 1_000_000;
+/// The `version` of the reports that are derived from the responses of SOFAJRaft nodes. They hold
+/// only the leader and, on the leader, the configuration.
+pub(super) const SOFAJRAFT: &str = "SOFAJRaft";
 
-/// The result of an operation on many groups, for each group that the operation had to change.
-pub type GroupResults = BTreeMap<GroupId, Result<(), Error>>;
+pub(super) const SPLIT_BRAIN_ADVICE: &str = "see \"Split brain\" in docs/operations.md";
 
-/// The nodes of all groups in a cluster.
-#[non_exhaustive]
+/// The nodes of all groups in a cluster, or of a selected one.
 #[derive(Clone, Debug, Default)]
 pub struct Inventory {
-    /// Each process that was queried, and whether it listed its groups.
-    pub processes: BTreeMap<Endpoint, Result<(), Status>>,
-    /// For each process that has nodes with the option `disable_cli`, their number. They are not
-    /// in `groups`.
-    pub hidden: BTreeMap<Endpoint, usize>,
-    /// The nodes of each group.
-    pub groups: BTreeMap<GroupId, BTreeMap<PeerId, GroupSummary>>,
+    /// The group to which the inventory is limited.
+    pub selected: Option<GroupId>,
+    /// Each process that was queried.
+    pub processes: BTreeMap<Endpoint, Listing>,
+    pub groups: BTreeMap<GroupId, Group>,
 }
 
-impl Inventory {
-    /// Adds nodes, and marks their processes as listed.
-    pub(crate) fn add_nodes(&mut self, nodes: impl IntoIterator<Item = GroupSummary>) {
-        for node in nodes {
-            self.processes.insert(node.id.endpoint().clone(), Ok(()));
-            self.groups.entry(node.group.clone()).or_default().insert(node.id.clone(), node);
+/// The result of asking a process for its nodes.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Listing {
+    /// `hidden` is the number of nodes that were omitted because of the option `disable_cli`.
+    Listed {
+        hidden: usize,
+    },
+    /// The process runs SOFAJRaft, which can only be asked about a selected group.
+    Unsupported(Status),
+    Failed(Status),
+}
+
+impl Listing {
+    /// Returns why the process did not list its nodes.
+    pub const fn error(&self) -> Option<&Status> {
+        match self {
+            Self::Listed { .. } => None,
+            Self::Unsupported(error) | Self::Failed(error) => Some(error),
         }
     }
 
-    /// Returns the node with the best knowledge of a group: the one with the highest term, and
-    /// among those the leader, or else the one with the longest log. Nodes without a log come last.
-    ///
-    /// Terms are not comparable across cluster IDs, so an ID that has a leader takes precedence.
-    /// Call [`check_same_group`](Self::check_same_group) before relying on the result.
-    pub fn best_view(&self, group: &GroupId) -> Option<&GroupSummary> {
-        let nodes = self.current_nodes(group);
-        nodes.clone().max_by_key(|node| {
-            let has_leader = nodes.clone().any(|other| {
-                other.is_leader() && !other.cluster_id.conflicts_with(node.cluster_id)
-            });
-            (node.last_index.0 > 0, has_leader, node.term, node.is_leader(), node.last_index)
-        })
+    /// Returns whether the process responded, possibly with an error.
+    pub fn is_reachable(&self) -> bool {
+        !self.error().is_some_and(|e| e.is(RaftError::EHOSTDOWN) || e.is(RaftError::ETIMEDOUT))
+    }
+}
+
+impl Inventory {
+    pub fn new(selected: Option<GroupId>) -> Self {
+        Self { selected, ..Self::default() }
     }
 
-    /// Returns the nodes of `group`, except those that were removed before it was recovered. They
-    /// keep the old cluster ID, but can never lead or vote.
-    fn current_nodes(&self, group: &GroupId) -> impl Iterator<Item = &GroupSummary> + Clone {
-        let nodes = self.groups.get(group).map(BTreeMap::values).unwrap_or_default();
-        nodes.clone().filter(move |node| {
-            let mut members = nodes.clone().filter(|other| !other.removed);
-            !node.removed || !members.any(|other| other.cluster_id.conflicts_with(node.cluster_id))
-        })
-    }
-
-    /// Returns the member of `group` at `process`. If several groups have that name, a member of
-    /// any of them counts, so that an operation fails for the group instead of skipping it.
-    pub fn member_at(&self, group: &GroupId, process: &Endpoint) -> Option<&PeerId> {
-        let view = self.best_view(group)?;
-        let has_conflict = self.check_same_group(group).is_err();
-        let others = self.groups[group].values().filter(|_| has_conflict);
-        let mut members = [view].into_iter().chain(others).flat_map(GroupSummary::members);
-        members.find(|member| member.endpoint() == process)
+    /// Adds a node, and marks its process as listed.
+    pub(crate) fn add(&mut self, report: NodeReport, metrics: Option<NodeMetrics>) {
+        let id = report.status.id.clone();
+        let listing = self.processes.get(id.endpoint());
+        if listing.is_none_or(|listing| listing.error().is_some()) {
+            self.processes.insert(id.endpoint().clone(), Listing::Listed { hidden: 0 });
+        }
+        let group = self.groups.entry(report.status.group.clone()).or_insert_with(Group::new);
+        group.metrics.extend(metrics.map(|metrics| (id.clone(), metrics)));
+        group.nodes.insert(id, report);
     }
 
     /// Returns whether `process` is a member of at least one group.
     pub fn has_member_at(&self, process: &Endpoint) -> bool {
-        self.groups.keys().any(|group| self.member_at(group, process).is_some())
+        self.groups.values().any(|group| group.member_at(process).is_some())
     }
 
     /// Returns the `EINVAL` error for an address that is in no group. It lists those that are.
     pub fn not_a_member(&self, process: &Endpoint) -> Status {
-        let members = member_endpoints(self.best_views());
-        let members: Vec<String> = members.iter().map(Endpoint::to_string).collect();
-        let members = if members.is_empty() { "none".to_owned() } else { members.join(", ") };
+        let members = self.groups.values().flat_map(|group| group.view().status.members());
+        let members: BTreeSet<String> = members.map(|peer| peer.endpoint().to_string()).collect();
+        let members = Vec::from_iter(members).join(", ");
+        let members = if members.is_empty() { "none" } else { &members };
         let message = format!("{process} is not a member of any group; members found: {members}");
         Status::new(RaftError::EINVAL, message)
     }
 
-    /// Returns the [`best_view`](Self::best_view) of each group.
-    pub fn best_views(&self) -> impl Iterator<Item = &GroupSummary> {
-        self.groups.keys().filter_map(|group| self.best_view(group))
-    }
-
-    /// Checks that at least one process listed its groups.
-    ///
-    /// # Errors
-    /// Returns the code of the first process's error, with the messages of all.
+    /// Fails unless some process listed its nodes. The error has the code of the first process's
+    /// error, and the messages of all.
     pub fn check_any_listed(&self) -> Result<(), Status> {
-        if self.processes.values().any(Result::is_ok) {
-            return Ok(());
-        }
-        let errors: Vec<&Status> =
-            self.processes.values().filter_map(|result| result.as_ref().err()).collect();
+        let errors: Option<Vec<&Status>> = self.processes.values().map(Listing::error).collect();
+        let Some(errors) = errors else { return Ok(()) };
         let Some(first) = errors.first() else {
             return Err(Status::new(RaftError::EINVAL, "the list of addresses is empty"));
         };
         let messages: Vec<&str> = errors.iter().map(|error| error.message()).collect();
         Err(Status::new(first.error(), messages.join("; ")))
     }
+}
 
-    /// Checks that no two nodes of `group` have conflicting cluster IDs. Ignores removed members.
+/// The nodes that have the same group name. There is at least one.
+#[non_exhaustive]
+#[derive(Clone, Debug)]
+pub struct Group {
+    pub nodes: BTreeMap<PeerId, NodeReport>,
+    /// The metrics of the nodes that sent them.
+    pub metrics: BTreeMap<PeerId, NodeMetrics>,
+}
+
+impl Group {
+    const fn new() -> Self {
+        Self { nodes: BTreeMap::new(), metrics: BTreeMap::new() }
+    }
+
+    /// Returns the node with the best knowledge of the group: the one with the highest term, and
+    /// among those the leader, or else the one with the longest log. Nodes without a log come last.
     ///
-    /// # Errors
-    /// Returns `EINVAL`, and names two members of different groups.
-    pub fn check_same_group(&self, group: &GroupId) -> Result<(), Status> {
-        let nodes = || self.current_nodes(group);
+    /// Terms are not comparable across cluster IDs, so an ID that has a leader takes precedence.
+    /// Call [`check_same_group`](Self::check_same_group) before relying on the result.
+    #[expect(clippy::missing_panics_doc, reason = "`Inventory::add` creates groups with a node")]
+    pub fn view(&self) -> &NodeReport {
+        let view = self.current_nodes().max_by_key(|node| {
+            let status = &node.status;
+            let has_leader = self.current_nodes().any(|other| {
+                other.status.is_leader()
+                    && !other.status.cluster_id.conflicts_with(status.cluster_id)
+            });
+            // The term of a SOFAJRaft leader is unknown, so assume that it is the highest.
+            let is_sofajraft_leader = node.is_sofajraft() && status.is_leader();
+            let rank = (status.term, status.is_leader(), status.last_log.index);
+            (node.may_have_log(), has_leader, is_sofajraft_leader, rank)
+        });
+        view.expect("a group has a node")
+    }
+
+    /// Returns the nodes, except those that were removed before the group was recovered. They keep
+    /// the old cluster ID, but can never lead or vote.
+    pub(super) fn current_nodes(&self) -> impl Iterator<Item = &NodeReport> {
+        self.nodes.values().filter(|node| {
+            let mut members = self.nodes.values().filter(|other| !other.removed);
+            !node.removed || !members.any(|other| are_in_different_groups(other, node))
+        })
+    }
+
+    /// Returns the member at `process`. If several groups have this name, a member of any of them
+    /// counts, so that an operation fails for the group instead of skipping it.
+    pub fn member_at(&self, process: &Endpoint) -> Option<&PeerId> {
+        let has_conflict = self.check_same_group().is_err();
+        let views = [self.view()].into_iter().chain(self.nodes.values().filter(|_| has_conflict));
+        views.flat_map(|view| view.status.members()).find(|member| member.endpoint() == process)
+    }
+
+    /// Fails with `EINVAL` if two nodes belong to different groups with the same name. A request
+    /// would then go to whichever leader responds first. Ignores removed members.
+    pub fn check_same_group(&self) -> Result<(), Status> {
+        self.check_same_group_among(|_| true)
+    }
+
+    /// Like [`check_same_group`](Self::check_same_group), for the nodes that are `included`.
+    pub fn check_same_group_among(&self, included: impl Fn(&PeerId) -> bool) -> Result<(), Status> {
+        let nodes = || self.current_nodes().filter(|node| included(&node.status.id));
         let mut pairs = nodes().flat_map(|a| nodes().map(move |b| (a, b)));
-        let Some((a, b)) = pairs.find(|(a, b)| a.cluster_id.conflicts_with(b.cluster_id)) else {
+        let Some((a, b)) = pairs.find(|(a, b)| are_in_different_groups(a, b)) else {
             return Ok(());
         };
         let message = format!(
-            "{} and {} belong to different groups with the same name; \
-             see \"Split brain\" in docs/operations.md",
-            a.id, b.id
+            "{} and {} belong to different groups with the same name; {SPLIT_BRAIN_ADVICE}",
+            a.status.id, b.status.id
         );
         Err(Status::new(RaftError::EINVAL, message))
     }
-}
 
-impl CliService {
-    /// Sets a callback for the progress of operations on many groups, such as
-    /// [`replace_everywhere`](Self::replace_everywhere).
-    ///
-    /// It receives the number of finished groups and the total: once at the start, and then after
-    /// each group. It must not block.
-    #[must_use = "this returns the modified service"]
-    pub fn on_progress(mut self, callback: impl Fn(usize, usize) + Send + Sync + 'static) -> Self {
-        self.progress = Some(Progress(Arc::new(callback)));
-        self
-    }
-
-    /// Returns a summary of each node that uses the port `endpoint`, sorted by group.
-    ///
-    /// Needs no leader. A long list is fetched in pages, so it may omit groups that start
-    /// meanwhile. Nodes with the option `disable_cli` are omitted.
-    ///
-    /// # Errors
-    /// - `ENOENT`: the process runs SOFAJRaft, or a version of this library without this request.
-    /// - `EACCES`: the caller has no member or admin certificate, or all nodes have `disable_cli`.
-    /// - `EHOSTDOWN` or `ETIMEDOUT`: the process is unreachable.
-    ///
-    /// # Examples
-    /// ```no_run
-    /// # async fn example(cli: jraft_core::admin::CliService)
-    /// # -> Result<(), Box<dyn std::error::Error>> {
-    /// for node in cli.list_groups(&"a:8081".parse()?).await? {
-    ///     println!("{}: {}, applied index {}", node.group, node.role, node.applied);
-    /// }
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn list_groups(&self, endpoint: &Endpoint) -> Result<Vec<GroupSummary>, Status> {
-        Ok(self.list_pages(endpoint, REQUEST_TIMEOUT).await?.nodes)
-    }
-
-    /// Fetches and merges all pages of a listing. `timeout` applies to each page.
-    async fn list_pages(&self, endpoint: &Endpoint, timeout: Duration) -> Result<Page, Status> {
-        let mut nodes: Vec<GroupSummary> = Vec::new();
-        loop {
-            let after: Option<NodeKey> =
-                nodes.last().map(|node| (node.group.clone(), node.id.clone()));
-            let request = encode(LIST_GROUPS_RPC, &PageRequest { after })?;
-            let response = self.transport().invoke(endpoint, request, timeout).await;
-            let response = response.map_err(|error| listing_error(endpoint, rpc_status(error)))?;
-            let page: Page = decode(&response.body)?;
-            if page.has_more && (page.nodes.is_empty() || nodes.len() > MAX_LISTED_NODES) {
-                let message = format!("the list of groups from {endpoint} does not end");
-                return Err(Status::new(RaftError::EINVAL, message));
-            }
-            nodes.extend(page.nodes);
-            if !page.has_more {
-                return Ok(Page { nodes, ..page });
-            }
-        }
-    }
-
-    /// Lists the groups of the processes in `seeds`, and of all processes that share a group with a
-    /// listed one. `timeout` applies to each request.
-    #[doc(hidden)]
-    pub async fn inventory(&self, seeds: &[Endpoint], timeout: Duration) -> Inventory {
-        self.complete_inventory(Inventory::default(), seeds, timeout).await
-    }
-
-    /// Like `inventory`, but does not query the processes that are already in `inventory`.
-    pub(crate) async fn complete_inventory(
-        &self,
-        mut inventory: Inventory,
-        seeds: &[Endpoint],
-        timeout: Duration,
-    ) -> Inventory {
-        let mut queried: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
-        let mut discovered = member_endpoints(inventory.groups.values().flat_map(BTreeMap::values));
-        discovered.extend(seeds.iter().cloned());
-        let mut requests = FuturesUnordered::new();
-        loop {
-            for endpoint in std::mem::take(&mut discovered) {
-                if !inventory.processes.contains_key(&endpoint) && queried.insert(endpoint.clone())
-                {
-                    requests
-                        .push(async move { (self.list_pages(&endpoint, timeout).await, endpoint) });
-                }
-            }
-            match requests.next().await {
-                // A process is recorded under the address of its nodes, which may differ from the
-                // address that was queried.
-                Some((Ok(Page { nodes, hidden, .. }), _)) if !nodes.is_empty() => {
-                    if hidden > 0 {
-                        inventory.hidden.insert(nodes[0].id.endpoint().clone(), hidden);
-                    }
-                    discovered = member_endpoints(nodes.iter());
-                    inventory.add_nodes(nodes);
-                }
-                Some((result, endpoint)) => {
-                    inventory.processes.entry(endpoint).or_insert_with(|| result.map(drop));
-                }
-                None => return inventory,
-            }
-        }
-    }
-
-    pub(super) fn report_progress(&self, finished: usize, total: usize) {
-        if let Some(Progress(callback)) = &self.progress {
-            callback(finished, total);
-        }
-    }
-
-    /// Runs `operations`, at most `limit` at a time, and reports the progress.
-    #[doc(hidden)]
-    pub async fn run_for_groups<F>(&self, operations: Vec<F>, limit: usize) -> GroupResults
-    where
-        F: Future<Output = (GroupId, Result<(), Error>)>,
-    {
-        let total = operations.len();
-        let mut running = stream::iter(operations).buffer_unordered(limit);
-        let mut results = GroupResults::new();
-        loop {
-            self.report_progress(results.len(), total);
-            let Some((group, result)) = running.next().await else { return results };
-            results.insert(group, result);
-        }
+    /// Returns the leader of the group of `member`, if a quorum of voters that have their data
+    /// follows it. Otherwise a later leader may have acknowledged more writes.
+    pub fn leader_with_quorum(&self, member: &NodeReport) -> Option<&NodeReport> {
+        self.nodes.values().find(|leader| {
+            let follows = |voter: &PeerId| {
+                self.nodes.get(voter).is_some_and(|node| {
+                    let is_term_unknown = node.is_sofajraft() || leader.is_sofajraft();
+                    node.has_data()
+                        && node.status.leader == leader.status.leader
+                        && (is_term_unknown || node.status.term == leader.status.term)
+                })
+            };
+            leader.status.is_leader()
+                && leader.status.is_quorum(follows)
+                && !are_in_different_groups(leader, member)
+        })
     }
 }
 
-fn member_endpoints<'a>(nodes: impl Iterator<Item = &'a GroupSummary>) -> BTreeSet<Endpoint> {
-    nodes.flat_map(GroupSummary::members).map(|member| member.endpoint().clone()).collect()
+pub(super) fn are_in_different_groups(a: &NodeReport, b: &NodeReport) -> bool {
+    if !a.is_sofajraft() && !b.is_sofajraft() {
+        return a.status.cluster_id.conflicts_with(b.status.cluster_id);
+    }
+    // SOFAJRaft has no cluster ID. Assume different groups for two leaders without a common member.
+    let (a, b) = (&a.status, &b.status);
+    let are_disjoint = a.members().all(|peer| b.members().all(|other| other != peer));
+    a.is_leader() && b.is_leader() && a.id != b.id && are_disjoint
 }
 
-/// Explains the response of a process that does not know the request.
-fn listing_error(endpoint: &Endpoint, error: Status) -> Status {
-    if !error.is(RaftError::ENOENT) {
-        return error;
+#[doc(hidden)]
+impl NodeReport {
+    pub fn is_sofajraft(&self) -> bool {
+        self.version == SOFAJRAFT
     }
-    let message =
-        format!("{endpoint} cannot list its groups: it runs SOFAJRaft; name each group instead");
-    Status::new(RaftError::ENOENT, message)
+
+    pub fn may_have_log(&self) -> bool {
+        self.status.last_log.index.0 > 0 || self.is_sofajraft()
+    }
+
+    /// Returns whether the node counts toward the quorum if it is a voter.
+    pub fn has_data(&self) -> bool {
+        self.may_have_log() && !self.lost_data
+    }
 }

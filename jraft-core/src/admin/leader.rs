@@ -7,6 +7,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
+use crate::error::Rejection;
 
 /// The total timeout for querying all members of a group.
 pub(super) const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,7 +31,7 @@ impl CliService {
         &self,
         group: &GroupId,
         conf: &Configuration,
-    ) -> Result<PeerId, Status> {
+    ) -> Result<PeerId, Rejection> {
         let should_retry = false;
         self.find_leader(group, conf, DISCOVERY_TIMEOUT, should_retry).await
     }
@@ -45,7 +46,7 @@ impl CliService {
         group: &GroupId,
         conf: &Configuration,
         timeout: Duration,
-    ) -> Result<PeerId, Status> {
+    ) -> Result<PeerId, Rejection> {
         let should_retry = true;
         self.find_leader(group, conf, timeout, should_retry).await
     }
@@ -56,7 +57,7 @@ impl CliService {
         conf: &Configuration,
         timeout: Duration,
         should_retry: bool,
-    ) -> Result<PeerId, Status> {
+    ) -> Result<PeerId, Rejection> {
         let clock = &self.env.clock;
         let deadline = clock.now() + timeout;
         // Waits for `delay`, and then asks `peer` which node is the leader.
@@ -97,7 +98,7 @@ impl CliService {
             }
             errors.insert(peer, error);
         }
-        Err(no_leader_error(group, conf, &errors))
+        Err(Rejection::from_remote_status(no_leader_error(group, conf, &errors)))
     }
 }
 

@@ -3,43 +3,37 @@
 //! [`CliService`] and [`RouteTable`] correspond to the classes of SOFAJRaft.
 
 mod cli_service;
-mod cluster_overview;
+mod cluster_health;
+mod discovery;
+mod group_health;
 mod hash_check;
 mod inventory;
 mod leader;
-mod members;
-mod overview;
 mod rebalance;
 mod records;
 mod replace;
 mod route_table;
-mod split_brain;
+#[cfg(test)]
+mod tests;
 
 #[doc(inline)]
 pub use jraft_spi::Cause;
 
-pub use self::cli_service::CliService;
-#[doc(hidden)]
-pub use self::cluster_overview::{ClusterOverview, GroupRow, Problem, ProcessRow, SharedProblem};
+pub use self::cli_service::{CliService, GroupResults};
 pub use self::hash_check::{HashCheck, StateHash};
 pub(crate) use self::hash_check::{
     HashCheckRequest, HashChecker, HashProgress, StateHashes, hash_check_rpc_name,
 };
-pub use self::inventory::GroupResults;
-#[doc(hidden)]
-pub use self::inventory::Inventory;
-pub use self::members::{MemberState, MemberStatus};
-#[doc(hidden)]
-pub use self::overview::{LeaderLoad, MemberRole, MemberRow, Membership, Overview};
-#[cfg(feature = "http")]
-pub(crate) use self::overview::{format_duration, leader_load};
-#[doc(hidden)]
-pub use self::records::ClusterRecords;
-pub use self::records::MemberRecords;
 pub use self::route_table::RouteTable;
-#[doc(hidden)]
-pub use self::split_brain::{check_same_group, leader_with_quorum};
 pub use crate::explain::{Diagnosis, Record, explain, explain_no_leader, timeline};
-pub use crate::group_summary::GroupSummary;
+
+/// What `jraft-admin` shares with the status page. Not a stable API.
 #[doc(hidden)]
-pub use crate::node::NodeManager;
+pub mod health {
+    pub use super::cluster_health::{ClusterHealth, ProcessHealth, SharedProblem};
+    pub use super::group_health::{
+        GroupHealth, Load, MemberHealth, MemberRole, Membership, Problem, format_duration,
+    };
+    pub use super::inventory::{Group, Inventory, Listing};
+    pub use super::records::ClusterRecords;
+}

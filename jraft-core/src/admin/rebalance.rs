@@ -7,9 +7,10 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, Status};
 
-use super::cli_service::{CliService, REQUEST_TIMEOUT};
-use super::inventory::{GroupResults, Inventory};
+use super::cli_service::{CliService, GroupResults, Members, REQUEST_TIMEOUT};
+use super::inventory::{Group, Inventory};
 use crate::error::{Error, Rejection};
+use crate::report::NodeReport;
 use crate::service::admin::balance::{CONCURRENT_TRANSFERS, Placement, plan_transfers};
 
 /// The maximum number of groups whose leader is looked up at a time.
@@ -22,8 +23,8 @@ impl CliService {
     /// Transfers leadership so that the leaders of `groups` are spread evenly over the processes.
     ///
     /// The groups may have different members, but `conf` must contain a member of each. Leadership
-    /// moves only to voters that are alive, and never to a lower election priority. `leaders`
-    /// receives the last known leader of each group, also after an error.
+    /// moves only to voters that are alive, and never to a lower election priority. Returns the
+    /// leader of each group.
     ///
     /// This also works with SOFAJRaft nodes. Otherwise prefer
     /// [`rebalance_everywhere`](Self::rebalance_everywhere), which finds the groups itself.
@@ -39,19 +40,18 @@ impl CliService {
         &self,
         groups: &[GroupId],
         conf: &Configuration,
-        leaders: &mut BTreeMap<GroupId, PeerId>,
-    ) -> Result<(), Error> {
+    ) -> Result<BTreeMap<GroupId, PeerId>, Error> {
         let groups: BTreeSet<&GroupId> = groups.iter().collect();
         let lookups: Vec<_> = groups.into_iter().map(|group| self.placement(group, conf)).collect();
         let lookups: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).collect().await;
-        let (mut placements, mut errors) = (Vec::new(), Vec::new());
+        let (mut placements, mut leaders, mut errors) = (Vec::new(), BTreeMap::new(), Vec::new());
         for lookup in lookups {
             match lookup {
                 Ok(placement) => {
                     leaders.insert(placement.group.clone(), placement.leader.clone());
                     placements.push(placement);
                 }
-                Err(error) => errors.push(Rejection::from_remote_status(error).into()),
+                Err(error) => errors.push(error.into()),
             }
         }
         let transfers = plan_transfers(&placements);
@@ -65,7 +65,7 @@ impl CliService {
         // An unknown outcome takes precedence, because a rejection implies that nothing changed.
         match errors.into_iter().min_by_key(Error::is_rejected) {
             Some(error) => Err(error),
-            None => Ok(()),
+            None => Ok(leaders),
         }
     }
 
@@ -90,30 +90,29 @@ impl CliService {
     ///
     /// # Cancel safety
     /// Dropping the future leaves the groups partly rebalanced. The call is safe to retry.
-    pub async fn rebalance_everywhere(&self, seeds: &[Endpoint]) -> Result<GroupResults, Status> {
-        let inventory = self.inventory(seeds, REQUEST_TIMEOUT).await;
-        inventory.check_any_listed()?;
+    pub async fn rebalance_everywhere(
+        &self,
+        seeds: &[Endpoint],
+    ) -> Result<GroupResults, Rejection> {
+        let seeds: Vec<PeerId> = seeds.iter().cloned().map(PeerId::from).collect();
+        let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
         let (mut placements, mut conflicts) = (Vec::new(), GroupResults::new());
-        for view in inventory.best_views() {
-            if let Err(error) = inventory.check_same_group(&view.group) {
-                let error = Rejection::from_remote_status(error).into();
-                conflicts.insert(view.group.clone(), Err(error));
+        for (name, group) in &inventory.groups {
+            if let Err(error) = group.check_same_group() {
+                conflicts.insert(name.clone(), Err(Rejection::Invalid(error).into()));
                 continue;
             }
-            let Some(leader) = view.leader.clone() else { continue };
-            let nodes = &inventory.groups[&view.group];
+            let view = group.view();
+            let Some(leader) = view.status.leader.clone() else { continue };
             // Without the leader's view, the members' health is unknown and the leader stays.
             let is_healthy = |voter: &PeerId| {
-                view.is_leader()
-                    && !view.unhealthy_peers.contains(voter)
-                    && nodes.get(voter).is_some_and(|node| node.is_ready())
+                view.status.is_leader()
+                    && view.unhealthy_peers().all(|peer| peer != voter)
+                    && group.nodes.get(voter).is_some_and(NodeReport::is_ready)
             };
-            placements.push(Placement::new(
-                view.group.clone(),
-                leader,
-                view.conf.peers(),
-                is_healthy,
-            ));
+            let voters = view.status.conf.peers();
+            placements.push(Placement::new(name.clone(), leader, voters, is_healthy));
         }
         let mut results = self.run_transfers(&plan_transfers(&placements)).await;
         let moved = results.iter().filter(|(_, result)| result.is_ok()).map(|(group, _)| group);
@@ -127,26 +126,28 @@ impl CliService {
     async fn wait_until_as_healthy(&self, mut groups: Vec<&GroupId>, before: &Inventory) {
         // Skip the processes that did not respond, because each poll would wait for their timeout.
         let mut skipped = Inventory { processes: before.processes.clone(), ..Inventory::default() };
-        skipped.processes.retain(|_, result| result.is_err());
-        let seeds: Vec<Endpoint> = before.processes.keys().cloned().collect();
+        skipped.processes.retain(|_, listing| listing.error().is_some());
+        let seeds: Vec<PeerId> = before.processes.keys().cloned().map(PeerId::from).collect();
         let deadline = self.env.clock.now() + HEALTH_TIMEOUT;
         while !groups.is_empty() && self.env.clock.now() < deadline {
             self.env.sleep(HEALTH_POLL_INTERVAL).await;
-            let after = self.complete_inventory(skipped.clone(), &seeds, REQUEST_TIMEOUT).await;
+            let after = self.discover(skipped.clone(), &seeds, REQUEST_TIMEOUT).await;
             groups.retain(|group| {
-                let views = before.best_view(group).zip(after.best_view(group));
-                !views.is_some_and(|(old, new)| {
-                    new.is_leader()
-                        && new.unhealthy_peers.iter().all(|peer| old.unhealthy_peers.contains(peer))
-                })
+                let Some(new) = after.groups.get(*group).map(Group::view) else { return true };
+                let old: Vec<&PeerId> = before.groups[*group].view().unhealthy_peers().collect();
+                !new.status.is_leader() || new.unhealthy_peers().any(|peer| !old.contains(&peer))
             });
         }
     }
 
-    async fn placement(&self, group: &GroupId, conf: &Configuration) -> Result<Placement, Status> {
+    async fn placement(
+        &self,
+        group: &GroupId,
+        conf: &Configuration,
+    ) -> Result<Placement, Rejection> {
         let leader = self.get_leader(group, conf).await?;
-        let alive =
-            self.request_members(group, &leader, /* only_alive */ true, REQUEST_TIMEOUT).await?;
+        let alive = self.request_members(group, &leader, Members::Alive, REQUEST_TIMEOUT).await;
+        let alive = alive.map_err(Rejection::from_remote_status)?;
         Ok(Placement::new(group.clone(), leader, alive.peers(), |_| true))
     }
 

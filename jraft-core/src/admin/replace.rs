@@ -7,11 +7,9 @@ use std::time::Duration;
 use jraft_spi::message::CliCommand;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId, RaftError, Status};
 
-use super::cli_service::{CliService, REQUEST_TIMEOUT};
-use super::inventory::{GroupResults, Inventory};
-use super::members::all_members;
+use super::cli_service::{CliService, GroupResults, Members, REQUEST_TIMEOUT};
+use super::inventory::{Group, Inventory};
 use crate::error::{Error, Rejection};
-use crate::group_summary::GroupSummary;
 
 /// The maximum number of membership changes in flight.
 const CONCURRENT_CHANGES: usize = 16;
@@ -69,38 +67,40 @@ impl CliService {
         seeds: &[Endpoint],
         old: &Endpoint,
         new: &Endpoint,
-    ) -> Result<GroupResults, Status> {
+    ) -> Result<GroupResults, Rejection> {
         if old == new {
             let message = format!("the old and the new address are both {old}");
-            return Err(Status::new(RaftError::EINVAL, message));
+            return Err(Rejection::Invalid(Status::new(RaftError::EINVAL, message)));
         }
         let new_nodes = match self.list_groups(new).await {
             Ok(nodes) => Some(nodes),
-            Err(error) if error.is(RaftError::ENOENT) => None,
+            Err(error) if error.status().is(RaftError::ENOENT) => None,
             Err(error) => return Err(error),
         };
-        let is_new_waiting = new_nodes.iter().flatten().any(|node| node.conf.is_empty());
-        let new_nodes =
-            new_nodes.map(|nodes| nodes.into_iter().map(|node| (node.group, node.id)).collect());
-        let seeds: Vec<_> =
-            seeds.iter().chain([old]).filter(|seed| *seed != new).cloned().collect();
-        let inventory = self.inventory(&seeds, REQUEST_TIMEOUT).await;
-        inventory.check_any_listed()?;
-        let replacement = &Replacement { cli: self, inventory: &inventory, old, new, new_nodes };
+        let is_new_waiting = new_nodes.iter().flatten().any(|node| node.status.conf.is_empty());
+        let new_nodes = new_nodes.map(|nodes| {
+            nodes.into_iter().map(|node| (node.status.group, node.status.id)).collect()
+        });
+        let seeds = seeds.iter().chain([old]).filter(|seed| *seed != new);
+        let seeds: Vec<PeerId> = seeds.cloned().map(PeerId::from).collect();
+        let inventory = self.discover(Inventory::default(), &seeds, REQUEST_TIMEOUT).await;
+        inventory.check_any_listed().map_err(Rejection::from_remote_status)?;
+        let replacement = &Replacement { cli: self, old, new, new_nodes };
         let mut changes = Vec::new();
-        for view in inventory.best_views() {
+        for (name, group) in &inventory.groups {
             // The leader's configuration may be uncommitted, so also consider its followers.
-            let mut nodes = inventory.groups[&view.group].values();
-            if inventory.member_at(&view.group, old).is_some()
-                || nodes.any(|node| node.term == view.term && member_at(&node.conf, old).is_some())
+            let term = group.view().status.term;
+            let mut nodes = group.nodes.values().map(|node| &node.status);
+            if group.member_at(old).is_some()
+                || nodes.any(|node| node.term == term && member_at(&node.conf, old).is_some())
             {
-                changes.push(async move { (view.group.clone(), replacement.run(view).await) });
+                changes.push(async move { (name.clone(), replacement.run(group).await) });
             }
         }
         // A process that responds is recorded under the address of its nodes.
         let is_alias = !inventory.processes.contains_key(old);
         if changes.is_empty() && (is_alias || is_new_waiting || !inventory.has_member_at(new)) {
-            return Err(inventory.not_a_member(old));
+            return Err(Rejection::Invalid(inventory.not_a_member(old)));
         }
         Ok(self.run_for_groups(changes, CONCURRENT_CHANGES).await)
     }
@@ -108,7 +108,6 @@ impl CliService {
 
 struct Replacement<'a> {
     cli: &'a CliService,
-    inventory: &'a Inventory,
     old: &'a Endpoint,
     new: &'a Endpoint,
     /// The node of each group on `new`, or `None` if that process cannot list its groups.
@@ -117,9 +116,10 @@ struct Replacement<'a> {
 
 impl Replacement<'_> {
     /// Replaces the member in one group, with retries.
-    async fn run(&self, view: &GroupSummary) -> Result<(), Error> {
+    async fn run(&self, nodes: &Group) -> Result<(), Error> {
+        nodes.check_same_group().map_err(Rejection::Invalid)?;
+        let view = &nodes.view().status;
         let group = &view.group;
-        self.inventory.check_same_group(group).map_err(Rejection::from_remote_status)?;
         let new = self.new_member(group).map_err(Rejection::from_remote_status)?;
         // Members are queried in order, so start with the one that is most likely the leader.
         let mut peers: Vec<PeerId> = view.members().cloned().collect();
@@ -132,7 +132,7 @@ impl Replacement<'_> {
             let has_leader = leader.is_ok();
             let result = match leader {
                 Ok(leader) => self.attempt(group, leader, &new).await,
-                Err(error) => Err(Rejection::from_remote_status(error).into()),
+                Err(error) => Err(error.into()),
             };
             let Err(error) = result else { return Ok(()) };
             if !error.is_rejected() {
@@ -165,8 +165,7 @@ impl Replacement<'_> {
     /// Makes the changes that remain, according to the leader's current configuration.
     async fn attempt(&self, group: &GroupId, leader: PeerId, new: &PeerId) -> Result<(), Error> {
         let cli = self.cli;
-        let read_members =
-            || cli.request_members(group, &leader, /* only_alive */ false, REQUEST_TIMEOUT);
+        let read_members = || cli.request_members(group, &leader, Members::All, REQUEST_TIMEOUT);
         let members = read_members().await.map_err(Rejection::from_remote_status)?;
         let result = self.change(group, &leader, &members, new).await;
         // A failed condition has the same code as other invalid changes.
@@ -217,7 +216,7 @@ impl Replacement<'_> {
 }
 
 fn member_at<'a>(conf: &'a Configuration, endpoint: &Endpoint) -> Option<&'a PeerId> {
-    all_members(conf).find(|member| member.endpoint() == endpoint)
+    conf.peers().iter().chain(conf.learners()).find(|member| member.endpoint() == endpoint)
 }
 
 /// Returns whether the error can result from a leader change or from another membership change.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use jraft_spi::{Configuration, GroupId, PeerId, RaftError, Status};
 
 use super::cli_service::CliService;
+use crate::error::Rejection;
 use crate::sync::Mutex;
 
 /// Caches the configuration and leader of each group, for clients.
@@ -69,7 +70,7 @@ impl RouteTable {
         &self,
         cli: &CliService,
         group: &GroupId,
-    ) -> Result<PeerId, Status> {
+    ) -> Result<PeerId, Rejection> {
         let leader = cli.get_leader(group, &self.registered_conf(group)?).await?;
         self.update_leader(group, Some(leader.clone()));
         Ok(leader)
@@ -84,15 +85,16 @@ impl RouteTable {
         &self,
         cli: &CliService,
         group: &GroupId,
-    ) -> Result<Configuration, Status> {
+    ) -> Result<Configuration, Rejection> {
         let conf = cli.members(group, &self.registered_conf(group)?).await?;
         self.update_configuration(group, conf.clone());
         Ok(conf)
     }
 
-    fn registered_conf(&self, group: &GroupId) -> Result<Configuration, Status> {
+    fn registered_conf(&self, group: &GroupId) -> Result<Configuration, Rejection> {
         let not_registered = || {
-            Status::new(RaftError::ENOENT, format!("Group {group} is not registered in RouteTable"))
+            let message = format!("Group {group} is not registered in RouteTable");
+            Rejection::Failed(Status::new(RaftError::ENOENT, message))
         };
         self.configuration(group).ok_or_else(not_registered)
     }

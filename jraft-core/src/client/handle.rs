@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Buf;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::RaftClientService;
-use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, RpcOptions, Status};
+use jraft_spi::{Configuration, Endpoint, GroupId, ParseError, RaftError, RuntimeOptions, Status};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
@@ -20,7 +20,6 @@ use super::sender::Sender;
 use crate::app::codec::{decode_reply, encode_command_into};
 use crate::command::{AppliedReply, CommandResult, RequestId};
 use crate::error::{Error, Rejection};
-use crate::memory::Network;
 use crate::service::Runtime;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,27 +51,12 @@ impl Client {
     /// # Errors
     /// Returns a [`ParseError`] if `addresses` is empty or malformed.
     pub fn new(runtime: &Runtime, addresses: &str) -> Result<Self, ParseError> {
-        Self::with_transport(runtime, Arc::clone(runtime.user_client().transport()), addresses)
+        Self::with_rpc_client(runtime, Arc::clone(runtime.user_client().transport()), addresses)
     }
 
-    /// Creates a client for the nodes of an in-memory network.
-    ///
-    /// # Errors
-    /// Returns a [`ParseError`] if `addresses` is empty or malformed.
-    pub fn in_memory(
-        runtime: &Runtime,
-        network: &Network,
-        addresses: &str,
-    ) -> Result<Self, ParseError> {
-        let client = runtime.in_memory_client(network);
-        Self::with_transport(runtime, Arc::clone(client.transport()), addresses)
-    }
-
-    /// Creates a client that uses a custom transport.
-    ///
-    /// # Errors
-    /// Returns a [`ParseError`] if `addresses` is empty or malformed.
-    pub fn with_transport(
+    /// Creates a client whose requests a test can observe and drop.
+    #[doc(hidden)]
+    pub fn with_rpc_client(
         runtime: &Runtime,
         transport: Arc<dyn RaftClientService>,
         addresses: &str,
@@ -127,7 +111,7 @@ impl Client {
         env.spawn_on_loop("client", sender.run([command_receiver, query_receiver]));
         let calls = [commands, queries];
         let (timeout, _runtime) = (self.timeout, self.runtime.clone());
-        let max_call_bytes = RpcOptions::default().max_frame_bytes as usize / 2;
+        let max_call_bytes = RuntimeOptions::default().max_frame_bytes as usize / 2;
         let shared = Arc::new(Shared { group, env, calls, timeout, max_call_bytes, _runtime });
         Ok(GroupClient { shared, api: PhantomData })
     }

@@ -24,16 +24,16 @@
 //! #     fn apply(&mut self, add: i64) -> i64 { self.0 += add; self.0 }
 //! # }
 //! # block_on(async {
-//! # let (runtime, network) = (Runtime::new()?, Network::new());
+//! # let runtime = Runtime::builder().in_memory(&Network::new()).build()?;
 //! # let builder = RaftGroupService::builder("counter", "a:1").initial_conf("a:1");
-//! # let builder = builder.runtime(&runtime).in_memory(&network);
+//! # let builder = builder.runtime(&runtime).in_memory();
 //!
 //! // On each member:
 //! let service = builder.start_app(Counter::default()).await?;
 //! service.serve::<CounterApi>(|_identity, _request| true, |counter, ()| counter.0)?;
 //!
 //! // In another program. Use `Client::new` for members that communicate over TCP.
-//! let client = Client::in_memory(&runtime, &network, "a:1")?;
+//! let client = Client::new(&runtime, "a:1")?;
 //! let counter = client.group::<CounterApi>("counter")?;
 //! assert_eq!(counter.propose(5).await?, 5);
 //! assert_eq!(counter.query(()).await?, 5);

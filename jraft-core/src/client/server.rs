@@ -261,7 +261,7 @@ where
         } else {
             Ok(LogIndex::ZERO)
         };
-        let mut space = ResponseSpace::new(self.member.node().options().rpc.max_frame_bytes);
+        let mut space = ResponseSpace::new(self.member.node().options().runtime.max_frame_bytes);
         let (mut results, mut queries) = (Vec::with_capacity(started.len()), Vec::new());
         // Commands complete in order, so waiting for the last one first takes only one wake-up.
         for (position, call) in started.into_iter().enumerate().rev() {
@@ -407,8 +407,8 @@ where
     }
 
     fn max_call_bytes(&self) -> u32 {
-        let options = &self.member.node().options().rpc;
-        options.max_call_bytes.min(options.max_frame_bytes / 2)
+        let options = self.member.node().options();
+        options.max_call_bytes.min(options.runtime.max_frame_bytes / 2)
     }
 
     fn env(&self) -> &Env {

@@ -93,7 +93,7 @@ pub(super) fn check_app_version(leader: &Member, required: u32) -> Result<(), Re
 
 fn all_members_respond(leader: &Member) -> bool {
     let timeout_ms = leader.node.options().election_timeout_ms;
-    leader.node.report().peers.iter().all(|peer| peer.last_contact_ms <= timeout_ms)
+    leader.node.report().peers.values().all(|peer| peer.last_contact_ms <= timeout_ms)
 }
 
 /// Returns the versions to record in the log now. They exceed the versions already recorded only if

@@ -44,8 +44,7 @@ pub struct Diagnosis {
 
 /// Returns a diagnosis for each loss of leadership in `records`, oldest first.
 ///
-/// Get the records from [`Node::recorder`](crate::Node::recorder) or
-/// [`CliService::get_records`](crate::admin::CliService::get_records). They may be in any order.
+/// Get the records from [`Node::recorder`](crate::Node::recorder). They may be in any order.
 /// Records from more members give a more precise diagnosis.
 ///
 /// # Examples

@@ -16,7 +16,8 @@ use crate::sync::RwLock;
 
 /// An in-process network that passes RPCs between nodes without serializing them.
 ///
-/// Clones refer to the same network.
+/// Pass it to [`RuntimeBuilder::in_memory`](crate::RuntimeBuilder::in_memory). Clones refer to the
+/// same network.
 #[derive(Clone, Default)]
 pub struct Network(Arc<RwLock<BTreeMap<Endpoint, Server>>>);
 
@@ -36,11 +37,6 @@ impl Network {
     /// Creates a network with no endpoints.
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// Returns whether both handles refer to the same network.
-    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
     }
 
     /// Returns a transport that uses this network.

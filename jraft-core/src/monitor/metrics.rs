@@ -1,9 +1,15 @@
-//! The table of per-node metrics: name, help text, and how to read the value from a report.
+//! The table of per-node metrics: name, help text, and how to read the value.
 
 use jraft_spi::metrics::HistogramSnapshot;
 
 use crate::node_status::{NodeStatus, Role};
-use crate::report::{NodeReport, PeerReport, ReplicationState};
+use crate::report::{NodeMetrics, NodeReport, PeerReport, ReplicationState};
+
+/// The data from which the metrics of a node are read.
+pub(super) struct Source {
+    pub(super) report: NodeReport,
+    pub(super) metrics: NodeMetrics,
+}
 
 /// A per-node metric.
 pub(super) struct Metric {
@@ -29,13 +35,13 @@ pub(super) enum Scope {
 
 /// The type of a metric, with the function that reads its values.
 pub(super) enum Reader {
-    Gauge(fn(&NodeReport) -> f64),
+    Gauge(fn(&Source) -> f64),
     /// One gauge for each value of a label. The string is the label's name.
-    Gauges(&'static str, fn(&NodeReport) -> Vec<(&str, f64)>),
-    Counter(fn(&NodeReport) -> f64),
+    Gauges(&'static str, fn(&Source) -> Vec<(&str, f64)>),
+    Counter(fn(&Source) -> f64),
     /// One counter for each value of a label. The string is the label's name.
-    Counters(&'static str, fn(&NodeReport) -> Vec<(&str, u64)>),
-    Histogram(fn(&NodeReport) -> &HistogramSnapshot),
+    Counters(&'static str, fn(&Source) -> Vec<(&str, u64)>),
+    Histogram(fn(&Source) -> &HistogramSnapshot),
     /// One gauge for each peer. Only leaders report these.
     Peers(fn(&PeerReport) -> f64),
 }
@@ -66,229 +72,240 @@ fn seconds(millis: u64) -> f64 {
 
 /// All per-node metrics, in output order.
 pub(super) const METRICS: &[Metric] = &[
-    metric("is_leader", "1 if this node is the leader", Gauge(|report| flag(report.is_leader()))),
+    metric(
+        "is_leader",
+        "1 if this node is the leader",
+        Gauge(|node| flag(node.report.status.is_leader())),
+    ),
     metric(
         "has_leader",
         "1 if this node knows the current leader",
-        Gauge(|report| flag(report.status.leader.is_some())),
+        Gauge(|node| flag(node.report.status.leader.is_some())),
     ),
     metric(
         "is_learner",
         "1 if this node is a learner",
-        Gauge(|report| flag(report.status.conf.is_learner(&report.status.id))),
+        Gauge(|node| flag(node.report.status.conf.is_learner(&node.report.status.id))),
     ),
     metric(
         "is_removed",
         "1 if this node was removed from its group",
-        Gauge(|report| flag(report.removed)),
+        Gauge(|node| flag(node.report.removed)),
     ),
     metric(
         "failed",
         "1 if this node has failed and must be restarted",
-        Gauge(|report| flag(report.status.role == Role::Error)),
+        Gauge(|node| flag(node.report.status.role == Role::Error)),
     ),
     metric(
         "ready",
         "1 if this node passes all /readyz checks",
-        Gauge(|report| flag(report.is_ready())),
+        Gauge(|node| flag(node.report.is_ready())),
     ),
     metric(
         "state_diverged",
         "1 if the leader has detected a member with a different state or applied log",
-        Gauge(|report| flag(report.state_divergence.is_some())),
+        Gauge(|node| flag(node.report.state_divergence.is_some())),
     ),
     metric(
         "lost_data",
         "1 if this node has lost data and is excluded from the quorum until a leader readmits it",
-        Gauge(|report| flag(report.lost_data)),
+        Gauge(|node| flag(node.report.lost_data)),
     ),
-    metric("term", "Current Raft term", Gauge(|report| report.status.term.0 as f64)),
+    metric("term", "Current Raft term", Gauge(|node| node.report.status.term.0 as f64)),
     metric(
         "voters",
         "Number of voters in the configuration",
-        Gauge(|report| report.status.conf.peers().len() as f64),
+        Gauge(|node| node.report.status.conf.peers().len() as f64),
     ),
     metric(
         "learners",
         "Number of learners in the configuration",
-        Gauge(|report| report.status.conf.learners().len() as f64),
+        Gauge(|node| node.report.status.conf.learners().len() as f64),
     ),
     metric(
         "failure_tolerance",
         "Number of ready voters that can fail without loss of quorum (leader only)",
-        Gauge(|report| report.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
+        Gauge(|node| node.report.failure_tolerance.map_or(f64::NAN, |voters| voters as f64)),
     ),
     metric(
         "leader_changes_total",
         "Total number of leader changes seen by this node",
-        Counter(|report| report.leader_changes as f64),
+        Counter(|node| node.metrics.leader_changes as f64),
     ),
     metric(
         "leader_last_contact_seconds",
         "Time since this follower last received a message from the leader",
-        Gauge(|report| report.leader_last_contact_ms.map_or(0.0, seconds)),
+        Gauge(|node| node.metrics.leader_last_contact_ms.map_or(0.0, seconds)),
     )
     .scope(Scope::Max),
     metric(
         "wall_clock_offset_seconds",
         "Wall clock minus the group time. NaN if this node has no group time",
-        Gauge(|report| {
-            let offset = |time_ms| (report.wall_ms as f64 - time_ms as f64) / 1000.0;
-            report.group_time_ms.map_or(f64::NAN, offset)
+        Gauge(|node| {
+            let offset = |time_ms| (node.report.wall_ms as f64 - time_ms as f64) / 1000.0;
+            node.report.group_time_ms.map_or(f64::NAN, offset)
         }),
     )
     .scope(Scope::Max),
     metric(
         "elections_total",
         "Total number of elections in which this node campaigned, by `result`",
-        Counters("result", |report| {
-            vec![("won", report.elections.won), ("lost", report.elections.lost)]
+        Counters("result", |node| {
+            vec![("won", node.metrics.elections.won), ("lost", node.metrics.elections.lost)]
         }),
     ),
     metric(
         "step_downs_total",
         "Total number of times this node stepped down as leader, by `cause`",
-        Counters("cause", |report| labelled_counts(&report.elections.step_downs)),
+        Counters("cause", |node| labelled_counts(&node.metrics.elections.step_downs)),
     ),
     metric(
         "proposals_total",
         "Total number of proposals accepted by this node, by `outcome`: committed or unknown",
-        Counters("outcome", |report| {
-            vec![("committed", report.proposals.committed), ("unknown", report.proposals.unknown)]
+        Counters("outcome", |node| {
+            vec![
+                ("committed", node.metrics.proposals.committed),
+                ("unknown", node.metrics.proposals.unknown),
+            ]
         }),
     ),
     metric(
         "proposals_rejected_total",
         "Total number of proposals rejected by this node, by `reason`",
-        Counters("reason", |report| labelled_counts(&report.proposals.rejected)),
+        Counters("reason", |node| labelled_counts(&node.metrics.proposals.rejected)),
     ),
     metric(
         "proposals_queued",
         "Number of proposals that count towards the limit of the proposal queue",
-        Gauge(|report| report.proposals.queued as f64),
+        Gauge(|node| node.metrics.proposals.queued as f64),
     )
     .scope(Scope::Sum),
     metric(
         "proposal_seconds",
         "End-to-end proposal latency, from submission until applied",
-        Histogram(|report| &report.proposals.total),
+        Histogram(|node| &node.metrics.proposals.total),
     ),
     metric(
         "queue_seconds",
         "Proposal stage 1: time in the proposal queue",
-        Histogram(|report| &report.proposals.queue),
+        Histogram(|node| &node.metrics.proposals.queue),
     ),
     metric(
         "commit_seconds",
         "Proposal stage 2: time from append to commit",
-        Histogram(|report| &report.proposals.commit),
+        Histogram(|node| &node.metrics.proposals.commit),
     ),
     metric(
         "apply_wait_seconds",
         "Proposal stage 3: time a committed batch waits for the state machine",
-        Histogram(|report| &report.proposals.apply_wait),
+        Histogram(|node| &node.metrics.proposals.apply_wait),
     ),
     metric(
         "apply_seconds",
         "Proposal stage 4: duration of one on_apply call, which applies a batch",
-        Histogram(|report| &report.proposals.apply),
+        Histogram(|node| &node.metrics.proposals.apply),
     ),
     metric(
         "reads_total",
         "Total number of linearizable reads, by `mode`: index, lease or failed",
-        Counters("mode", |report| {
-            let reads = &report.reads;
+        Counters("mode", |node| {
+            let reads = &node.metrics.reads;
             vec![("index", reads.by_index), ("lease", reads.by_lease), ("failed", reads.failed)]
         }),
     ),
     metric(
         "wal_fsync_duration_seconds",
         "Latency of log fsyncs",
-        Histogram(|report| &report.log.fsync),
+        Histogram(|node| &node.metrics.log.fsync),
     )
     .scope(Scope::Log),
     metric(
         "meta_fsync_duration_seconds",
         "Latency of persisting the term and vote",
-        Histogram(|report| &report.log.meta_fsync),
+        Histogram(|node| &node.metrics.log.meta_fsync),
     )
     .scope(Scope::Log),
     metric(
         "disk_stall_seconds",
         "Age of the oldest incomplete write. Reveals a stalled disk, whereas the latency \
          histograms count only completed writes",
-        Gauge(|report| seconds(report.log.disk_stall_ms)),
+        Gauge(|node| seconds(node.metrics.log.disk_stall_ms)),
     )
     .scope(Scope::Log),
     metric(
         "disk_full",
         "1 if the disk is full",
-        Gauge(|report| flag(report.status.disk_full.is_some())),
+        Gauge(|node| flag(node.report.status.disk_full.is_some())),
     )
     .scope(Scope::Max),
     metric(
         "log_entries_total",
         "Total number of entries written to the log",
-        Counter(|report| report.log.written_entries as f64),
+        Counter(|node| node.metrics.log.written_entries as f64),
     )
     .scope(Scope::Log),
     metric(
         "log_bytes_total",
         "Total payload bytes written to the log",
-        Counter(|report| report.log.written_bytes as f64),
+        Counter(|node| node.metrics.log.written_bytes as f64),
     )
     .scope(Scope::Log),
     metric(
         "log_first_index",
         "Index of the first log entry",
-        Gauge(|report| report.log.first as f64),
+        Gauge(|node| node.metrics.log.first.0 as f64),
     ),
-    metric("log_last_index", "Index of the last log entry", Gauge(|report| report.log.last as f64)),
+    metric(
+        "log_last_index",
+        "Index of the last log entry",
+        Gauge(|node| node.report.status.last_log.index.0 as f64),
+    ),
     metric(
         "committed_index",
         "Index of the last committed entry",
-        Gauge(|report| report.log.committed as f64),
+        Gauge(|node| node.report.status.committed.0 as f64),
     ),
     metric(
         "applied_index",
         "Index of the last applied entry",
-        Gauge(|report| report.log.applied as f64),
+        Gauge(|node| node.report.status.applied.0 as f64),
     ),
     metric(
         "snapshot_index",
         "Last index included in the latest snapshot",
-        Gauge(|report| report.log.snapshot as f64),
+        Gauge(|node| node.report.status.snapshot.index.0 as f64),
     ),
     metric(
         "log_memory_bytes",
         "Size of the log entries in memory",
-        Gauge(|report| report.log.memory_bytes as f64),
+        Gauge(|node| node.metrics.log.memory_bytes as f64),
     )
     .scope(Scope::Sum),
     metric(
         "log_disk_bytes",
         "Size of the log on disk",
-        Gauge(|report| report.log.disk_bytes as f64),
+        Gauge(|node| node.metrics.log.disk_bytes as f64),
     )
     .scope(Scope::Sum),
     metric(
         "log_oldest_seconds",
         "Age of the oldest log entry, capped at the process uptime",
-        Gauge(|report| seconds(report.log.oldest_entry_age_ms)),
+        Gauge(|node| seconds(node.metrics.log.oldest_entry_age_ms)),
     ),
     metric(
         "snapshots_total",
         "Total number of snapshot saves and installs, by `result`",
-        Counters("result", |report| {
-            vec![("ok", report.log.snapshots), ("failed", report.log.snapshots_failed)]
+        Counters("result", |node| {
+            vec![("ok", node.metrics.log.snapshots), ("failed", node.metrics.log.snapshots_failed)]
         }),
     ),
     metric(
         "snapshot_last_seconds",
         "Duration of the last snapshot operation, by `kind`: save or install",
-        Gauges("kind", |report| {
+        Gauges("kind", |node| {
             let duration = |millis: Option<u64>| millis.map_or(f64::NAN, seconds);
-            let log = &report.log;
+            let log = &node.metrics.log;
             vec![
                 ("save", duration(log.snapshot_save_ms)),
                 ("install", duration(log.snapshot_install_ms)),
@@ -349,7 +366,7 @@ type IsInState = fn(&NodeReport) -> bool;
 /// The values of the label `state` of `jraft_groups`.
 pub(super) const GROUP_STATES: [(&str, IsInState); 9] = [
     ("all", |_| true),
-    ("leader", NodeReport::is_leader),
+    ("leader", |report| report.status.is_leader()),
     ("no_leader", |report| is_member(report) && report.status.leader.is_none()),
     ("not_ready", |report| is_member(report) && !report.is_ready()),
     ("no_failure_tolerance", |report| {

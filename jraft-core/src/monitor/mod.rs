@@ -1,5 +1,5 @@
 //! Monitoring: Prometheus metrics, health probes and the status page, built mainly from
-//! [`NodeReport`](crate::report::NodeReport)s.
+//! the nodes' reports and metrics.
 
 #[cfg(feature = "prometheus-client")]
 mod collector;

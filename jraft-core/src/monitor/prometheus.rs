@@ -9,21 +9,17 @@ use std::sync::Arc;
 use jraft_spi::{Endpoint, GroupId};
 
 use super::family::{Family, Labels, Samples, with_label};
-use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope};
+use super::metrics::{GROUP_STATES, METRICS, Metric, Reader, Scope, Source};
 use super::{process, traffic};
 use crate::node::Node;
-use crate::report::NodeReport;
+use crate::node_status::NodeStatus;
+use crate::report::{NodeMetrics, NodeReport};
 use crate::service::{MetricsLevel, Runtime};
 
-/// A report, with the labels of the series that are read from it.
-type Labelled = (Labels, NodeReport);
+/// A source, with the labels of the series that are read from it.
+type Labelled = (Labels, Source);
 
 impl Runtime {
-    /// Returns a report for each node of this runtime.
-    pub fn reports(&self) -> Vec<NodeReport> {
-        self.nodes().iter().map(|node| node.report()).collect()
-    }
-
     /// Returns the metrics of this runtime and its nodes in the Prometheus text format.
     ///
     /// Use this to export the metrics from your own HTTP server, with the content type
@@ -46,7 +42,7 @@ impl Runtime {
 
     pub(super) fn metric_families(&self) -> Vec<Family> {
         let (nodes, removed_counters) = self.node_manager().all_with_removed_counters();
-        let logs = log_reports(&nodes);
+        let logs = read_logs(&nodes);
         let mut families = match self.metrics_level() {
             MetricsLevel::PerGroup => {
                 group_families(&nodes, &logs).into_iter().chain([group_counts(&[])]).collect()
@@ -78,9 +74,8 @@ fn render(families: &[Family]) -> String {
 
 /// Returns the series of each node and of each log.
 fn group_families(nodes: &[Node], logs: &[Labelled]) -> Vec<Family> {
-    let reports: Vec<_> =
-        nodes.iter().map(|node| (group_labels(node), node.group_report())).collect();
-    let source = |metric: &Metric| if metric.scope == Scope::Log { logs } else { &reports };
+    let groups: Vec<_> = nodes.iter().map(|node| (group_labels(node), read_node(node))).collect();
+    let source = |metric: &Metric| if metric.scope == Scope::Log { logs } else { &groups };
     METRICS.iter().map(|metric| read_family(metric, source(metric))).collect()
 }
 
@@ -88,47 +83,57 @@ fn group_families(nodes: &[Node], logs: &[Labelled]) -> Vec<Family> {
 /// starts with the counters of the nodes that have stopped.
 fn total_families(
     nodes: &[Node],
-    mut sums: BTreeMap<Endpoint, NodeReport>,
+    mut sums: BTreeMap<Endpoint, NodeMetrics>,
     logs: &[Labelled],
 ) -> Vec<Family> {
-    let mut reports = Vec::new();
+    let mut groups = Vec::new();
     for node in nodes {
-        let (address, report) = (node.id().endpoint(), node.group_report());
-        let empty = || NodeReport::new(report.status.clone());
-        sums.entry(address.clone()).or_insert_with(empty).add_counters(&report);
-        reports.push((address_label(address), report));
+        let (address, source) = (node.id().endpoint(), read_node(node));
+        sums.entry(address.clone()).or_default().add_counters(&source.metrics);
+        groups.push((address_label(address), source));
     }
     let sums: Vec<_> =
-        sums.into_iter().map(|(address, sum)| (address_label(&address), sum)).collect();
+        sums.into_iter().map(|(address, sum)| (address_label(&address), totals(sum))).collect();
     let mut families = Vec::new();
     for metric in METRICS {
-        let reports = match (metric.scope, &metric.read) {
+        let sources = match (metric.scope, &metric.read) {
             (Scope::Group, _) => continue,
             (Scope::Log, _) => logs,
             (_, Reader::Counter(_) | Reader::Counters(..) | Reader::Histogram(_)) => &sums,
-            _ => &reports,
+            _ => &groups,
         };
-        families.push(read_family(metric, reports));
+        families.push(read_family(metric, sources));
     }
-    families.push(group_counts(&reports));
+    families.push(group_counts(&groups));
     families
 }
 
-fn group_counts(reports: &[Labelled]) -> Family {
+fn read_node(node: &Node) -> Source {
+    Source { report: node.report(), metrics: node.group_metrics() }
+}
+
+/// Returns a source for the sums of several nodes. No series is read from its report.
+fn totals(metrics: NodeMetrics) -> Source {
+    let group = "totals".parse().expect("the name is valid");
+    let status = NodeStatus::new(group, Endpoint::new("", 0).into());
+    Source { report: NodeReport::new(status), metrics }
+}
+
+fn group_counts(sources: &[Labelled]) -> Family {
     let states = GROUP_STATES.map(|(state, _)| state).join(", ");
     let help = format!("Number of groups, if the runtime exports totals, by `state`: {states}");
     let mut counts = BTreeMap::<Labels, f64>::new();
     for (state, is_in_state) in GROUP_STATES {
-        for (labels, report) in reports {
+        for (labels, source) in sources {
             let count = counts.entry(with_label(labels, "state", state)).or_default();
-            *count += f64::from(is_in_state(report));
+            *count += f64::from(is_in_state(&source.report));
         }
     }
     Family::new("groups", &help, Samples::Gauge(counts.into_iter().collect()))
 }
 
 /// Reads one metric. Samples with equal labels are combined according to the metric's scope.
-fn read_family(metric: &Metric, reports: &[Labelled]) -> Family {
+fn read_family(metric: &Metric, sources: &[Labelled]) -> Family {
     let Metric { name, help, read, scope } = metric;
     let (mut samples, mut histograms) = (BTreeMap::<Labels, f64>::new(), Vec::new());
     // NaN means that the value is unknown.
@@ -139,25 +144,25 @@ fn read_family(metric: &Metric, reports: &[Labelled]) -> Family {
         combined if value.abs() > combined.abs() => *combined = value,
         _ => {}
     };
-    for (labels, report) in reports {
+    for (labels, source) in sources {
         match read {
-            Reader::Gauge(read) | Reader::Counter(read) => add(labels.clone(), read(report)),
+            Reader::Gauge(read) | Reader::Counter(read) => add(labels.clone(), read(source)),
             Reader::Gauges(label, read) => {
-                for (label_value, number) in read(report) {
+                for (label_value, number) in read(source) {
                     add(with_label(labels, label, label_value), number);
                 }
             }
             Reader::Counters(label, read) => {
-                for (label_value, count) in read(report) {
+                for (label_value, count) in read(source) {
                     add(with_label(labels, label, label_value), count as f64);
                 }
             }
             Reader::Peers(read) => {
-                for peer in &report.peers {
-                    add(with_label(labels, "peer", &peer.peer), read(peer));
+                for (id, peer) in &source.report.peers {
+                    add(with_label(labels, "peer", &id.to_string()), read(peer));
                 }
             }
-            Reader::Histogram(read) => histograms.push((labels.clone(), read(report).clone())),
+            Reader::Histogram(read) => histograms.push((labels.clone(), read(source).clone())),
         }
     }
     let samples = samples.into_iter().filter(|(_, value)| !value.is_nan()).collect();
@@ -170,19 +175,19 @@ fn read_family(metric: &Metric, reports: &[Labelled]) -> Family {
 }
 
 /// Returns the metrics of each log. Logs with equal labels, which have no directory, are summed.
-fn log_reports(nodes: &[Node]) -> Vec<Labelled> {
-    let mut sums = BTreeMap::new();
+fn read_logs(nodes: &[Node]) -> Vec<Labelled> {
+    let mut sums = BTreeMap::<Labels, NodeMetrics>::new();
     for node in one_node_per(|node| Arc::as_ptr(&node.inner().storage.log).addr(), nodes) {
-        let metrics = &node.inner().storage.log.metrics;
-        let directory = metrics.directory.get().map_or("", String::as_str);
+        let counters = &node.inner().storage.log.metrics;
+        let directory = counters.directory.get().map_or("", String::as_str);
         let labels = with_label(&address_label(node.id().endpoint()), "dir", directory);
-        let mut report = NodeReport::new(node.status());
-        metrics.add_to_report(node.inner().env.clock.now(), &mut report.log);
-        let sum = sums.entry(labels).or_insert_with(|| NodeReport::new(node.status()));
-        sum.add_counters(&report);
-        sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(report.log.disk_stall_ms);
+        let mut log = NodeMetrics::default();
+        counters.add_to(node.inner().env.clock.now(), &mut log.log);
+        let sum = sums.entry(labels).or_default();
+        sum.add_counters(&log);
+        sum.log.disk_stall_ms = sum.log.disk_stall_ms.max(log.log.disk_stall_ms);
     }
-    sums.into_iter().collect()
+    sums.into_iter().map(|(labels, sum)| (labels, totals(sum))).collect()
 }
 
 /// Returns the first node that uses each `resource`.

@@ -54,7 +54,6 @@ mod tests {
 
     use super::*;
     use crate::harness::{in_virtual_time, runtime, wait_until};
-    use crate::memory::Network;
     use crate::service::RaftGroupService;
     use crate::state_machine::{ApplyError, Entries, StateMachine};
 
@@ -70,11 +69,11 @@ mod tests {
     #[test]
     fn publishes_cluster_version() {
         in_virtual_time(async {
-            let (runtime, network) = (runtime(), Network::new());
+            let runtime = runtime();
             let mut services = Vec::new();
             for (name, version) in [("a:1", 4), ("b:1", 3), ("c:1", 4)] {
                 let builder = RaftGroupService::builder("g", name).initial_conf("a:1,b:1,c:1");
-                let builder = builder.runtime(&runtime).in_memory(&network).app_version(version);
+                let builder = builder.runtime(&runtime).in_memory().app_version(version);
                 services.push(builder.start(NoopMachine).await.unwrap());
             }
             let nodes: Vec<_> = services.iter().map(|service| service.node().inner()).collect();

@@ -71,7 +71,7 @@ impl NodeImpl {
     pub(crate) async fn open(parts: NodeParts) -> Result<Arc<Self>, StorageError> {
         let NodeParts { id, options, initial_conf, env, event_loop, client, log, .. } = parts;
         let (group, sync) = (id.group.clone(), options.raft.sync);
-        let budget = LogBudget::new(&options.raft);
+        let budget = LogBudget::new(&options);
         let opened = log.open(OpenGroup { group, sync, budget }).await?;
         // Open the snapshots after the log, because opening the log locks the data directory.
         let start_worker = |storage| SnapshotThread::start(&env, storage);

@@ -31,7 +31,7 @@ mod view;
 mod tests;
 
 pub use self::api::handle::Node;
-pub use self::api::manager::NodeManager;
+pub(crate) use self::api::manager::NodeManager;
 pub use self::api::proposal::Proposal;
 pub use self::api::reads::ReadIndex;
 pub use self::api::user_log::UserLog;

@@ -15,7 +15,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
 use super::lifecycle::Lifecycle;
-use super::metrics::node_metrics::NodeMetrics;
+use super::metrics::node_metrics::NodeCounters;
 use super::metrics::recorder::Recorder;
 use super::proposal_queue::{ProposalQueue, WhenFull};
 use super::snapshot::file_service::FileService;
@@ -75,7 +75,7 @@ pub(crate) struct NodeImpl {
     pub(crate) view: Arc<ViewCell>,
     /// Events for the node driver.
     pub(crate) inbox: Arc<Inbox>,
-    pub(super) metrics: NodeMetrics,
+    pub(super) metrics: NodeCounters,
     /// The number of linearizable reads that have not completed yet.
     pub(super) pending_reads: Arc<AtomicUsize>,
     /// Limits the application's concurrent log reads from disk to `MAX_ENTRY_READS`.
@@ -120,7 +120,7 @@ impl NodeImpl {
                 done_queue,
                 Arc::clone(&env.clock),
             ),
-            metrics: NodeMetrics::new(env.clock.now()),
+            metrics: NodeCounters::new(env.clock.now()),
             id,
             options,
             extract_command,
@@ -189,7 +189,7 @@ impl NodeImpl {
 
     /// Rejects a payload that may not fit into a replication frame.
     pub(crate) fn check_size(&self, payload: &[u8]) -> Result<(), Rejection> {
-        let limit = self.options.rpc.max_frame_bytes as usize / 2;
+        let limit = self.options.runtime.max_frame_bytes as usize / 2;
         if payload.len() <= limit {
             return Ok(());
         }

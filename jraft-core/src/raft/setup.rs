@@ -29,7 +29,7 @@ impl Setup {
         // A request contains the group name and two peer IDs. This estimate counts the group name
         // twice, and assumes that the other peer's ID is as long as this node's.
         let name_bytes = 2 * (id.group.as_str().len() + id.peer.to_string().len());
-        let frame_bytes = options.rpc.max_frame_bytes as usize;
+        let frame_bytes = options.runtime.max_frame_bytes as usize;
         let max_entry_bytes_per_request =
             frame_bytes.saturating_sub(name_bytes + REQUEST_OVERHEAD_BYTES);
         Self {
@@ -77,7 +77,7 @@ impl Timing {
             leader_lease: Duration::from_millis(
                 election_ms * u64::from(options.leader_lease_time_ratio) / 100,
             ),
-            rpc_timeout: Duration::from_millis(options.rpc.rpc_default_timeout),
+            rpc_timeout: Duration::from_millis(options.rpc_default_timeout),
             read_timeout: Duration::from_secs(2),
             commit_broadcast_delay: Duration::from_millis(10),
         }

@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use jraft_spi::rpc::{RaftRpcFactory, UserProcessor};
+use jraft_spi::rpc::UserProcessor;
 use jraft_spi::snapshot::SnapshotStorage;
-use jraft_spi::{Configuration, Endpoint, GroupId, NodeId, NodeOptions, ParseError, PeerId};
+use jraft_spi::{
+    Configuration, Endpoint, GroupId, NodeId, NodeOptions, OptionError, ParseError, PeerId,
+    RuntimeOptions,
+};
 use tokio::sync::oneshot;
 
 use super::engine::SharedLogEngine;
@@ -12,9 +15,7 @@ use super::error::StartError;
 use super::group_service::RaftGroupService;
 use super::plan::{MakeProcessor, StartPlan, UnclaimedMember};
 use super::runtime::Runtime;
-use super::runtime::listeners::Transport;
 use super::storages::Storages;
-use crate::memory::Network;
 use crate::node::{ExtractCommand, Node};
 use crate::state_machine::{HostedMachine, StateMachine, hosted};
 
@@ -89,9 +90,8 @@ pub struct RaftGroupBuilder {
     data_dir: Option<std::path::PathBuf>,
     #[cfg(feature = "wal")]
     recover_from: Option<std::path::PathBuf>,
-    network: Option<Network>,
+    is_in_memory: bool,
     storages: Storages,
-    rpc: Option<Arc<dyn RaftRpcFactory>>,
     processors: Vec<MakeProcessor>,
 }
 
@@ -112,9 +112,8 @@ impl RaftGroupBuilder {
             data_dir: None,
             #[cfg(feature = "wal")]
             recover_from: None,
-            network: None,
+            is_in_memory: false,
             storages: Storages::default(),
-            rpc: None,
             processors: Vec::new(),
         }
     }
@@ -157,7 +156,8 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Runs the node on `runtime`. By default, the service creates its own runtime.
+    /// Runs the node on `runtime`. By default, the service creates its own runtime, which uses
+    /// TCP and the options in [`NodeOptions::runtime`].
     pub fn runtime(mut self, runtime: &Runtime) -> Self {
         self.runtime = Some(runtime.clone());
         self
@@ -202,10 +202,11 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Uses in-memory storage, and connects to the other nodes of `network` without sockets or
-    /// serialization.
-    pub fn in_memory(mut self, network: &Network) -> Self {
-        self.network = Some(network.clone());
+    /// Keeps the log and the snapshots in memory, so they are lost when the node stops. For tests
+    /// and examples. [`RuntimeBuilder::in_memory`](crate::RuntimeBuilder::in_memory) also replaces
+    /// the network.
+    pub const fn in_memory(mut self) -> Self {
+        self.is_in_memory = true;
         self
     }
 
@@ -266,13 +267,6 @@ impl RaftGroupBuilder {
         self
     }
 
-    /// Uses a custom transport instead of Bolt, SOFAJRaft's RPC protocol. Groups with the same
-    /// address in one runtime share a listener, so they must be given the same factory.
-    pub fn rpc(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
-        self.rpc = Some(factory);
-        self
-    }
-
     /// Registers a processor for application requests. `factory` runs before the listener opens, so
     /// no request is missed. [`RaftGroupService::on_request`] is simpler for most handlers.
     pub fn user_processor<P: UserProcessor>(
@@ -300,7 +294,8 @@ impl RaftGroupBuilder {
     /// }
     ///
     /// let builder = RaftGroupService::builder("counter", "a:1").initial_conf("a:1");
-    /// let service = builder.in_memory(&Network::new()).start(Counter(0)).await?;
+    /// let runtime = jraft_core::Runtime::builder().in_memory(&Network::new()).build()?;
+    /// let service = builder.runtime(&runtime).in_memory().start(Counter(0)).await?;
     /// # service.shutdown().await.unwrap();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// # }).unwrap();
@@ -329,14 +324,8 @@ impl RaftGroupBuilder {
         self,
         machine: Box<dyn HostedMachine>,
     ) -> Result<RaftGroupService, StartError> {
-        let runtime = match &self.runtime {
-            Some(runtime) => runtime.clone(),
-            None => match &self.logger {
-                Some(logger) => Runtime::builder().logger(logger.clone()).build()?,
-                None => Runtime::new()?,
-            },
-        };
-        let plan = self.plan(runtime.clone())?;
+        let plan = self.plan()?;
+        let runtime = plan.runtime.clone();
         let (sender, receiver) = oneshot::channel();
         let env = plan.env.clone();
         env.spawn_on_loop("start", async move {
@@ -357,7 +346,7 @@ impl RaftGroupBuilder {
     }
 
     /// Validates everything that needs no I/O, and resolves the defaults.
-    fn plan(self, runtime: Runtime) -> Result<StartPlan, StartError> {
+    fn plan(self) -> Result<StartPlan, StartError> {
         let id = NodeId::new(self.group?, self.me?);
         let initial_conf = self.initial_conf?;
         if let Err(reason) = check_identity(&id.peer, &initial_conf) {
@@ -369,42 +358,33 @@ impl RaftGroupBuilder {
             change(&mut options);
         }
         options.validate()?;
+        let runtime = match (self.runtime, &self.logger) {
+            (Some(runtime), _) => runtime,
+            (None, None) => Runtime::builder().options(options.runtime.clone()).build()?,
+            (None, Some(logger)) => Runtime::builder()
+                .options(options.runtime.clone())
+                .logger(logger.clone())
+                .build()?,
+        };
+        let options = with_runtime_options(options, &runtime.inner().options)?;
         let event_loop = Arc::clone(&runtime.next_loop().shared);
         let mut env = event_loop.env.clone();
         env.log = match self.logger {
             Some(logger) => runtime.wrap_user_logger(logger),
             None => runtime.inner().repeats.group_logger(&id.group),
         };
-        let missing =
-            |what, builder_method| StartError::Missing { missing: what, call: builder_method };
-        let mut storages = self.storages;
-        let mut rpc = self.rpc;
-        let transport = match (&rpc, &self.network) {
-            (Some(factory), _) => Transport::Custom(Arc::clone(factory)),
-            (None, Some(network)) => Transport::Memory(network.clone()),
-            (None, None) => Transport::BuiltIn,
-        };
-        if matches!(transport, Transport::BuiltIn) {
-            runtime.inner().net.register_member_host(id.peer.endpoint().host(), &env.log);
-        }
-        if let Some(network) = &self.network {
-            storages = storages.or_in_memory();
-            rpc = rpc.or_else(|| Some(network.factory(&env)));
-        }
+        let net = &runtime.inner().net;
+        net.register_member_host(id.peer.endpoint().host(), &env.log);
         #[cfg(feature = "wal")]
         if self.data_dir.as_ref().is_some_and(|path| path.as_os_str().is_empty()) {
-            return Err(missing("the data directory path", "data_dir"));
+            return Err(StartError::Missing {
+                missing: "the data directory path",
+                call: "data_dir",
+            });
         }
         Ok(StartPlan {
-            storages,
-            rpc: rpc
-                .or_else(|| runtime.inner().net.default_transport(&env, &options.rpc))
-                .ok_or_else(|| missing("a transport", "rpc"))?,
-            listen: match transport {
-                Transport::Memory(_) => None,
-                Transport::BuiltIn | Transport::Custom(_) => listen,
-            },
-            transport,
+            storages: if self.is_in_memory { self.storages.or_in_memory() } else { self.storages },
+            listen: listen.filter(|_| !net.is_in_memory()),
             id,
             initial_conf,
             options,
@@ -421,6 +401,29 @@ impl RaftGroupBuilder {
             }),
         })
     }
+}
+
+/// Replaces the `runtime` section of a group's options with `shared`. Fails if that would override
+/// a value that is not the default.
+fn with_runtime_options(
+    options: NodeOptions,
+    shared: &RuntimeOptions,
+) -> Result<NodeOptions, OptionError> {
+    let mut merged = options.clone();
+    merged.runtime = shared.clone();
+    if options.runtime != *shared && options.runtime != RuntimeOptions::default() {
+        for (own, row) in options.rows().into_iter().zip(merged.rows()) {
+            if own.value != own.default && own.value != row.value {
+                let reason = format!(
+                    "it is {} for all groups of this runtime; set it with `RuntimeBuilder::options`",
+                    row.value
+                );
+                return Err(OptionError::Unsupported { name: own.name.to_owned(), reason });
+            }
+        }
+    }
+    merged.validate()?;
+    Ok(merged)
 }
 
 const WILDCARD_HOSTS: [&str; 3] = ["", "0.0.0.0", "[::]"];
@@ -466,10 +469,23 @@ mod tests {
             .configure(|options| options.election_timeout_ms = 700)
             .configure(|options| options.election_timeout_ms += 1)
             .options(base_options)
-            .in_memory(&Network::new());
-        let plan = builder.plan(Runtime::new().unwrap()).unwrap();
+            .in_memory();
+        let plan = builder.plan().unwrap();
         let timeout = plan.options.election_timeout_ms;
         let interval = plan.options.snapshot_interval_secs;
         assert_eq!((timeout, interval), (701, 5));
+    }
+
+    #[test]
+    fn group_takes_options_of_its_runtime_and_cannot_override_them() {
+        let mut shared = RuntimeOptions::default();
+        shared.wal_segment_bytes = 8192;
+        let runtime = Runtime::builder().options(shared.clone()).build().unwrap();
+        let builder = || RaftGroupService::builder("g", "a:1");
+        assert_eq!(builder().runtime(&runtime).plan().unwrap().options.runtime, shared);
+        let other = || builder().configure(|options| options.runtime.wal_segment_bytes = 9000);
+        let error = other().runtime(&runtime).plan().err().unwrap().to_string();
+        assert!(error.contains("`wal_segment_bytes`") && error.contains("it is 8192"), "{error}");
+        assert_eq!(other().plan().unwrap().runtime.inner().options.wal_segment_bytes, 9000);
     }
 }

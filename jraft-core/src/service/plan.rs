@@ -4,14 +4,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use jraft_spi::env::Env;
-use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, UserProcessor};
+use jraft_spi::rpc::UserProcessor;
 use jraft_spi::{Configuration, Endpoint, NodeId, NodeOptions};
 
 use super::engine::{SharedLogEngine, Workers};
 use super::error::StartError;
 use super::group_service::Member;
 use super::runtime::Runtime;
-use super::runtime::listeners::Transport;
 use super::storages::Storages;
 use crate::node::{EventLoop, ExtractCommand, Node, NodeImpl, NodeParts};
 use crate::state_machine::HostedMachine;
@@ -54,9 +53,6 @@ pub(super) struct StartPlan {
     pub(super) env: Env,
     pub(super) event_loop: Arc<EventLoop>,
     pub(super) storages: Storages,
-    pub(super) rpc: Arc<dyn RaftRpcFactory>,
-    /// Identifies the transport of `rpc`. Nodes that share a listener must use the same transport.
-    pub(super) transport: Transport,
     pub(super) processors: Vec<MakeProcessor>,
     /// Provides the storage that `storages` lacks.
     #[cfg(feature = "wal")]
@@ -64,18 +60,11 @@ pub(super) struct StartPlan {
 }
 
 impl StartPlan {
-    fn client(&self) -> Arc<dyn RaftClientService> {
-        let (net, endpoint) = (&self.runtime.inner().net, self.id.peer.endpoint());
-        let shared = matches!(self.transport, Transport::BuiltIn)
-            .then(|| net.member_client(&self.event_loop, endpoint, &self.options.rpc));
-        shared.flatten().unwrap_or_else(|| self.rpc.client())
-    }
-
     /// Completes `storages` from the data directory, and takes the log engine out of it.
     async fn take_engine(&mut self) -> Result<SharedLogEngine, StartError> {
         #[cfg(feature = "wal")]
         if let Some(dir) = self.data_dir.take() {
-            let node = (&self.id, &self.initial_conf, &self.options.raft);
+            let node = (&self.id, &self.initial_conf, &self.options);
             self.storages.fill_from_directory(dir, node, &self.runtime, &self.env).await?;
         }
         let missing = StartError::Missing { missing: "log storage", call: "data_dir" };
@@ -102,7 +91,9 @@ impl StartPlan {
         machine: Box<dyn HostedMachine>,
     ) -> Result<Arc<Member>, StartError> {
         let claim = self.runtime.inner().members.claim(&self.id, &self.env).await?;
-        let client = self.client();
+        let net = &self.runtime.inner().net;
+        let client = net.member_client(&self.event_loop, self.id.peer.endpoint());
+        let factory = net.factory(&self.env);
         let (engine, workers) = self.start_log_workers().await?;
         let listen_address = self.listen.unwrap_or_else(|| self.id.peer.endpoint().clone());
         let parts = NodeParts {
@@ -148,8 +139,7 @@ impl StartPlan {
         });
         let inner = Arc::clone(member.runtime.inner());
         inner.manager.add(&node);
-        let transport = (self.transport, &*self.rpc);
-        match inner.listeners.join(transport, &listen_address, &node, &processors).await {
+        match inner.listeners.join(&*factory, &listen_address, &node, &processors).await {
             Ok(listener) => *member.listener.lock() = Some(listener),
             Err(error) => {
                 member.spawn_stop().await;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use jraft_spi::snapshot::SnapshotStorage;
 #[cfg(feature = "wal")]
-use jraft_spi::{Configuration, GroupId, NodeId, RaftOptions, env::Env, storage::StorageError};
+use jraft_spi::{Configuration, GroupId, NodeId, NodeOptions, env::Env, storage::StorageError};
 
 #[cfg(feature = "wal")]
 use jraft_storage::FileSnapshotStorage;
@@ -51,7 +51,7 @@ impl Storages {
     pub(super) async fn fill_from_directory(
         &mut self,
         DataDirPlan { path, recover_from }: DataDirPlan,
-        (id, members, options): (&NodeId, &Configuration, &RaftOptions),
+        (id, members, options): (&NodeId, &Configuration, &NodeOptions),
         runtime: &Runtime,
         env: &Env,
     ) -> Result<(), StartError> {

@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::join_all;
 use jraft_core::client::Client;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::{Error, RaftError, Rejection, Runtime, Status};
+use jraft_core::{Error, RaftError, Rejection, Status};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Fault, Group, Query, add, total};
-use crate::support::{in_virtual_time, runtime, sleep_ms, wait_until};
+use crate::support::{in_virtual_time, runtime, runtime_builder, sleep_ms, wait_until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -260,8 +260,9 @@ fn client_does_not_depend_on_its_wall_clock() {
             let group = Group::start_three().await;
             let mut env = runtime().env();
             env.clock = Arc::new(WrongClock(env.clock, skew));
-            let runtime = Runtime::builder().env(env).build().unwrap();
-            let client = Client::with_transport(&runtime, Arc::clone(&group.transport) as _, "a:1");
+            let runtime = runtime_builder().env(env).build().unwrap();
+            let client =
+                Client::with_rpc_client(&runtime, Arc::clone(&group.transport) as _, "a:1");
             let client = client.unwrap().group::<Counter>("g").unwrap();
             group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
             assert_eq!(add(&client, 1).await.unwrap(), 1);

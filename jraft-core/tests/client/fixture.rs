@@ -7,16 +7,16 @@ use std::time::Duration;
 use jraft_core::client::{Api, Client, GroupClient, Request};
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::Endpoint;
-use jraft_core::option::RpcOptions;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
+use jraft_core::option::RuntimeOptions;
 use jraft_core::{App, AppHandle, Error, RaftGroupBuilder, RaftGroupService};
-use jraft_core::{Runtime, Status};
+use jraft_core::{Runtime, RuntimeBuilder, Status};
 use jraft_rpc::BoltRpcFactory;
 use jraft_rpc::io::PipeNet;
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{runtime, sleep_ms, wait_until};
+use crate::support::{runtime, runtime_builder, sleep_ms, wait_until};
 
 pub(super) const MAX_FRAME_BYTES: usize = 1 << 20;
 
@@ -98,16 +98,20 @@ impl Group {
         Self::start("a:1,b:1,c:1").await
     }
 
+    /// Returns the builder of a member's runtime.
+    pub(super) fn runtime(&self) -> RuntimeBuilder {
+        let mut options = RuntimeOptions::default();
+        (options.max_frame_bytes, options.wal_segment_bytes) = (MAX_FRAME_BYTES as u32, 1 << 16);
+        runtime_builder().transport(Arc::new(self.pipes.clone())).options(options)
+    }
+
     pub(super) fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
-        let runtime = runtime();
         RaftGroupService::builder("g", address)
             .initial_conf(conf)
-            .runtime(&runtime)
-            .rpc(Arc::new(bolt(&runtime, &self.pipes)))
+            .runtime(&self.runtime().build().unwrap())
             .data_dir(self.dirs.path().join(address))
             .configure(|options| {
-                options.rpc.max_frame_bytes = MAX_FRAME_BYTES as u32;
-                (options.raft.wal_segment_bytes, options.raft.sync) = (1 << 16, false);
+                options.raft.sync = false;
                 (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) =
                     (0, 0);
             })
@@ -152,7 +156,7 @@ impl Group {
     }
 
     pub(super) fn connect(&self, addresses: &str) -> Client {
-        Client::with_transport(&runtime(), Arc::clone(&self.transport) as _, addresses).unwrap()
+        Client::with_rpc_client(&runtime(), Arc::clone(&self.transport) as _, addresses).unwrap()
     }
 
     pub(super) fn client(&self, addresses: &str) -> GroupClient<Counter> {
@@ -161,7 +165,7 @@ impl Group {
 }
 
 fn bolt(runtime: &Runtime, pipes: &PipeNet) -> BoltRpcFactory {
-    let mut options = RpcOptions::default();
+    let mut options = RuntimeOptions::default();
     options.max_frame_bytes = MAX_FRAME_BYTES as u32;
     BoltRpcFactory::new(runtime.env(), Arc::new(pipes.clone()), options)
 }

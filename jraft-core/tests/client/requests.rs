@@ -8,14 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, Request};
-use jraft_core::memory::Network;
-use jraft_core::rpc::{RaftClientService, RpcError, UserMessage};
 use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
 use jraft_core::{Error, RaftError, RaftGroupService, Rejection, Runtime, StartError, Status};
+use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total};
-use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time};
+use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time, network};
 
 #[track_caller]
 fn assert_error(error: impl Into<Status>, code: RaftError, text: &str) {
@@ -116,9 +115,9 @@ fn call_of_wrong_type_is_rejected_without_retry() {
 fn large_call_is_decoded_outside_the_event_loop() {
     // Only a runtime with threads has a pool.
     in_real_time(async {
-        let (runtime, network) = (Runtime::new().unwrap(), Network::new());
+        let runtime = Runtime::builder().in_memory(&network()).build().unwrap();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
-        let service = builder.in_memory(&network).start_app(Counter::default()).await.unwrap();
+        let service = builder.in_memory().start_app(Counter::default()).await.unwrap();
         let served = service.serve::<Counter>(
             |_, request| {
                 let is_on_loop = std::thread::current().name().unwrap().starts_with("jraft-loop");
@@ -127,7 +126,7 @@ fn large_call_is_decoded_outside_the_event_loop() {
             |_, _| (0, String::new()),
         );
         served.unwrap();
-        let client = Client::in_memory(&runtime, &network, "a:1").unwrap().timeout(TEST_TIMEOUT);
+        let client = Client::new(&runtime, "a:1").unwrap().timeout(TEST_TIMEOUT);
         let client = client.group::<Counter>("g").unwrap();
         client.propose(Command::Ignore("x".repeat(1_000_000))).await.unwrap();
         let error = client.propose(Command::Ignore("x".repeat(1 << 20))).await.unwrap_err();

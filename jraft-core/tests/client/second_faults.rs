@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
+use jraft_core::RaftGroupService;
 use jraft_core::env::{BoxFuture, Clock, MonoTime};
-use jraft_core::memory::Network;
-use jraft_core::rpc::{RaftClientService, UserMessage};
-use jraft_core::{RaftGroupService, Runtime};
+use jraft_spi::rpc::{RaftClientService, UserMessage};
 use jraft_storage::sim_disk::SimDisk;
 use tokio::time::Instant;
 
@@ -60,11 +59,11 @@ fn call_without_quorum_names_the_reason() {
 fn flood_of_request_ids_does_not_evict_session() {
     in_virtual_time(async {
         let mut group = Group::start("").await;
-        let host = Runtime::builder().env(runtime().env()).log_memory_bytes(1 << 20);
+        let host = group.runtime().log_memory_bytes(1 << 20);
         let host = host.build().unwrap();
         group.start_with("a:1", group.builder("a:1", "a:1").runtime(&host)).await;
         let idle = RaftGroupService::builder("idle", "a:2").runtime(&host).initial_conf("a:2");
-        let _idle = idle.in_memory(&Network::new()).start_app(Counter::default()).await.unwrap();
+        let _idle = idle.in_memory().start_app(Counter::default()).await.unwrap();
         let client = group.client("a:1");
         add(&client, 1).await.unwrap();
         group.transport.fail_next_call(Fault::LoseResponse, Fault::None);
@@ -88,7 +87,7 @@ fn full_disks_reject_commands_promptly_while_queries_continue() {
     in_virtual_time(async {
         let (mut group, disks) = (Group::start("").await, [1, 2, 3].map(SimDisk::new));
         for (address, disk) in ["a:1", "b:1", "c:1"].into_iter().zip(&disks) {
-            let host = Runtime::builder().env(runtime().env()).disk(Arc::new(disk.clone()));
+            let host = group.runtime().disk(Arc::new(disk.clone()));
             let builder = group.builder(address, "a:1,b:1,c:1").runtime(&host.build().unwrap());
             group.start_with(address, builder.data_dir("/data")).await;
         }
@@ -183,13 +182,11 @@ fn small_commands_pass_small_frames() {
         let group = Group::start("").await;
         let builder = group.builder("a:1", "a:1").configure(|options| {
             (options.raft.max_body_size, options.raft.max_byte_count_per_rpc) = (32768, 32768);
-            options.rpc.max_frame_bytes = 131_072;
         });
-        let mut options = jraft_core::option::RpcOptions::default();
+        let mut options = jraft_core::option::RuntimeOptions::default();
         options.max_frame_bytes = 131_072;
-        let rpc =
-            jraft_rpc::BoltRpcFactory::new(runtime().env(), Arc::new(group.pipes.clone()), options);
-        let service = builder.rpc(Arc::new(rpc)).start_app(Counter::default()).await.unwrap();
+        let runtime = group.runtime().options(options).build().unwrap();
+        let service = builder.runtime(&runtime).start_app(Counter::default()).await.unwrap();
         service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();
         let client = group.client("a:1");
         add(&client, 1).await.unwrap();
@@ -227,7 +224,7 @@ fn client_survives_restart_with_clock_behind() {
         group.stop("a:1").await;
         let mut env = runtime().env();
         env.clock = Arc::new(Behind(env.clock));
-        let skewed = Runtime::builder().env(env).build().unwrap();
+        let skewed = group.runtime().env(env).build().unwrap();
         let service = group.builder("a:1", "a:1").runtime(&skewed);
         let service = service.start_app(Counter::default()).await.unwrap();
         service.serve::<Counter>(|_, _| true, |_, _| (0, String::new())).unwrap();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use jraft_core::memory::Network;
 use jraft_core::{Error, GroupTime, Rejection};
 
 use super::*;
@@ -82,11 +81,11 @@ fn position_without_on_open_halts() {
 #[test]
 fn leader_with_stalled_log_applies_nothing_and_steps_down() {
     in_virtual_time(async {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let (disks, databases): ([Disk; 3], [Database; 3]) = Default::default();
         let start = async |i: usize| {
             let builder = RaftGroupService::builder("sum", PEERS[i]).initial_conf(PEERS.join(","));
-            let builder = disks[i].attach(builder.runtime(&runtime).in_memory(&network));
+            let builder = disks[i].attach(builder.runtime(&runtime).in_memory());
             builder.start(databases[i].machine()).await.unwrap()
         };
         let mut services = vec![start(A).await, start(B).await, start(C).await];

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::Network;
 
 use super::*;
 use crate::support::{in_virtual_time, runtime};
@@ -19,9 +18,9 @@ fn log_growth_causes_checkpoints_but_no_snapshots() {
             cluster.add(A, 30).await;
         }
         for i in ALL {
-            let (log, contents) = (cluster.node(i).report().log, cluster.databases[i].lock());
-            assert!(log.first > 150, "{log:?}");
-            assert!(contents.synced.position.id().index.0 + 1 >= log.first);
+            let (log, contents) = (cluster.node(i).metrics().log, cluster.databases[i].lock());
+            assert!(log.first.0 > 150, "{log:?}");
+            assert!(contents.synced.position.id().index.0 + 1 >= log.first.0);
             assert_eq!(contents.saves, 0);
             assert!(contents.synced.replies.len() < 150, "old replies must be deletable");
         }
@@ -143,10 +142,10 @@ fn failed_sync_stops_node_before_compaction() {
         let error = cluster.node(B).status().error.unwrap().to_string();
         assert!(error.contains("injected fsync error"), "{error}");
         assert_eq!(
-            (cluster.saved(B, "checkpoint_").len(), cluster.node(B).report().log.first),
+            (cluster.saved(B, "checkpoint_").len(), cluster.node(B).metrics().log.first.0),
             (0, 1)
         );
-        assert!(cluster.node(C).report().log.first > 5);
+        assert!(cluster.node(C).metrics().log.first.0 > 5);
     });
 }
 
@@ -214,10 +213,10 @@ fn start_deletes_backup_only_if_database_is_intact() {
 #[test]
 fn groups_save_snapshots_only_as_their_transfers_start() {
     in_virtual_time(async {
-        let (network, runtime) = (Network::new(), runtime());
+        let runtime = runtime();
         let start = async |group: usize, i: usize, conf: &str, database: &Database| {
             let builder = RaftGroupService::builder(format!("g{group}"), PEERS[i]);
-            let builder = builder.initial_conf(conf).in_memory(&network).configure(|options| {
+            let builder = builder.initial_conf(conf).in_memory().configure(|options| {
                 options.snapshot_interval_secs = 1;
                 options.raft.log_retention_bytes = 0;
                 // A transfer then takes a few seconds.

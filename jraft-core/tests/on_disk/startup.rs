@@ -18,7 +18,7 @@ fn resumes_at_checkpoint_that_ends_after_last_command() {
         for i in ALL {
             let (status, contents) = (cluster.node(i).status(), cluster.databases[i].lock());
             assert!(contents.synced.position.id().index < status.snapshot.index);
-            assert!(cluster.node(i).report().log.first > 5, "the log must be compacted");
+            assert!(cluster.node(i).metrics().log.first.0 > 5, "the log must be compacted");
             assert_eq!((contents.saves, contents.loads), (0, 0));
             assert_eq!(cluster.saved(i, "").len(), 1);
         }
@@ -73,7 +73,7 @@ fn retry_without_stored_reply_is_neither_applied_nor_given_empty_reply() {
 #[test]
 fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
     use jraft_core::client::{Api, Client};
-    use jraft_core::rpc::RaftRpcFactory;
+    use jraft_spi::rpc::RaftRpcFactory;
 
     /// In MessagePack, seven small numbers are the eight bytes that the state machine expects.
     struct EightBytes;
@@ -99,7 +99,7 @@ fn remote_client_asks_another_member_for_reply_that_crash_has_lost() {
 
         let (runtime, net) = (crate::support::runtime(), std::sync::Arc::new(cluster.net.clone()));
         let rpc = jraft_rpc::BoltRpcFactory::new(runtime.env(), net, Default::default());
-        let client = Client::with_transport(&runtime, rpc.client(), PEERS[B]).unwrap();
+        let client = Client::with_rpc_client(&runtime, rpc.client(), PEERS[B]).unwrap();
         let retry = async |client: Client| {
             client.group::<EightBytes>("sum").unwrap().propose_once(id, command).await
         };
@@ -215,7 +215,7 @@ fn members_that_start_without_their_databases_lose_nothing() {
         assert!(cluster.node(A).wait_for_leader(Duration::from_secs(20)).await.is_err());
         let reason = cluster.node(B).status().no_leader.unwrap().to_string();
         assert!(reason.contains("database is lost or stale"), "{reason}");
-        let checks = format!("{:?}", cluster.node(B).report().checks);
+        let checks = format!("{:?}", cluster.node(B).report().failed_checks);
         let positions = format!("holds no entry, but it has held {}", rows[B].position);
         assert!(checks.contains(&positions), "{checks}");
         assert!(cluster.handle(B).read(|| ()).await.is_err());

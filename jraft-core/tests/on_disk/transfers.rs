@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use jraft_core::Runtime;
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::Network;
 
 use super::*;
-use crate::support::{in_virtual_time, runtime};
+use crate::support::{in_virtual_time, runtime, runtime_builder};
 
 const GROUPS: usize = 12;
 /// A snapshot has 16 bytes, so a transfer takes 2 s, or 4 s next to another one.
@@ -22,12 +21,11 @@ enum State {
 /// Adds one process to groups that are led by `senders` other processes, while each group gets ten
 /// commands a second. Asserts that each group needs one transfer, and on disk one save.
 async fn assert_one_transfer_per_group(state: State, senders: usize, interval_secs: i64) {
-    let network = Network::new();
     let start = async |runtime: &Runtime, group: usize, me: &str, conf: &str| {
         let database = Database::default();
         database.set_in_memory(state == State::InMemory);
         let builder = RaftGroupService::builder(format!("g{group}"), me).runtime(runtime);
-        let builder = builder.initial_conf(conf).in_memory(&network).configure(move |options| {
+        let builder = builder.initial_conf(conf).in_memory().configure(move |options| {
             options.snapshot_interval_secs = interval_secs;
             options.raft.max_byte_count_per_rpc = 4;
             options.raft.log_retention_bytes = 0;
@@ -36,7 +34,7 @@ async fn assert_one_transfer_per_group(state: State, senders: usize, interval_se
         (builder.start(database.machine()).await.unwrap(), database)
     };
     let senders: Vec<_> = (0..senders).map(|i| (runtime(), format!("s{i}:1"))).collect();
-    let receiver = Runtime::builder().env(runtime().env());
+    let receiver = runtime_builder();
     let receiver = receiver.snapshot_bytes_per_sec(FETCH_BYTES_PER_SEC).build().unwrap();
     let (mut leaders, mut learners) = (Vec::new(), Vec::new());
     for (group, (runtime, address)) in senders.iter().cycle().take(GROUPS).enumerate() {

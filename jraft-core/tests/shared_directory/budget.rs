@@ -1,7 +1,8 @@
 //! The size limit of a directory.
 
 use jraft_core::members::ConfigurationChange;
-use jraft_core::{LogIndex, NodeOptions, Position, SyncState};
+use jraft_core::option::RuntimeOptions;
+use jraft_core::{LogIndex, Position, SyncState};
 use tokio::sync::watch;
 
 use super::opening::Lines;
@@ -12,9 +13,9 @@ const MIB: usize = 1 << 20;
 /// The budget, the margin above it, and what is written between two measurements.
 const MAX_LOG_MIB: usize = 8 + 8 + 5;
 
-const fn limit_to_8_mib(options: &mut NodeOptions) {
-    options.raft.log_dir_bytes = 8 << 20;
-    options.raft.wal_segment_bytes = 1 << 20;
+const fn limit_to_8_mib(options: &mut RuntimeOptions) {
+    options.log_dir_bytes = 8 << 20;
+    options.wal_segment_bytes = 1 << 20;
 }
 
 /// Writes 4 MiB a second until it has written `mib` MiB or a command is rejected. Returns the
@@ -27,7 +28,7 @@ async fn write_steadily(service: &RaftGroupService, mib: usize) -> usize {
             break;
         }
         sleep_ms(125).await;
-        max_bytes = max_bytes.max(service.node().report().log.disk_bytes);
+        max_bytes = max_bytes.max(service.node().metrics().log.disk_bytes);
     }
     max_bytes as usize / MIB
 }
@@ -35,8 +36,8 @@ async fn write_steadily(service: &RaftGroupService, mib: usize) -> usize {
 #[test]
 fn budget_limits_log_only_if_directory_is_shared() {
     in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
-        let builder = host.builder("busy").configure(limit_to_8_mib);
+        let host = Host::alone(SimDisk::new(1)).with_options(limit_to_8_mib);
+        let builder = host.builder("busy");
         let busy = builder.start(ByteCount::default()).await.unwrap();
         assert!(write_steadily(&busy, 15).await >= 14);
         let _idle = host.start("idle").await;
@@ -50,10 +51,10 @@ fn budget_limits_log_only_if_directory_is_shared() {
 #[test]
 fn group_without_snapshots_does_not_fill_disk_for_others() {
     in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
+        let host = Host::alone(SimDisk::new(1)).with_options(limit_to_8_mib);
         let start = |group| {
             let machine = ByteCount { total: 0, lacks_snapshots: true };
-            host.builder(group).configure(limit_to_8_mib).start(machine)
+            host.builder(group).start(machine)
         };
         let (large, small) = (start("large").await.unwrap(), start("small").await.unwrap());
         assert!((8..=MAX_LOG_MIB).contains(&write_steadily(&large, 30).await));
@@ -144,16 +145,20 @@ async fn assert_backpressure(
     (host, member): (&Host, &RaftGroupService),
     release: watch::Sender<()>,
 ) {
-    let other = host.builder("other").initial_conf(host.address).configure(limit_to_8_mib);
+    let other = host.builder("other").initial_conf(host.address);
     let other = other.start(ByteCount::default()).await.unwrap();
     for _ in 0..60 {
         drop(leader.node().propose::<usize>(vec![7; MIB / 2]));
         sleep_ms(125).await;
     }
-    let report = member.node().report();
-    assert!(report.log.disk_bytes as usize / MIB <= MAX_LOG_MIB, "{:?}", report.log);
-    let mut problems = report.checks.iter().filter_map(|check| check.problem.as_ref());
-    assert!(problems.any(|problem| problem.contains("`log_dir_bytes`")), "{:?}", report.checks);
+    let (report, log) = (member.node().report(), member.node().metrics().log);
+    assert!(log.disk_bytes as usize / MIB <= MAX_LOG_MIB, "{log:?}");
+    let mut problems = report.failed_checks.values();
+    assert!(
+        problems.any(|problem| problem.contains("`log_dir_bytes`")),
+        "{:?}",
+        report.failed_checks
+    );
     write_steadily(&other, 10).await;
     assert_eq!(add(&other, 1).await, 10 * MIB + 1, "no command must have been rejected");
     drop(release);
@@ -163,8 +168,9 @@ async fn assert_backpressure(
 
 async fn assert_backpressure_on_leader(blocked: Blocked) {
     let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
-    let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &net, &blocking_runtime());
-    let builder = host.builder("g").configure(limit_to_8_mib);
+    let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &net, &blocking_runtime())
+        .with_options(limit_to_8_mib);
+    let builder = host.builder("g");
     let leader = builder.start(Blocking { blocked, release, has_applied: false }).await.unwrap();
     add(&leader, 1).await;
     if blocked == Blocked::Backup {
@@ -200,11 +206,12 @@ fn follower_that_does_not_compact_rejects_entries() {
         let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
         let [a, b] = [(("a:1", "a:1"), 1), (("b:1", ""), 2)].map(|(addresses, seed)| {
             Host::new(addresses, SimDisk::new(seed), &net, &blocking_runtime())
+                .with_options(limit_to_8_mib)
         });
         let leader = a.start("g").await;
         add(&leader, 1).await;
         let machine = Blocking { blocked: Blocked::Save, release, has_applied: false };
-        let follower = b.builder("g").configure(limit_to_8_mib).start(machine).await.unwrap();
+        let follower = b.builder("g").start(machine).await.unwrap();
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
         leader.node().change_members(change).await.unwrap();
         assert_backpressure(&leader, (&b, &follower), sender).await;
@@ -218,13 +225,14 @@ fn follower_without_its_database_rejects_entries() {
         let (net, (sender, release)) = (PipeNet::new(), watch::channel(()));
         let [a, b] = [(("a:1", "a:1"), 1), (("b:1", ""), 2)].map(|(addresses, seed)| {
             Host::new(addresses, SimDisk::new(seed), &net, &blocking_runtime())
+                .with_options(limit_to_8_mib)
         });
         let machine =
             || Blocking { blocked: Blocked::Backup, release: release.clone(), has_applied: false };
         let leader = a.builder("g").start(machine()).await.unwrap();
         add(&leader, 1).await;
         let start_follower = async || {
-            let builder = b.builder("g").configure(limit_to_8_mib);
+            let builder = b.builder("g");
             let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
             builder.start(machine()).await.unwrap()
         };
@@ -245,9 +253,11 @@ fn slow_transfer_neither_stops_writes_nor_exceeds_retention() {
     in_virtual_time(async {
         let (net, lines) = (PipeNet::new(), Lines::default());
         let base = runtime_with_log(slog::Logger::root(lines.clone(), slog::o!()));
-        let a = Host::new(("a:1", "a:1"), SimDisk::new(1), &net, &base);
-        let b = Host::new(("b:1", ""), SimDisk::new(2), &net, &runtime());
-        let builder = a.builder("g").configure(limit_to_8_mib).configure(|options| {
+        let a =
+            Host::new(("a:1", "a:1"), SimDisk::new(1), &net, &base).with_options(limit_to_8_mib);
+        let b =
+            Host::new(("b:1", ""), SimDisk::new(2), &net, &runtime()).with_options(limit_to_8_mib);
+        let builder = a.builder("g").configure(|options| {
             options.raft.log_retention_bytes = 0;
             options.raft.log_retention_for_peer_bytes = 12 << 20;
         });
@@ -255,7 +265,7 @@ fn slow_transfer_neither_stops_writes_nor_exceeds_retention() {
             (builder.start(ByteCount::default()).await.unwrap(), a.start("h").await);
         add(&leader, MIB).await;
         leader.node().snapshot().await.unwrap();
-        wait_until(|| leader.node().report().log.first > 1).await;
+        wait_until(|| leader.node().metrics().log.first.0 > 1).await;
         let builder = b.builder("g").configure(|options| options.raft.snapshot_bytes_per_sec = 1);
         let follower = builder.start(ByteCount::default()).await.unwrap();
         let change = ConfigurationChange::add_learners([follower.node().id().clone()]);

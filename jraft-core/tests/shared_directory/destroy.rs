@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::storage::SharedLogEngine;
 use jraft_storage::sim_disk::{Crash, HookAction};
 
@@ -133,7 +133,7 @@ fn works_with_memory_engine() {
         let (runtime, engine) = (runtime(), SharedLogEngine::new(MemoryLogEngine::new()));
         for _ in 0..2 {
             let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1");
-            let builder = builder.runtime(&runtime).in_memory(&Network::new()).log_engine(&engine);
+            let builder = builder.runtime(&runtime).in_memory().log_engine(&engine);
             let service = builder.start(ByteCount::default()).await.unwrap();
             assert_eq!(add(&service, 1).await, 1);
             service.destroy().await.unwrap();

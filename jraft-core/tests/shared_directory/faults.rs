@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use jraft_core::GroupId;
 use jraft_core::members::ConfigurationChange;
-use jraft_core::memory::{MemoryLogEngine, Network};
+use jraft_core::memory::MemoryLogEngine;
 use jraft_core::storage::{LogEngine, OpenedLog, SharedLogEngine, StorageError, SyncCallback};
 use jraft_core::task::Task;
 use jraft_storage::Disk;
@@ -66,15 +66,14 @@ impl LogEngine for HangingEngine {
 #[test]
 fn hung_disk_makes_all_its_leaders_step_down() {
     in_virtual_time(async {
-        let (runtime, network, is_hung) =
-            (blocking_runtime(), Network::new(), watch::channel(false));
+        let (runtime, is_hung) = (blocking_runtime(), watch::channel(false));
         let hanging = SharedLogEngine::new(HangingEngine(MemoryLogEngine::new(), is_hung.1));
         let mut groups = Vec::new();
         for group in ["g", "h", "i"] {
             let members = PEERS.map(|address| {
                 let builder = RaftGroupService::builder(group, address).runtime(&runtime);
                 // The numbers after `::` are election priorities.
-                let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").in_memory(&network);
+                let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").in_memory();
                 let builder = if address == "a:1" { builder.log_engine(&hanging) } else { builder };
                 async { builder.start(ByteCount::default()).await.unwrap() }
             });
@@ -180,7 +179,7 @@ fn leader_replaces_corrupt_entry_with_snapshot_with_default_options() {
         flip_bit_in(&a, "marker");
         let learner = b.start("g").await;
         add_learner_b(&service).await;
-        wait_until(|| learner.node().report().log.snapshot > 0).await;
+        wait_until(|| learner.node().status().snapshot.index.0 > 0).await;
         service.shutdown().await.unwrap();
         assert_eq!(add(&start_with_default_options(&a, "g").await, 1).await, 9);
     });

@@ -11,6 +11,7 @@ mod snapshots;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use jraft_core::option::RuntimeOptions;
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::{ApplyError, Entries, RaftGroupBuilder, RaftGroupService, Runtime, StateMachine};
 use jraft_rpc::io::PipeNet;
@@ -54,6 +55,7 @@ struct Host {
     /// The initial configuration of its groups.
     members: &'static str,
     disk: SimDisk,
+    net: PipeNet,
     runtime: Runtime,
 }
 
@@ -70,17 +72,25 @@ impl Host {
         net: &PipeNet,
         base: &Runtime,
     ) -> Self {
-        let builder = Runtime::builder().env(base.env()).net(Arc::new(net.clone()));
-        let runtime = builder.disk(Arc::new(disk.clone())).build().unwrap();
-        Self { address, members, disk, runtime }
+        let host = Self { address, members, disk, net: net.clone(), runtime: base.clone() };
+        host.with_options(|options| options.wal_segment_bytes = 64 << 10)
+    }
+
+    /// Replaces the runtime, in which no group may have started.
+    fn with_options(self, configure: fn(&mut RuntimeOptions)) -> Self {
+        let mut options = RuntimeOptions::default();
+        configure(&mut options);
+        let builder = Runtime::builder().env(self.runtime.env()).options(options);
+        let builder = builder.transport(Arc::new(self.net.clone()));
+        Self { runtime: builder.disk(Arc::new(self.disk.clone())).build().unwrap(), ..self }
     }
 
     fn builder(&self, group: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder(group, self.address).initial_conf(self.members);
-        builder.runtime(&self.runtime).data_dir(DIR).configure(|options| {
-            options.election_timeout_ms = 300;
-            options.raft.wal_segment_bytes = 64 << 10;
-        })
+        builder
+            .runtime(&self.runtime)
+            .data_dir(DIR)
+            .configure(|options| options.election_timeout_ms = 300)
     }
 
     async fn start(&self, group: &str) -> RaftGroupService {

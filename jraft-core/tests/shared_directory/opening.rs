@@ -9,7 +9,7 @@ use jraft_core::storage::SharedLogEngine;
 use jraft_storage::sim_disk::{Crash, HookAction, Op};
 
 use super::*;
-use crate::support::{block, blocking_runtime, in_virtual_time, runtime_with_log, wait_until};
+use crate::support::{block, blocking_runtime, in_virtual_time, runtime_builder, wait_until};
 
 #[test]
 fn groups_are_listed_and_restart_after_power_loss() {
@@ -42,7 +42,7 @@ fn all_spellings_of_new_directory_share_its_log() {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("real")).unwrap();
         std::os::unix::fs::symlink("real", root.path().join("link")).unwrap();
-        let runtime = Runtime::builder().env(runtime().env()).net(Arc::new(PipeNet::new()));
+        let runtime = runtime_builder().transport(Arc::new(PipeNet::new()));
         let host = Host { runtime: runtime.build().unwrap(), ..Host::alone(SimDisk::new(1)) };
         let start = |(group, path)| {
             host.builder(group).data_dir(root.path().join(path)).start(ByteCount::default())
@@ -80,11 +80,9 @@ fn start_waits_until_previous_log_has_closed() {
 }
 
 #[test]
-fn rejects_second_member_and_warns_about_conflicting_options() {
+fn rejects_second_member() {
     in_virtual_time(async {
-        let lines = Lines::default();
-        let base = runtime_with_log(slog::Logger::root(lines.clone(), slog::o!()));
-        let host = Host::new(("a:1", "a:1"), SimDisk::new(1), &PipeNet::new(), &base);
+        let host = Host::alone(SimDisk::new(1));
         let service = host.start("g").await;
         let error = host.builder("g").start(ByteCount::default()).await.unwrap_err();
         assert!(matches!(error, StartError::Duplicate(_)), "{error}");
@@ -95,18 +93,6 @@ fn rejects_second_member_and_warns_about_conflicting_options() {
             assert!(error.to_string().contains("/data is in use by the member at a:1"), "{error}");
         }
         assert_eq!((add(&service, 1).await, host.stored_groups().await), (1, vec!["g".into()]));
-
-        let warnings = || {
-            let text = lines.0.lock().unwrap().concat();
-            ["wal_segment_bytes", "log_dir_bytes"].map(|option| text.contains(option))
-        };
-        assert_eq!(warnings(), [false, false]);
-        let builder = host.builder("h").configure(|options| options.raft.wal_segment_bytes *= 2);
-        assert_eq!(add(&builder.start(ByteCount::default()).await.unwrap(), 1).await, 1);
-        assert_eq!(warnings(), [true, false]);
-        let builder = host.builder("i").configure(|options| options.raft.log_dir_bytes *= 2);
-        assert_eq!(add(&builder.start(ByteCount::default()).await.unwrap(), 1).await, 1);
-        assert_eq!(warnings(), [true, true]);
     });
 }
 
@@ -132,10 +118,10 @@ fn fsyncs(disk: &SimDisk) -> usize {
 #[test]
 fn concurrent_starts_elections_and_shutdowns_share_fsyncs() {
     in_virtual_time(async {
-        let host = Host::alone(SimDisk::new(1));
+        let host = Host::alone(SimDisk::new(1))
+            .with_options(|options| options.wal_segment_bytes = 1 << 20);
         let start = |number| {
             let builder = host.builder(&format!("g{number}"));
-            let builder = builder.configure(|options| options.raft.wal_segment_bytes = 1 << 20);
             async { builder.start(ByteCount::default()).await.unwrap() }
         };
         // Do not count the creation of the directory.

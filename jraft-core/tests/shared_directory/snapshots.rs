@@ -44,7 +44,7 @@ async fn transfer_with_failure(faulty: usize, failing: usize) -> bool {
     let follower = hosts[1].start("g").await;
     let count = fail_once(&hosts[faulty].disk, failing);
     add(&leader, 5).await;
-    wait_until(|| leader.node().report().log.first > 1).await;
+    wait_until(|| leader.node().metrics().log.first.0 > 1).await;
     let change = ConfigurationChange::add_learners([follower.node().id().clone()]);
     leader.node().change_members(change).await.unwrap();
     let status = || follower.node().status();

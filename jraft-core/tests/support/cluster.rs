@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
 
-use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage, Network};
+use jraft_core::memory::{MemoryLogEngine, MemorySnapshotStorage};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::storage::{
     LogEngine, LogEntry, LogReader, LogStorage, OpenedLog, RaftMetaStorage, ReadLimit,
@@ -185,7 +185,6 @@ impl Disk {
 
 pub(crate) struct Cluster {
     pub(crate) runtime: Runtime,
-    pub(crate) network: Network,
     pub(crate) disks: [Disk; 3],
     pub(crate) machines: [Recorder; 3],
     services: [Option<RaftGroupService>; 3],
@@ -199,9 +198,9 @@ impl Cluster {
         let mut options = test_options();
         (options.raft.log_retention_bytes, options.raft.log_retention_for_peer_bytes) = (0, 0);
         configure(&mut options);
-        let (runtime, network) = (blocking_runtime(), Network::new());
+        let runtime = blocking_runtime();
         let (disks, machines, services) = Default::default();
-        let mut cluster = Self { runtime, network, disks, machines, services, options };
+        let mut cluster = Self { runtime, disks, machines, services, options };
         for i in 0..3 {
             cluster.start_node(i).await;
         }
@@ -219,7 +218,7 @@ impl Cluster {
         let builder = RaftGroupService::builder("g", PEERS[i]);
         // The numbers after `::` are election priorities, so node 0 is preferred as leader.
         let builder = builder.initial_conf("a:1::100,b:1::10,c:1::1").runtime(&self.runtime);
-        let builder = builder.options(self.options.clone()).in_memory(&self.network);
+        let builder = builder.options(self.options.clone()).in_memory();
         let started = self.disks[i].attach(builder).start(self.machines[i].clone()).await;
         self.services[i] = Some(started.unwrap());
     }
@@ -252,6 +251,6 @@ impl Cluster {
     /// Saves a snapshot on node `i`, and waits until its log is compacted.
     pub(crate) async fn compact(&self, i: usize) {
         let last = self.node(i).snapshot().await.unwrap();
-        wait_until(|| self.node(i).report().log.first > last.index.0).await;
+        wait_until(|| self.node(i).metrics().log.first.0 > last.index.0).await;
     }
 }

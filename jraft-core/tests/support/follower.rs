@@ -4,16 +4,17 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use jraft_core::env::ready;
-use jraft_core::rpc::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use jraft_core::snapshot::{SaveSnapshot, SnapshotReader};
 use jraft_core::status::Role;
 use jraft_core::{
     ApplyError, Entries, NodeOptions, PeerId, RaftGroupService, Runtime, StateMachine, Status, Term,
 };
+use jraft_spi::message::{InstallSnapshotResponse, RaftRequest, RaftResponse};
 use tokio::sync::oneshot;
 
 use super::scripted_transport::{RemoteSnapshot, ScriptedTransport, not_connected};
 use super::{PEERS, block, blocking_runtime};
+use crate::support::runtime_builder;
 
 /// A command that makes [`TextMachine`] panic.
 pub(crate) const POISON_COMMAND: &str = "bad";
@@ -81,20 +82,19 @@ pub(crate) struct Follower {
 impl Follower {
     /// Starts the node `PEERS[1]` with `dir` as its data directory.
     pub(crate) async fn start(dir: &Path) -> Self {
-        let (runtime, transport, machine) =
-            (blocking_runtime(), ScriptedTransport::new(), TextMachine::default());
+        let (transport, machine) = (ScriptedTransport::new(), TextMachine::default());
+        let runtime = runtime_builder().env(blocking_runtime().env());
+        let runtime = runtime.rpc_factory(Arc::new(transport.clone())).build().unwrap();
         let mut options = NodeOptions::default();
         // Keep the node from campaigning. A node in a new group would campaign immediately, which
         // `PRIORITY_NEVER` prevents. The election timeout is longer than any test.
         options.election_priority = PeerId::PRIORITY_NEVER;
         options.election_timeout_ms = 600_000;
         options.raft.max_byte_count_per_rpc = 1024;
-        options.raft.wal_segment_bytes = 1 << 20;
         // Do not download snapshot files that the node already has.
         options.filter_before_copy_remote = true;
         let builder = RaftGroupService::builder("scripted", PEERS[1]).initial_conf(PEERS.join(","));
         let builder = builder.runtime(&runtime).options(options).data_dir(dir);
-        let builder = builder.rpc(Arc::new(transport.clone()));
         let service = builder.start(machine.clone()).await.unwrap();
         Self { transport, machine, service, _runtime: runtime }
     }

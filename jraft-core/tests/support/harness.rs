@@ -15,10 +15,12 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, SystemTime};
 
+use jraft_spi::RuntimeOptions;
 use jraft_spi::env::{Env, SeededRng};
+use jraft_spi::rpc::RaftRpcFactory;
 use tokio::sync::oneshot;
 
-use super::Runtime;
+use super::{Network, Runtime, RuntimeBuilder};
 #[allow(unused_imports, reason = "not every test binary uses every helper")]
 pub(crate) use lockstep::block;
 
@@ -37,6 +39,7 @@ enum TestClock {
 
 thread_local! {
     static CLOCK: RefCell<Option<TestClock>> = const { RefCell::new(None) };
+    static NETWORK: RefCell<Network> = RefCell::default();
 }
 
 /// Runs a test on virtual time, which advances only when no task can run.
@@ -77,16 +80,44 @@ fn run<T>(is_virtual_time: bool, test: impl Future<Output = T>) -> T {
         }
     });
     CLOCK.set(None);
+    NETWORK.take();
     result.expect("the test must finish before the timeout")
 }
 
-/// Creates a runtime on the clock of the current test. Log lines are discarded.
+/// Returns the in-memory network of the current test.
+pub(crate) fn network() -> Network {
+    NETWORK.with_borrow(Network::clone)
+}
+
+/// Creates a runtime on the clock and the network of the current test. Log lines are discarded.
 pub(crate) fn runtime() -> Runtime {
     runtime_with_log(discard_logger())
 }
 
-/// Creates a runtime on the clock of the current test that logs to `log`.
+/// Creates a [`runtime`] that logs to `log`.
 pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
+    runtime_builder_with_log(log).build().unwrap()
+}
+
+/// Creates a [`runtime`] whose messages go through `factory`.
+pub(crate) fn runtime_with_rpc(factory: impl RaftRpcFactory) -> Runtime {
+    runtime_builder().rpc_factory(Arc::new(factory)).build().unwrap()
+}
+
+/// Returns the options of a [`runtime`]. Small segments speed up the start, because a node
+/// preallocates its first segment.
+pub(crate) fn runtime_options() -> RuntimeOptions {
+    let mut options = RuntimeOptions::default();
+    options.wal_segment_bytes = 1 << 20;
+    options
+}
+
+/// Returns the builder of a [`runtime`].
+pub(crate) fn runtime_builder() -> RuntimeBuilder {
+    runtime_builder_with_log(discard_logger())
+}
+
+fn runtime_builder_with_log(log: slog::Logger) -> RuntimeBuilder {
     let builder = CLOCK.with_borrow_mut(|clock| {
         match clock.as_mut().expect("must be called inside `in_virtual_time` or `in_real_time`") {
             TestClock::Virtual(env, seeds) => {
@@ -98,7 +129,7 @@ pub(crate) fn runtime_with_log(log: slog::Logger) -> Runtime {
             TestClock::Real => Runtime::builder().logger(log),
         }
     });
-    builder.build().unwrap()
+    builder.in_memory(&network()).options(runtime_options())
 }
 
 /// Creates a runtime on virtual time whose state machines and disks may simulate a blocking call
@@ -115,7 +146,7 @@ pub(crate) fn blocking_runtime_with_log(log: slog::Logger) -> Runtime {
     );
     let mut env = runtime_with_log(log).env();
     env.spawn = Arc::new(lockstep::Lockstep(env.spawn));
-    Runtime::builder().env(env).build().unwrap()
+    Runtime::builder().env(env).in_memory(&network()).options(runtime_options()).build().unwrap()
 }
 
 fn discard_logger() -> slog::Logger {

@@ -20,13 +20,15 @@ use jraft_core::memory::Network;
 use jraft_core::rpc::{Access, Replier, UserProcessor, UserRequest};
 use jraft_core::status::LeaderChange;
 use jraft_core::{
-    ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, StateMachine, Status, Term,
+    ApplyError, Entries, Node, NodeOptions, RaftGroupService, Runtime, RuntimeBuilder,
+    StateMachine, Status, Term,
 };
 
 #[allow(unused_imports, reason = "the helpers in use depend on the features")]
 pub(crate) use harness::{
     TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_real_time,
-    in_virtual_time, runtime, runtime_with_log, sleep_ms, wait_until,
+    in_virtual_time, network, runtime, runtime_builder, runtime_options, runtime_with_log,
+    runtime_with_rpc, sleep_ms, wait_until,
 };
 
 /// A state machine that sums the proposed numbers, and records its other callbacks in `events`.
@@ -133,13 +135,11 @@ pub(crate) async fn make_leader<'a>(i: usize, node: impl Fn(usize) -> &'a Node) 
     wait_until(|| node(i).is_leader()).await;
 }
 
-/// Returns options with a short election delay and small log segments.
+/// Returns options with a short election delay.
 pub(crate) fn test_options() -> NodeOptions {
     let mut options = NodeOptions::default();
     options.election_timeout_ms = 2000;
     options.raft.max_election_delay_ms = 200;
-    // Small segments speed up the start, because a node preallocates its first segment.
-    options.raft.wal_segment_bytes = 1 << 20;
     options
 }
 
@@ -150,7 +150,7 @@ pub(crate) async fn start_single_voter(
     options: NodeOptions,
 ) -> RaftGroupService {
     let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(runtime);
-    let builder = builder.in_memory(&Network::new()).options(options);
+    let builder = builder.in_memory().options(options);
     let service = builder.start(Sum::default()).await.unwrap();
     service.node().wait_for_leader(TEST_TIMEOUT).await.unwrap();
     service
@@ -165,13 +165,13 @@ pub(crate) struct TestCluster {
 
 impl TestCluster {
     pub(crate) async fn start(options: NodeOptions) -> Self {
-        let (runtime, network) = (runtime(), Network::new());
+        let runtime = runtime();
         let (mut services, mut events) = (Vec::new(), Vec::new());
         for address in PEERS {
             let machine = Sum::default();
             events.push(Arc::clone(&machine.events));
             let builder = RaftGroupService::builder("test", address).initial_conf(PEERS.join(","));
-            let builder = builder.runtime(&runtime).in_memory(&network).options(options.clone());
+            let builder = builder.runtime(&runtime).in_memory().options(options.clone());
             services.push(builder.start(machine).await.unwrap());
         }
         Self { runtime, services, events }

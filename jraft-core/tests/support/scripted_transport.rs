@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use jraft_core::env::{BoxFuture, ready};
 use jraft_core::members::{ConfigurationEntry, Endpoint};
-use jraft_core::rpc::message::{
+use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable};
+use jraft_core::{Configuration, LogId, LogIndex, RaftError, Status, Term};
+use jraft_spi::message::{
     GetFileRequest, GetFileResponse, InstallSnapshotRequest, RaftRequest, RaftResponse,
 };
-use jraft_core::rpc::{
+use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };
-use jraft_core::snapshot::{FileChecksum, SnapshotFile, SnapshotTable, TABLE_NAME, sha256};
-use jraft_core::{Configuration, LogId, LogIndex, RaftError, Status, Term};
+use jraft_spi::snapshot::{TABLE_NAME, sha256};
 
 use super::faulty_transport::NullListener;
 use super::{PEERS, sleep_ms};

@@ -114,9 +114,13 @@ fn survivor_of_two_lost_machines_is_replicated_again_after_reset_peers() {
         block_on(cli.list_groups(&cluster[index].raft.parse().unwrap())).unwrap().into_iter()
     };
     wait_until("equal logs", || {
-        (1..3).all(|i| groups(i).map(|it| it.last_index).eq(groups(0).map(|it| it.last_index)))
+        (1..3).all(|i| {
+            groups(i)
+                .map(|it| it.status.last_log.index)
+                .eq(groups(0).map(|it| it.status.last_log.index))
+        })
     });
-    let names: Vec<_> = groups(0).map(|it| it.group).collect();
+    let names: Vec<_> = groups(0).map(|it| it.status.group).collect();
     cluster[1].kill();
     cluster[2].kill();
 

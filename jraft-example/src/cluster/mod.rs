@@ -276,8 +276,8 @@ impl Cluster {
     /// Returns whether every group is ready on every server.
     async fn is_ready(&self) -> bool {
         for to in self.endpoints() {
-            let summaries = self.cli.list_groups(&to).await.unwrap_or_default();
-            let ready = summaries.iter().filter(|summary| summary.failed_check.is_none());
+            let nodes = self.cli.list_groups(&to).await.unwrap_or_default();
+            let ready = nodes.iter().filter(|node| node.is_ready());
             if ready.count() < self.groups.len() {
                 return false;
             }

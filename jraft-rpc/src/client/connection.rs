@@ -18,7 +18,7 @@ use std::time::Duration;
 use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::metrics::Counter;
 use jraft_spi::rpc::RpcError;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -37,7 +37,7 @@ use crate::stream_io::Outbound;
 pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) net: Arc<dyn Net>,
-    pub(super) options: RpcOptions,
+    pub(super) options: RuntimeOptions,
     pub(super) observed_addrs: ObservedAddrs,
     /// The next request ID. As in SOFAJRaft, all connections share one sequence.
     pub(super) next_id: AtomicI32,

@@ -23,7 +23,7 @@ use jraft_spi::env::{BoxFuture, Env, MonoTime};
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::rpc::{RaftClientService, ResponseCallback, RpcError, UserMessage};
 use jraft_spi::stats::PeerStats;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -47,7 +47,7 @@ impl BoltClient {
     pub(crate) fn new(
         env: Env,
         net: Arc<dyn Net>,
-        options: RpcOptions,
+        options: RuntimeOptions,
         observed_addrs: ObservedAddrs,
     ) -> Self {
         let shared = Shared { env, net, options, observed_addrs, next_id: AtomicI32::new(1) };

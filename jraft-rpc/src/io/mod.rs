@@ -37,7 +37,10 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// A network that opens connections and listening ports.
+/// A network that opens connections and listening ports: TCP by default, or a custom transport.
+///
+/// The library sends opaque bytes over the streams, which must be reliable and ordered. It opens up
+/// to three connections to each peer, and adds framing, limits, timeouts and optionally TLS.
 ///
 /// The futures of this trait may be dropped at any time, which cancels the operation.
 pub trait Net: Send + Sync + 'static {
@@ -102,6 +105,7 @@ pub trait Accept: Send {
 
     /// Returns the acceptor that authenticates new connections, or `None` if they need no
     /// handshake.
+    #[doc(hidden)]
     fn acceptor(&self) -> Option<Arc<dyn Acceptor>> {
         None
     }

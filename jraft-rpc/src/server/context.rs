@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftServerService, UserProcessors};
 
@@ -15,7 +15,7 @@ use crate::observed_addrs::ObservedAddrs;
 /// The request handlers, limits and metrics of a port.
 pub(crate) struct Context {
     pub(crate) env: Env,
-    pub(crate) options: RpcOptions,
+    pub(crate) options: RuntimeOptions,
     pub(crate) raft: Arc<dyn RaftServerService>,
     /// The handlers of application-defined requests.
     pub(crate) processors: Arc<dyn UserProcessors>,

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 use jraft_spi::env::MonoTime;
 
 use super::order::Position;
@@ -67,7 +67,7 @@ impl InFlight {
     ///
     /// Any name may use the first three quarters of the limits. Beyond that, a name may hold only
     /// an equal share of what is free, which leaves room for names that hold little.
-    pub(super) fn has_room_for(&self, name: &[u8], bytes: usize, options: &RpcOptions) -> bool {
+    pub(super) fn has_room_for(&self, name: &[u8], bytes: usize, options: &RuntimeOptions) -> bool {
         let max_requests = options.max_open_requests_per_connection as usize;
         let max_bytes = options.max_frame_bytes as usize;
         // Reading stops at `max_requests`, so the last place is not free.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use jraft_spi::RpcOptions;
+use jraft_spi::RuntimeOptions;
 
 use super::guests::{GUEST_MEMORY_BYTES, Guests};
 use super::memory::MemoryBudget;
@@ -34,7 +34,7 @@ pub(crate) struct PortLimits {
 impl PortLimits {
     /// Derives the limits from the options and from `connection_limit`, the total number of
     /// connections that the operating system allows.
-    pub(crate) fn new(options: &RpcOptions, connection_limit: usize) -> Self {
+    pub(crate) fn new(options: &RuntimeOptions, connection_limit: usize) -> Self {
         let max_pending = PendingConnections::capacity_for(connection_limit);
         let max_admitted = connection_limit.saturating_sub(max_pending);
         let max_clients = max_admitted.min(options.max_connections as usize).max(1);

@@ -12,7 +12,7 @@ use jraft_rpc::io::{Accept, Net, PipeNet, Stream};
 use jraft_spi::env::BoxFuture;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::codec::Framed;
@@ -85,7 +85,7 @@ impl ClientFixture {
     pub fn new() -> Self {
         let net = UnreliableNet::default();
         let dyn_net: Arc<dyn Net> = Arc::new(net.clone());
-        let client = BoltRpcFactory::new(env(), dyn_net, RpcOptions::default()).client();
+        let client = BoltRpcFactory::new(env(), dyn_net, RuntimeOptions::default()).client();
         Self { net, client, endpoint: "a:1".parse().unwrap() }
     }
 

@@ -27,7 +27,7 @@ use jraft_spi::env::{BoxFuture, Env};
 use jraft_spi::identity::Access;
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, LogEntry, LogId, LogIndex, RaftError, RpcOptions, Status, Term};
+use jraft_spi::{Endpoint, LogEntry, LogId, LogIndex, RaftError, RuntimeOptions, Status, Term};
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -259,7 +259,7 @@ pub struct Server {
 }
 
 impl Server {
-    pub async fn start(net: Arc<dyn Net>, node: Arc<FakeNode>, options: RpcOptions) -> Self {
+    pub async fn start(net: Arc<dyn Net>, node: Arc<FakeNode>, options: RuntimeOptions) -> Self {
         Self::start_at("127.0.0.1:0", net, node, options).await
     }
 
@@ -267,7 +267,7 @@ impl Server {
         endpoint: &str,
         net: Arc<dyn Net>,
         node: Arc<FakeNode>,
-        options: RpcOptions,
+        options: RuntimeOptions,
     ) -> Self {
         let factory = BoltRpcFactory::new(env(), Arc::clone(&net), options);
         let endpoint: Endpoint = endpoint.parse().unwrap();
@@ -288,7 +288,7 @@ impl Server {
             connections: AtomicUsize::new(0),
         });
         let factory =
-            BoltRpcFactory::new(env(), Arc::clone(&net) as Arc<dyn Net>, RpcOptions::default());
+            BoltRpcFactory::new(env(), Arc::clone(&net) as Arc<dyn Net>, RuntimeOptions::default());
         (factory.client(), net)
     }
 }

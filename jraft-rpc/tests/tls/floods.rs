@@ -72,7 +72,7 @@ fn listed_member_connects_despite_busy_clients() {
     run_paused(async {
         let fixture = TlsFixture::new();
         let net = fixture.net(&env(), fixture.issue_certificate(&["server"]).members(["member"]));
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_connections = 1;
         let server = Server::start_at("server:1", net, Arc::default(), options).await;
         let (busy_client, to) =

@@ -7,7 +7,7 @@ use tokio::io::AsyncWriteExt;
 
 const MIB: usize = 1 << 20;
 
-async fn start(fixture: &TlsFixture, options: RpcOptions) -> Server {
+async fn start(fixture: &TlsFixture, options: RuntimeOptions) -> Server {
     let net = fixture.net(&env(), fixture.issue_certificate(&["server"]).members(["member"]));
     Server::start_at("server:1", net, Arc::default(), options).await
 }
@@ -39,7 +39,7 @@ fn has_text(response: &ResponseFrame, text: &str) -> bool {
 fn request_is_rejected_before_its_body_arrives() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let server = start(&fixture, RpcOptions::default()).await;
+        let server = start(&fixture, RuntimeOptions::default()).await;
         let guest = &mut connect(&fixture, &server, "guest", 1).await[0];
         let long_name = "x".repeat(30_000);
         let names = Class::ALL.iter().map(|class| class.name()).chain(["unknown", &long_name]);
@@ -70,7 +70,7 @@ async fn assert_serves_other_guest(fixture: &TlsFixture, server: &Server) {
 fn incomplete_requests_of_one_guest_take_half_of_the_budget() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let server = start(&fixture, RpcOptions::default()).await;
+        let server = start(&fixture, RuntimeOptions::default()).await;
         let mut guests = connect(&fixture, &server, "guest", 40).await;
         let frame = user_frame("test.Echo", vec![0; MIB]);
         for guest in &mut guests {
@@ -92,7 +92,7 @@ fn incomplete_requests_of_one_guest_take_half_of_the_budget() {
 fn unread_responses_of_one_guest_take_half_of_the_budget() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let server = start(&fixture, RpcOptions::default()).await;
+        let server = start(&fixture, RuntimeOptions::default()).await;
         let mut guests = connect(&fixture, &server, "guest", 20).await;
         for guest in &mut guests {
             send(guest, &user_frame("test.Echo", "2 MiB")).await;
@@ -111,7 +111,7 @@ fn unread_responses_of_one_guest_take_half_of_the_budget() {
 fn guest_with_all_connections_does_not_lock_out_others() {
     run_paused(async {
         let fixture = TlsFixture::new();
-        let mut options = RpcOptions::default();
+        let mut options = RuntimeOptions::default();
         options.max_connections = 8;
         let server = start(&fixture, options).await;
         // Four of these wait for a slot.
@@ -128,7 +128,7 @@ fn flood_of_small_requests_delays_others_by_a_bounded_number() {
     for (name, request) in [("member", vote("g", 5)), ("other", get_leader())] {
         run_paused(async {
             let fixture = TlsFixture::new();
-            let server = start(&fixture, RpcOptions::default()).await;
+            let server = start(&fixture, RuntimeOptions::default()).await;
             let client = fixture.client(fixture.issue_certificate(&[name]));
             client.call(&server.endpoint, request.clone(), TIMEOUT).await.unwrap();
             let mut guests = connect(&fixture, &server, "guest", 40).await;

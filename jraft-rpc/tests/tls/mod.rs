@@ -21,7 +21,7 @@ use jraft_rpc::io::{Net, PipeNet};
 use jraft_spi::env::{BoxFuture, Clock, Env, MonoTime};
 use jraft_spi::message::*;
 use jraft_spi::rpc::*;
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
@@ -70,7 +70,7 @@ impl TlsFixture {
 }
 
 fn client(env: &Env, net: Arc<dyn Net>) -> Arc<dyn RaftClientService> {
-    BoltRpcFactory::new(env.clone(), net, RpcOptions::default()).client()
+    BoltRpcFactory::new(env.clone(), net, RuntimeOptions::default()).client()
 }
 
 /// A listening server and its log output.
@@ -87,7 +87,7 @@ impl TestServer {
         let mut env =
             env_with_log(slog::Logger::root(slog::Drain::fuse(ChannelDrain(sender)), slog::o!()));
         let net = make_net(&mut env);
-        let factory = BoltRpcFactory::new(env, net, RpcOptions::default());
+        let factory = BoltRpcFactory::new(env, net, RuntimeOptions::default());
         let (endpoint, node): (Endpoint, Arc<FakeNode>) =
             ("server:1".parse().unwrap(), Arc::default());
         let raft = Arc::clone(&node) as Arc<dyn RaftServerService>;

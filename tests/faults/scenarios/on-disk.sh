@@ -17,7 +17,7 @@
 require python3 python3
 [ "$groups" = 1 ] || abort "this scenario supports only one group"
 
-admin() { in_namespace "$client_ns" "$programs/jraft-admin" counter "$peers" "$@" 2>&1; }
+admin() { in_namespace "$client_ns" "$programs/jraft-admin" "$peers" -g counter "$@" 2>&1; }
 count_lines() { cat "$work_dir"/?.err | grep -ciE "$1"; } # PATTERN: counts the matching log lines
 random_pause() { sleep "0.$((RANDOM % 10))$((RANDOM % 10))"; }
 restart() { local i; for i in "$@"; do start_server "$i" $( ((RANDOM % 2)) && echo --fsync-database); done; } # MEMBER...

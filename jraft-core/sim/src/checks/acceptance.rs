@@ -6,10 +6,8 @@
 
 use std::collections::VecDeque;
 
-use jraft_core::rpc::message::{
-    AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse,
-};
 use jraft_core::{LogId, LogIndex, Term};
+use jraft_spi::message::{AppendEntriesRequest, AppendEntriesResponse, RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

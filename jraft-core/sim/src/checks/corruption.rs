@@ -1,10 +1,8 @@
 //! Invariants `detected_corruption` and `readmission`: a node that has lost entries to a corrupt
 //! file detects the loss, and does not vote until a leader has repaired the node.
 
-use jraft_core::rpc::message::{
-    RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
-};
 use jraft_core::{LogId, Term};
+use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_core::status::Role;
 use jraft_core::{LogId, LogIndex, Term};
+use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 
 use super::Observation;
 use super::changes::{appended_conf, is_first_in_term};

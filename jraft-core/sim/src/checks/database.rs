@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::{LogId, LogIndex};
+use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
 use super::node_view::NodeView;

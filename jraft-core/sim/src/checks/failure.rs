@@ -4,8 +4,8 @@
 //! A failed node may still send responses that it prepared before the failure. The check therefore
 //! considers only responses to requests that arrived after the failure.
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::status::Role;
+use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

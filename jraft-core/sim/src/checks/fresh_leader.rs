@@ -5,7 +5,7 @@
 //! as fast. A node may therefore campaign once three quarters of an election timeout have passed in
 //! global time. The check is skipped if the node's clock has jumped since the contact.
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
+use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::rpc::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 use jraft_core::{LogId, Term};
+use jraft_spi::message::{InstallSnapshotRequest, RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -4,8 +4,8 @@
 //! [`super::election_safety`] and [`super::commit_rule`], because those checks count only voters.
 
 use jraft_core::PeerId;
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
+use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
 use super::node_view::NodeView;

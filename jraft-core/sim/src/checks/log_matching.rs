@@ -2,8 +2,8 @@
 //! so are all entries before them.
 
 use jraft_core::Term;
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::storage::LogEntry;
+use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
 use super::record::Fingerprint;

@@ -43,9 +43,9 @@ pub mod votes;
 pub mod write_order;
 
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::storage::LogEntry;
 use jraft_core::{GroupTime, LogId, LogIndex, Term};
+use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use self::coverage::CoverageTracker;
 use self::facts::Facts;

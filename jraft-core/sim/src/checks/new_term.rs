@@ -6,8 +6,8 @@
 //! create different entries with the same index and term.
 
 use jraft_core::Term;
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
+use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};

@@ -5,8 +5,8 @@
 //! therefore a violation only if one of these conditions held from the arrival of the request until
 //! the response.
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 use jraft_core::{PeerId, Term};
+use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 
 use super::facts::Facts;
 use super::fresh_leader::has_recent_contact;

@@ -161,7 +161,7 @@ fn commit_timeout(facts: &Facts) -> u64 {
     let timeout = options.election_timeout_ms + options.raft.max_election_delay_ms;
     // If a leader's last request to a follower was lost, the leader sends that follower nothing
     // more until the request times out.
-    let request_timeout = options.rpc.rpc_default_timeout;
+    let request_timeout = options.rpc_default_timeout;
     (election_timeouts_until_commit(&facts.peers) * timeout + request_timeout) * 1_000_000
 }
 

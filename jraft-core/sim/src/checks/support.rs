@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::rpc::message::{
+use jraft_core::sim::PeerProgress;
+use jraft_core::status::Role;
+use jraft_core::storage::{LogEntry, RaftMeta};
+use jraft_core::{Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, Term};
+use jraft_spi::message::{
     AppendEntriesRequest, AppendEntriesResponse, AppendKind, EntryBatch, InstallSnapshotRequest,
     InstallSnapshotResponse, RaftRequest, RaftResponse, RequestVoteRequest, RequestVoteResponse,
     TimeoutNowRequest,
 };
-use jraft_core::sim::PeerProgress;
-use jraft_core::snapshot::SnapshotUri;
-use jraft_core::status::Role;
-use jraft_core::storage::{LogEntry, RaftMeta};
-use jraft_core::{Configuration, GroupId, LogId, LogIndex, NodeOptions, PeerId, Term};
+use jraft_spi::snapshot::SnapshotUri;
 use parking_lot::Mutex;
 
 use super::facts::Facts;

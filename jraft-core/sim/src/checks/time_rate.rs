@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::{GroupTime, LogId, Term};
+use jraft_spi::message::{RaftRequest, RaftResponse};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

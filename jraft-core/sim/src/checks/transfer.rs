@@ -5,8 +5,8 @@
 //! might never learn whether it commits. The rule does not apply to a leader that sends TimeoutNow
 //! while it steps down for another reason, such as a shutdown.
 
-use jraft_core::rpc::message::RaftRequest;
 use jraft_core::status::Role;
+use jraft_spi::message::RaftRequest;
 
 use super::facts::Facts;
 use super::{Check, Observation, Verdict};
@@ -48,7 +48,7 @@ impl Check for Transfer {
 #[cfg(test)]
 mod tests {
     use jraft_core::Term;
-    use jraft_core::rpc::message::TimeoutNowRequest;
+    use jraft_spi::message::TimeoutNowRequest;
 
     use super::super::support::{FakeNode, World, assert_violates, peer};
     use super::*;

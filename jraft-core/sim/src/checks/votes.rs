@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::rpc::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 use jraft_core::status::Role;
 use jraft_core::{PeerId, Term};
+use jraft_spi::message::{RaftRequest, RaftResponse, RequestVoteRequest};
 
 use super::facts::Facts;
 use super::node_view::NodeView;

@@ -1,8 +1,6 @@
 //! Raft RPC messages, independent of their encoding.
 //!
-//! A transport encodes them, and rejects malformed input before it reaches a node. The enums are
-//! deliberately not `#[non_exhaustive]`: a transport must handle every message, so a new variant
-//! should cause a compile error in any transport that does not handle it.
+//! The RPC layer encodes them, and rejects malformed input before it reaches a node.
 //!
 //! Fields marked as an *extension* do not exist in SOFAJRaft, which neither sends nor reads them.
 

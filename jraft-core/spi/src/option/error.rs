@@ -25,8 +25,8 @@ pub enum OptionError {
         /// A description of the valid values.
         expected: String,
     },
-    /// The option exists in SOFAJRaft, but this library either lacks the setting or configures it
-    /// in another way.
+    /// The option cannot be set here: it is one of SOFAJRaft that this library lacks or configures
+    /// in another way, or it belongs to a shared runtime.
     #[error("option `{name}` is not supported: {reason}")]
     Unsupported {
         /// The name of the option.

@@ -12,7 +12,7 @@ use super::{
     java,
     node::NodeOptions,
     raft::RaftOptions,
-    rpc::RpcOptions,
+    runtime::RuntimeOptions,
     table::Table,
 };
 
@@ -28,10 +28,10 @@ enum RawValue {
 /// The section in which a name is looked up.
 #[derive(Clone, Copy, PartialEq)]
 enum Section {
-    /// The top-level options and the `raft` and `rpc` sections. No name occurs in two of them.
+    /// The top-level options and the `raft` and `runtime` sections. No name occurs in two of them.
     Anywhere,
     Raft,
-    Rpc,
+    Runtime,
 }
 
 const EXPECTED_TABLE: &str = "a table of options";
@@ -40,8 +40,8 @@ impl NodeOptions {
     /// Overrides options from a file in a self-describing serde format, such as TOML or JSON, and
     /// returns warnings for those that have no effect.
     ///
-    /// Names may be in `camelCase` or `snake_case`. Raft and RPC options may be at the top level,
-    /// or nested under `raft` (or `raftOptions`) and `rpc` (or `rpcOptions`).
+    /// Names may be in `camelCase` or `snake_case`. Raft and runtime options may be at the top level,
+    /// or nested under `raft` (or `raftOptions`) and `runtime`.
     ///
     /// # Errors
     ///
@@ -152,9 +152,9 @@ impl NodeOptions {
         let result = match section {
             Section::Anywhere => (self.assign(&name, text))
                 .or_else(|| self.raft.assign(&name, text))
-                .or_else(|| self.rpc.assign(&name, text)),
+                .or_else(|| self.runtime.assign(&name, text)),
             Section::Raft => self.raft.assign(&name, text),
-            Section::Rpc => self.rpc.assign(&name, text),
+            Section::Runtime => self.runtime.assign(&name, text),
         };
         if let Some(result) = result {
             return result.map(|()| None);
@@ -179,7 +179,7 @@ impl Section {
     fn from_name(key: &str) -> Option<Self> {
         match key {
             "raft" | "raft_options" | "raftOptions" => Some(Self::Raft),
-            "rpc" | "rpc_options" | "rpcOptions" => Some(Self::Rpc),
+            "runtime" => Some(Self::Runtime),
             _ => None,
         }
     }
@@ -188,7 +188,7 @@ impl Section {
         match self {
             Self::Anywhere => "",
             Self::Raft => "raft.",
-            Self::Rpc => "rpc.",
+            Self::Runtime => "runtime.",
         }
     }
 }
@@ -205,17 +205,20 @@ fn split_section(section: Section, key: &str) -> (Section, &str) {
 }
 
 /// Creates the error for an unknown name. The error suggests the most similar known name. If
-/// `section` is `Raft` or `Rpc`, both the unknown name and the suggestion are shown with their
+/// `section` is `Raft` or `Runtime`, both the unknown name and the suggestion are shown with their
 /// section prefixes.
 fn unknown_option_error(section: Section, unprefixed_key: &str) -> OptionError {
     let java_names =
         [java::WITHOUT_EFFECT, java::UNSUPPORTED].into_iter().flatten().map(|(name, _)| *name);
-    let names = [&["raft", "rpc"], NodeOptions::NAMES, RaftOptions::NAMES, RpcOptions::NAMES];
+    let names =
+        [&["raft", "runtime"], NodeOptions::NAMES, RaftOptions::NAMES, RuntimeOptions::NAMES];
     let nearest =
         java::nearest_name(unprefixed_key, names.into_iter().flatten().copied().chain(java_names));
     let section_for_name = |name| match section {
-        Section::Raft | Section::Rpc if RaftOptions::NAMES.contains(&name) => Section::Raft,
-        Section::Raft | Section::Rpc if RpcOptions::NAMES.contains(&name) => Section::Rpc,
+        Section::Raft | Section::Runtime if RaftOptions::NAMES.contains(&name) => Section::Raft,
+        Section::Raft | Section::Runtime if RuntimeOptions::NAMES.contains(&name) => {
+            Section::Runtime
+        }
         _ => Section::Anywhere,
     };
     OptionError::Unknown {
@@ -325,5 +328,5 @@ macro_rules! deserialize {
 deserialize! {
     NodeOptions from Anywhere: |node| node;
     RaftOptions from Raft: |node| node.raft;
-    RpcOptions from Rpc: |node| node.rpc;
+    RuntimeOptions from Runtime: |node| node.runtime;
 }

@@ -1,5 +1,5 @@
 //! Node options, with SOFAJRaft's names and units: [`NodeOptions`], [`RaftOptions`] and
-//! [`RpcOptions`].
+//! [`RuntimeOptions`].
 //!
 //! Options are plain data that can be printed, compared and loaded from a file. SOFAJRaft's
 //! `NodeOptions` also holds objects, such as the state machine, and storage paths. Here, those are
@@ -14,7 +14,7 @@ mod java;
 mod layer;
 mod node;
 mod raft;
-mod rpc;
+mod runtime;
 mod table;
 mod value;
 
@@ -22,4 +22,4 @@ pub use choice::{ApplyTaskMode, ReadOnlyOption};
 pub use error::{OptionError, OptionRow, OptionWarning};
 pub use node::NodeOptions;
 pub use raft::RaftOptions;
-pub use rpc::RpcOptions;
+pub use runtime::RuntimeOptions;

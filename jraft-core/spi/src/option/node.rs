@@ -4,7 +4,7 @@ use super::{
     choice::{ApplyTaskMode, ReadOnlyOption},
     error::{OptionError, OptionRow, OptionWarning},
     raft::RaftOptions,
-    rpc::RpcOptions,
+    runtime::RuntimeOptions,
     table::{Table, options},
     value::{Any, JAVA_INT_MAX, OrMinusOne},
 };
@@ -12,7 +12,7 @@ use super::{
 // Each option is written as `name: type = default, valid values`. A `because` clause gives the
 // reason for the valid range, and `parts` lists the nested sections.
 options! {
-    /// All options of a node, including the [`raft`](Self::raft) and [`rpc`](Self::rpc) sections.
+    /// All options of a node, including the [`raft`](Self::raft) and [`runtime`](Self::runtime) sections.
     ///
     /// ```
     /// # use jraft_spi::NodeOptions;
@@ -20,7 +20,7 @@ options! {
     /// let mut options = NodeOptions::default();
     /// options.set("electionTimeoutMs", "500")?;
     /// options.set_pair("raft.max_entries_size=64")?;
-    /// options.rpc.rpc_default_timeout = 2000;
+    /// options.rpc_default_timeout = 2000;
     /// options.validate()
     /// # }
     /// ```
@@ -76,11 +76,23 @@ options! {
         /// leader first transfers leadership, which may take up to 2 more seconds (milliseconds;
         /// not in SOFAJRaft).
         shutdown_timeout_ms: u64 = 5000, 0..=JAVA_INT_MAX;
+        /// The timeout for RPCs that have no timeout option of their own (milliseconds;
+        /// SOFAJRaft: 5000).
+        rpc_default_timeout: u64 = 5000, 1..=JAVA_INT_MAX;
+        /// How long a leader waits for the next chunk request from a follower that is downloading a
+        /// snapshot. SOFAJRaft applies this timeout to the entire installation instead. If
+        /// snapshots are large, increase it on members that run SOFAJRaft (milliseconds; SOFAJRaft:
+        /// 300000).
+        rpc_install_snapshot_timeout: u64 = 300_000, 1..=JAVA_INT_MAX;
+        /// The maximum encoded size of a command or query of a remote client. Half of
+        /// `max_frame_bytes` applies if that is less (bytes; not in SOFAJRaft).
+        max_call_bytes: u32 = 1024 * 1024, 1024..=JAVA_INT_MAX;
         parts {
             /// Replication, log and snapshot options.
             raft: RaftOptions,
-            /// Transport options.
-            rpc: RpcOptions,
+            /// The options of the runtime that the service creates if it is given none. With a shared
+            /// runtime, they must be at their defaults, or equal to those of that runtime.
+            runtime: RuntimeOptions,
         }
     }
 }
@@ -95,15 +107,15 @@ impl NodeOptions {
     pub fn validate(&self) -> Result<(), OptionError> {
         self.check()?;
         self.raft.check()?;
-        self.rpc.check()?;
+        self.runtime.check()?;
         for (name, bytes) in [
             ("max_body_size", self.raft.max_body_size),
             ("max_byte_count_per_rpc", self.raft.max_byte_count_per_rpc),
         ] {
-            if self.rpc.max_frame_bytes <= bytes {
+            if self.runtime.max_frame_bytes <= bytes {
                 return Err(OptionError::BadValue {
                     name: "max_frame_bytes".to_owned(),
-                    value: self.rpc.max_frame_bytes.to_string(),
+                    value: self.runtime.max_frame_bytes.to_string(),
                     expected: format!(
                         "more than `{name}` ({bytes}), so that a full request fits in a frame"
                     ),
@@ -113,12 +125,12 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// Lists all options in a stable order: top-level, then Raft, then RPC.
+    /// Lists all options in a stable order: top-level, then Raft, then runtime.
     pub fn rows(&self) -> Vec<OptionRow> {
         let mut rows = Vec::new();
         self.list(&mut rows);
         self.raft.list(&mut rows);
-        self.rpc.list(&mut rows);
+        self.runtime.list(&mut rows);
         rows
     }
 

@@ -63,9 +63,6 @@ options! {
         /// increments its term again. If disabled, a node that can send but not receive deposes
         /// every new leader (SOFAJRaft: true).
         step_down_when_vote_timedout: bool = true, Any;
-        /// The size of a write-ahead log segment file. The first group to open a data directory
-        /// determines the size for all of its groups (bytes; not in SOFAJRaft).
-        wal_segment_bytes: u64 = 64 * 1024 * 1024, 8192..=MAX_SEGMENT_BYTES;
         /// Triggers a snapshot when the log has grown by this much since the last snapshot. If the
         /// last snapshot is larger than this value, the log must grow by the size of that snapshot
         /// instead; 0 disables the trigger. For a state machine on disk, it triggers a checkpoint,
@@ -86,13 +83,5 @@ options! {
         /// it is larger. A follower that needs more receives another snapshot (bytes; not in
         /// SOFAJRaft).
         log_retention_for_peer_bytes: u64 = 1024 * 1024 * 1024, 0..=i64::MAX;
-        /// The target size of the entries of all groups in a data directory; no effect on a
-        /// directory with one group. Above it, each group compacts its log to an equal share of at
-        /// least 4 MiB. A group that falls far behind with that rejects entries. Each group applies
-        /// its own value, so give all groups the same (bytes; not in SOFAJRaft).
-        log_dir_bytes: u64 = 4 * 1024 * 1024 * 1024, 1..=i64::MAX;
     }
 }
-
-/// The maximum of `wal_segment_bytes`. An offset within a segment must fit in four bytes.
-const MAX_SEGMENT_BYTES: i64 = 1 << 31;

@@ -203,7 +203,7 @@ where
     service.handle().propose(0).await.unwrap();
     let second = service.node().snapshot().await;
     sleep_ms(1000).await;
-    let latest_snapshot = service.node().report().log.snapshot;
+    let latest_snapshot = service.node().status().snapshot.index.0;
     service.shutdown().await.unwrap();
 
     let service = start().await.unwrap();
@@ -319,7 +319,7 @@ fn change_fails_if_new_voter_cannot_load_snapshot() {
         let a = host.builder("a:1", "a:1").start(CannotLoad).await.unwrap();
         a.node().propose::<()>("first").await.unwrap();
         a.node().snapshot().await.unwrap();
-        wait_until(|| a.node().report().log.first > 1).await;
+        wait_until(|| a.node().metrics().log.first.0 > 1).await;
 
         let _b = host.builder("b:1", "").start(CannotLoad).await.unwrap();
         // The second attempt finds the snapshot already installed.

@@ -14,6 +14,7 @@ use jraft_spi::rpc::{
 use parking_lot::Mutex;
 
 use super::TestHost;
+use crate::harness::{network, runtime_with_rpc};
 use crate::node::Node;
 use crate::service::{RaftGroupBuilder, RaftGroupService};
 
@@ -52,13 +53,17 @@ impl FaultyHost {
         dir: &std::path::Path,
     ) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf).data_dir(dir);
-        self.connect(builder.runtime(&self.host.runtime), address)
+        self.connect(builder, address)
     }
 
     fn connect(&self, builder: RaftGroupBuilder, address: &str) -> RaftGroupBuilder {
-        let inner = self.host.network.factory(&self.host.runtime.env());
+        let inner = network().factory(&self.host.runtime.env());
         let from = address.parse().unwrap();
-        builder.rpc(Arc::new(Transport { inner, from, faults: Arc::clone(&self.faults) }))
+        builder.runtime(&runtime_with_rpc(Transport {
+            inner,
+            from,
+            faults: Arc::clone(&self.faults),
+        }))
     }
 
     pub(crate) fn inject(&self, address: &str, fault: Fault) {

@@ -307,7 +307,7 @@ fn unordered_state_is_not_reported_as_diverged() {
         for key in 0..20 {
             members[0].handle().propose(key).await.unwrap();
         }
-        let cli = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::new(&host.runtime);
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let check = cli.check_hash(&"g".parse().unwrap(), &conf).await.unwrap();
         // `states` groups the members by state hash. It is empty because no member reports a hash.

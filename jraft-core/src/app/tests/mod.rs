@@ -19,26 +19,26 @@ use super::{App, AppHandle};
 use crate::command::tests::send_forward_request;
 use crate::error::{Error, Rejection};
 pub(crate) use crate::harness::in_virtual_time;
-use crate::harness::{block, blocking_runtime, in_real_time, runtime};
-use crate::memory::Network;
+use crate::harness::{
+    block, blocking_runtime, in_real_time, network, runtime, runtime_builder, runtime_options,
+};
 use crate::node::Node;
 use crate::node_status::Role;
 use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime, block_on};
 
-/// A runtime and an in-memory network, shared by all members of a test.
+/// A runtime and an in-memory shared by all members of a test.
 pub(crate) struct TestHost {
     pub(crate) runtime: Runtime,
-    pub(crate) network: Network,
 }
 
 impl TestHost {
     pub(crate) fn new() -> Self {
-        Self { runtime: runtime(), network: Network::new() }
+        Self { runtime: runtime() }
     }
 
     pub(crate) fn builder(&self, address: &str, conf: &str) -> RaftGroupBuilder {
         let builder = RaftGroupService::builder("g", address).initial_conf(conf);
-        let builder = builder.runtime(&self.runtime).in_memory(&self.network);
+        let builder = builder.runtime(&self.runtime).in_memory();
         builder.configure(|options| options.election_timeout_ms = 1000)
     }
 
@@ -61,7 +61,7 @@ impl TestHost {
         service: &RaftGroupService<AppHandle<A>>,
         payload: Vec<u8>,
     ) -> Result<(), Status> {
-        let client = self.network.factory(&self.runtime.env()).client();
+        let client = network().factory(&self.runtime.env()).client();
         send_forward_request(service.node(), &*client, payload).await
     }
 }
@@ -189,8 +189,10 @@ fn rejects_invalid_command_without_retry() {
             options.request_timeout_ms = 600_000;
             options.raft.max_body_size = 1024;
             options.raft.max_byte_count_per_rpc = 1024;
-            options.rpc.max_frame_bytes = 4096;
         });
+        let mut options = runtime_options();
+        options.max_frame_bytes = 4096;
+        let follower = follower.runtime(&runtime_builder().options(options).build().unwrap());
         let follower = follower.start_app(Text::default()).await.unwrap();
         // The follower rejects an oversized command by itself, without contacting a leader.
         let error = follower.handle().propose("x".repeat(3000)).await.unwrap_err();
@@ -338,7 +340,7 @@ fn reads_never_block_or_see_partial_apply() {
     in_virtual_time(async {
         // This runtime lets `Pair::apply` call `block`, which simulates a blocking wait on virtual
         // time.
-        let host = TestHost { runtime: blocking_runtime(), network: Network::new() };
+        let host = TestHost { runtime: blocking_runtime() };
         let service = host.builder("a:1", "a:1").start_app(Pair::default()).await.unwrap();
         let handle = service.handle().clone();
         handle.propose(3).await.unwrap();

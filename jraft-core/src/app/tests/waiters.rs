@@ -16,7 +16,6 @@ use super::{Counter, TestHost, in_virtual_time};
 use crate::app::{App, AppHandle};
 use crate::error::Rejection;
 use crate::harness::{block, blocking_runtime, sleep_ms, wait_until};
-use crate::memory::Network;
 use crate::service::RaftGroupService;
 
 type Service = RaftGroupService<AppHandle<Counter>>;
@@ -195,7 +194,7 @@ impl App for Blocking {
 }
 
 async fn start_blocking() -> (TestHost, RaftGroupService<AppHandle<Blocking>>, Arc<Notify>) {
-    let host = TestHost { runtime: blocking_runtime(), network: Network::new() };
+    let host = TestHost { runtime: blocking_runtime() };
     let resume = Arc::<Notify>::default();
     let service = host.builder("a:1", "a:1").start_app(Blocking { resume: Arc::clone(&resume) });
     let service = service.await.unwrap();

@@ -42,7 +42,7 @@ impl UserProcessor for BatchProcessor {
     }
 
     fn max_body_bytes(&self) -> usize {
-        self.member.node.options().rpc.max_frame_bytes as usize
+        self.member.node.options().runtime.max_frame_bytes as usize
     }
 
     fn handle(&self, request: UserRequest, reply: Replier) {
@@ -99,7 +99,7 @@ fn validate_all(
     commands: &[BatchCommand<'_>],
     time: GroupTime,
 ) -> Result<(), BatchResponse> {
-    let max_frame_bytes = leader.node.options().rpc.max_frame_bytes as usize;
+    let max_frame_bytes = leader.node.options().runtime.max_frame_bytes as usize;
     let mut invalid = Vec::new();
     for command in commands {
         match validate(leader, command, time) {

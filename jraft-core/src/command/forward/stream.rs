@@ -120,7 +120,8 @@ impl Stream {
     /// so a steady supply of invalid commands could otherwise starve the valid ones.
     fn batch_len(&self, member: &Member, unsent: &VecDeque<Command>) -> usize {
         let options = member.node.options();
-        let max_bytes = options.raft.max_body_size.min(options.rpc.max_frame_bytes / 2) as usize;
+        let max_bytes =
+            options.raft.max_body_size.min(options.runtime.max_frame_bytes / 2) as usize;
         let (was_sent, mut bytes) = (unsent[0].was_sent, 0);
         let fits = |command: &&Command| {
             bytes += COMMAND_OVERHEAD + command.envelope.len();

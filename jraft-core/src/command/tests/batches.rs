@@ -13,6 +13,7 @@ use crate::app::tests::{TestHost, in_virtual_time};
 use crate::command::RequestId;
 use crate::command::forward::batch::{self, BatchCommand, BatchResponse};
 use crate::error::{Error, Rejection};
+use crate::harness::network;
 use crate::harness::sleep_ms;
 use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
 
@@ -134,13 +135,13 @@ fn full_queue_rejects_commands_until_results_arrive() {
             (0..7).for_each(|number| drop(member.propose(number)));
             let last = member.propose(7);
             assert!(is_busy(&member.propose(8).now_or_never().unwrap()));
-            assert_eq!(member.node().report().proposals.queued, 8);
+            assert_eq!(member.node().metrics().proposals.queued, 8);
             last.await.unwrap();
             member.propose(9).await.unwrap();
         }
         // The leader has also proposed the entry that records the protocol version.
         for (member, committed) in [(group.leader(), 10), (group.follower(), 9)] {
-            let report = member.node().report().proposals;
+            let report = member.node().metrics().proposals;
             assert_eq!(
                 (report.committed, report.rejected["busy"], report.queued),
                 (committed, 1, 0)
@@ -214,7 +215,7 @@ fn timeout_distinguishes_unsent_commands_from_those_in_flight() {
         sleep_ms(100).await;
         assert!(group.follower().propose(3).await.unwrap_err().is_rejected());
         assert!(matches!(in_flight.await, Err(Error::Unknown(_))));
-        let report = group.follower().node().report().proposals;
+        let report = group.follower().node().metrics().proposals;
         assert_eq!((report.rejected.values().sum::<u64>(), report.unknown), (2, 1));
         group.inject(|_| Fault::None);
         group.follower().propose(4).await.unwrap();
@@ -281,7 +282,7 @@ fn leader_rejects_batches_of_non_members_and_other_terms_and_malformed_commands(
         members[0].handle().propose("one").await.unwrap();
         members.sort_by_key(|member| !member.node().is_leader());
         let (leader, status) = (members[0].node(), members[0].node().status());
-        let client = host.network.factory(&host.runtime.env()).client();
+        let client = network().factory(&host.runtime.env()).client();
         let send = async |body: Vec<u8>| {
             let request = UserMessage::new(batch::request_name(leader.group(), leader.id()), body);
             let response = client.invoke(leader.id().endpoint(), request, Duration::from_secs(9));

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::app::tests::TestHost;
 use crate::app::{App, AppHandle};
+use crate::harness::{network, runtime, runtime_with_rpc};
 use crate::service::RaftGroupService;
 
 /// Lists its commands, and replies with the length of the list.
@@ -82,13 +83,12 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) async fn start(configure: fn(&mut NodeOptions)) -> Self {
-        let (host, faults) = (TestHost::new(), Arc::default());
-        let env = host.runtime.env();
-        let inner = host.network.factory(&env);
-        let factory = Arc::new(Faulty { inner, env, faults: Arc::clone(&faults) });
+        let (env, faults) = (runtime().env(), Arc::default());
+        let factory = Faulty { inner: network().factory(&env), env, faults: Arc::clone(&faults) };
+        let host = TestHost { runtime: runtime_with_rpc(factory) };
         let mut members = Vec::new();
         for address in ["a:1", "b:1", "c:1"] {
-            let builder = host.builder(address, "a:1,b:1,c:1").rpc(Arc::clone(&factory) as _);
+            let builder = host.builder(address, "a:1,b:1,c:1");
             members.push(builder.configure(configure).start_app(List::default()).await.unwrap());
         }
         // Wait for a leader, and for the entry that records the protocol version.
@@ -122,7 +122,7 @@ impl Group {
         let env = self.host.runtime.env();
         env.sleep(Duration::from_millis(100)).await;
         let last = self.leader().node().snapshot().await.unwrap();
-        while self.leader().node().report().log.first <= last.index.0 {
+        while self.leader().node().metrics().log.first.0 <= last.index.0 {
             env.sleep(Duration::from_millis(100)).await;
         }
     }

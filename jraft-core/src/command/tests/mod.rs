@@ -20,10 +20,11 @@ use super::{RawHandle, RequestId};
 use crate::admin::CliService;
 use crate::app::tests::{Counter, TestHost, in_virtual_time};
 use crate::error::Error;
+use crate::harness::runtime_builder;
 use crate::node::Node;
 use crate::node_status::Role;
 use crate::raft::replication::batch::{BatchHeader, BatchOutcome};
-use crate::service::{RaftGroupBuilder, RaftGroupService, Runtime};
+use crate::service::{RaftGroupBuilder, RaftGroupService};
 use crate::state_machine::{
     ApplyError, Entries, ForwardingStateMachine, SaveSnapshot, SnapshotReader, StateMachine,
 };
@@ -181,7 +182,7 @@ fn hash_check_names_diverged_member() {
         let lines = Arc::clone(&journal.0);
         let members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
-        let cli = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::new(&host.runtime);
         let group = "g".parse().unwrap();
         let conf = "a:1,b:1,c:1".parse().unwrap();
         let passed_check = cli.check_hash(&group, &conf).await.unwrap();
@@ -205,7 +206,7 @@ fn divergence_is_reported_until_check_passes() {
         let lines = Arc::clone(&journal.0);
         let members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
-        let cli = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::new(&host.runtime);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let wait_for_reporters = |count| {
             let (env, members) = (host.runtime.env(), &members);
@@ -250,7 +251,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         let mut members = start_three_members_with_third_running(&host, journal).await;
         members[0].handle().propose("one").await.unwrap();
         lines.lock().push("injected".to_owned());
-        let cli = CliService::in_memory(&host.runtime, &host.network);
+        let cli = CliService::new(&host.runtime);
         let (group, conf) = ("g".parse().unwrap(), "a:1,b:1,c:1".parse().unwrap());
         let check = cli.check_hash(&group, &conf).await.unwrap();
         assert!(check.has_diverged(), "{check}");
@@ -258,7 +259,7 @@ fn empty_member_receives_snapshot_after_divergence() {
         let empty_member = host.builder("c:1", "a:1,b:1,c:1").start_forwarding(Journal::default());
         let empty_member = empty_member.await.unwrap();
         // `log.snapshot` is the last index that the member's snapshot includes.
-        while empty_member.node().report().log.snapshot < check.index.0 {
+        while empty_member.node().status().snapshot.index.0 < check.index.0 {
             host.runtime.env().sleep(Duration::from_millis(20)).await;
         }
         host.runtime.shutdown().await.unwrap();
@@ -365,7 +366,7 @@ fn request_id_does_not_depend_on_wall_clock() {
         let leader = host.builder("a:1", conf).start_forwarding(Journal::default()).await.unwrap();
         let mut env = host.runtime.env();
         env.clock = Arc::new(SkewedClock(env.clock));
-        let skewed_runtime = Runtime::builder().env(env).build().unwrap();
+        let skewed_runtime = runtime_builder().env(env).build().unwrap();
         let learner = host.builder("b:1", conf).runtime(&skewed_runtime);
         let learner = learner.start_forwarding(Journal::default()).await.unwrap();
         let valid_id = leader.handle().new_request_id();

@@ -2,8 +2,8 @@
 //! the page is requested. Groups added with `StatusPort::watch` are also queried periodically, to
 //! build their load history.
 //!
-//! The page of all groups needs one listing per process. Details and history are kept only for the
-//! groups that were viewed recently, unless there are few groups.
+//! Details and history are kept only for the groups that were viewed recently, unless there are
+//! few groups.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -12,12 +12,10 @@ use std::time::Duration;
 use jraft_spi::env::MonoTime;
 use jraft_spi::{Configuration, Endpoint, GroupId, PeerId};
 
-use crate::admin::{
-    CliService, ClusterOverview, Inventory, LeaderLoad, MemberStatus, Overview, leader_load,
-};
+use crate::admin::CliService;
+use crate::admin::health::{ClusterHealth, Inventory, Load};
 use crate::explain::{Diagnosis, Record, explain, explain_no_leader};
 use crate::node::Node;
-use crate::report::NodeReport;
 use crate::service::Runtime;
 use crate::sync::Mutex;
 
@@ -29,14 +27,12 @@ pub(super) struct Groups {
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
     /// Processes whose groups are shown even if they share no group with this one.
     seeds: Mutex<Vec<Endpoint>>,
-    /// The latest overview of all groups, and when its collection ended.
-    cluster: tokio::sync::Mutex<Option<(MonoTime, Arc<ClusterOverview>)>>,
-    /// The members of the groups in that overview.
+    /// The latest health of all groups (`None`) and of single groups, and when its collection ended.
+    health: tokio::sync::Mutex<BTreeMap<Option<GroupId>, (MonoTime, Arc<ClusterHealth>)>>,
+    /// The members of the groups that were found when all groups were last assessed.
     discovered: Mutex<BTreeMap<GroupId, Configuration>>,
     /// The groups whose details were requested recently, with the time of the last request.
     viewed: Mutex<BTreeMap<GroupId, MonoTime>>,
-    /// The latest overview (health summary) of each group, and when it was collected.
-    overviews: tokio::sync::Mutex<BTreeMap<GroupId, (MonoTime, Overview)>>,
     history: Mutex<BTreeMap<GroupId, History>>,
     /// The latest diagnoses of each group, and when they were refreshed.
     diagnoses: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Diagnosis>)>>,
@@ -46,29 +42,27 @@ pub(super) struct Groups {
 pub(super) enum Selection {
     Nothing,
     Group(GroupId),
-    Cluster(Arc<ClusterOverview>),
+    Cluster,
 }
 
 /// The recent load samples of a group.
-#[derive(Clone, Default)]
-pub(super) struct History {
-    last_report: Option<Box<NodeReport>>,
-    pub(super) samples: VecDeque<LeaderLoad>,
+#[derive(Default)]
+struct History {
+    baseline: Option<ClusterHealth>,
+    samples: VecDeque<Load>,
 }
 
 /// Maximum number of load samples kept per group: five minutes, at one sample every five seconds.
 const MAX_SAMPLES: usize = 60;
-/// How long an overview is cached. This limits the rate of RPCs, however often the page is
+/// How long the health is cached. This limits the rate of RPCs, however often the page is
 /// requested.
-const OVERVIEW_TTL: Duration = Duration::from_millis(900);
+const HEALTH_TTL: Duration = Duration::from_millis(900);
 /// How long diagnoses are cached before a request triggers a refresh.
 const DIAGNOSES_TTL: Duration = Duration::from_secs(3);
 /// Maximum number of diagnoses shown. A diagnosis explains a leader change or a missing leader.
 const MAX_DIAGNOSES: usize = 10;
-/// Timeout for a status request to a remote member.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// Timeout for each page of the groups of a remote process.
-const LIST_TIMEOUT: Duration = Duration::from_millis(600);
+const LIST_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum number of groups whose load is sampled without being viewed, and of viewed groups.
 const MAX_SAMPLED_GROUPS: usize = 16;
 /// How long the load of a group is sampled after its page was last requested.
@@ -81,10 +75,9 @@ impl Groups {
             cli: CliService::new(runtime),
             watched: Mutex::default(),
             seeds: Mutex::default(),
-            cluster: tokio::sync::Mutex::default(),
             discovered: Mutex::default(),
             viewed: Mutex::default(),
-            overviews: tokio::sync::Mutex::default(),
+            health: tokio::sync::Mutex::default(),
             history: Mutex::default(),
             diagnoses: Mutex::default(),
         }
@@ -111,12 +104,12 @@ impl Groups {
         let mut ids = self.group_ids();
         let has_cluster = ids.len() > 1 || !self.seeds.lock().is_empty();
         let group = match group.map(str::parse::<GroupId>) {
-            None if has_cluster => return Selection::Cluster(self.cluster().await),
+            None if has_cluster => return Selection::Cluster,
             None => ids.pop_first(),
             Some(Ok(group)) if ids.contains(&group) => Some(group),
             Some(Ok(group)) if has_cluster => {
                 if self.remote_members(&group).is_none() {
-                    self.cluster().await;
+                    self.health(/* group */ None).await;
                 }
                 self.remote_members(&group).map(|_| group)
             }
@@ -138,67 +131,50 @@ impl Groups {
         watched.or_else(|| self.discovered.lock().get(group).cloned())
     }
 
-    /// Returns the overview of all groups. Local nodes are read directly, as in `member_statuses`.
-    async fn cluster(&self) -> Arc<ClusterOverview> {
+    /// Returns the health of `group`, or of all groups.
+    pub(super) async fn health(&self, group: Option<&GroupId>) -> Arc<ClusterHealth> {
         let clock = self.runtime.env().clock;
-        let mut cached = self.cluster.lock().await;
-        let now = clock.now();
-        if let Some((collected_at, cluster)) = &*cached
-            && now.since(*collected_at) < OVERVIEW_TTL
+        let mut cache = self.health.lock().await;
+        let (now, cached) = (clock.now(), cache.get(&group.cloned()));
+        if let Some((collected_at, health)) = cached
+            && now.since(*collected_at) < HEALTH_TTL
         {
-            return Arc::clone(cluster);
+            return Arc::clone(health);
         }
-        let mut seeds = self.seeds.lock().clone();
-        let watched: Vec<Configuration> = self.watched.lock().values().cloned().collect();
-        seeds.extend(
-            watched.iter().flat_map(Configuration::peers).map(|peer| peer.endpoint().clone()),
-        );
-        let mut local = Inventory::default();
-        local.add_nodes(self.runtime.nodes().iter().map(Node::summary));
-        let inventory = self.cli.complete_inventory(local, &seeds, LIST_TIMEOUT).await;
-        let members = inventory.best_views().map(|view| (view.group.clone(), view.conf.clone()));
-        let members = members.collect();
-        *self.discovered.lock() = members;
-        let previous = cached.as_ref().map(|(_, cluster)| &**cluster);
-        let cluster = Arc::new(ClusterOverview::new(&inventory, now, previous));
-        *cached = Some((clock.now(), Arc::clone(&cluster)));
-        cluster
+        let inventory = self.inventory(group).await;
+        let previous = cached.map(|(_, health)| &**health);
+        let health = Arc::new(ClusterHealth::new(&inventory, now, previous));
+        if group.is_none() {
+            let members = health.groups.iter().map(|it| (it.group.clone(), it.conf.clone()));
+            *self.discovered.lock() = members.collect();
+        }
+        cache.insert(group.cloned(), (clock.now(), Arc::clone(&health)));
+        health
     }
 
-    pub(super) async fn overview(&self, group: &GroupId) -> Overview {
-        let clock = self.runtime.env().clock;
-        let mut overviews = self.overviews.lock().await;
-        let previous = overviews.get(group);
-        if let Some((collected_at, overview)) = previous
-            && clock.now().since(*collected_at) < OVERVIEW_TTL
-        {
-            return overview.clone();
+    async fn inventory(&self, group: Option<&GroupId>) -> Inventory {
+        let local = self.local_inventory(group);
+        let mut seeds: Vec<PeerId> = Vec::new();
+        match group {
+            Some(group) => {
+                seeds.extend_from_slice(self.remote_members(group).unwrap_or_default().peers())
+            }
+            None => {
+                seeds.extend(self.seeds.lock().iter().cloned().map(PeerId::from));
+                seeds.extend(self.watched.lock().values().flat_map(Configuration::peers).cloned());
+            }
         }
-        let statuses = self.member_statuses(group).await;
-        let overview = Overview::new(group, &statuses, previous.map(|(_, overview)| overview));
-        overviews.insert(group.clone(), (clock.now(), overview.clone()));
-        overview
+        self.cli.discover(local, &seeds, LIST_TIMEOUT).await
     }
 
-    /// Returns the status of each member. Local nodes are read directly instead of by RPC, because
-    /// a node with an in-memory transport cannot be reached over the network.
-    async fn member_statuses(&self, group: &GroupId) -> Vec<MemberStatus> {
-        let nodes = self.runtime.nodes_of(group);
-        if let Some(members) = self.remote_members(group).filter(|_| nodes.is_empty()) {
-            return self.cli.get_member_statuses(group, &members).await;
+    /// Reads the local nodes directly, so that they are shown even if they have `disable_cli`.
+    fn local_inventory(&self, group: Option<&GroupId>) -> Inventory {
+        let mut inventory = Inventory::new(group.cloned());
+        let nodes = group.map_or_else(|| self.runtime.nodes(), |it| self.runtime.nodes_of(it));
+        for node in nodes {
+            inventory.add(node.report(), group.map(|_| node.metrics()));
         }
-        let mut statuses: Vec<MemberStatus> = nodes
-            .iter()
-            .map(|node| MemberStatus::from_report(node.id().clone(), node.report()))
-            .collect();
-        let confs = statuses.iter().filter_map(|member| Some(&member.status()?.conf));
-        let mut remote_peers: Vec<PeerId> =
-            confs.flat_map(|conf| conf.peers().iter().chain(conf.learners())).cloned().collect();
-        remote_peers.sort();
-        remote_peers.dedup();
-        remote_peers.retain(|peer| statuses.iter().all(|member| member.peer != *peer));
-        statuses.extend(self.cli.get_peer_statuses(group, remote_peers, STATUS_TIMEOUT).await);
-        statuses
+        inventory
     }
 
     /// Returns the cached diagnoses, newest first. A stale cache is refreshed in the background, so
@@ -221,16 +197,14 @@ impl Groups {
     }
 
     async fn refresh_diagnoses(&self, group: GroupId) {
-        let local_nodes = self.runtime.nodes_of(&group);
-        let local_conf = local_nodes.first().map(|node| node.status().conf);
-        let conf = local_conf.or_else(|| self.remote_members(&group)).unwrap_or_default();
-        let members = self.cli.get_records(&group, &conf).await;
-        let remote_records = members
-            .into_iter()
-            .filter(|member| local_nodes.iter().all(|node| *node.id() != member.peer));
-        let remote_records = remote_records.flat_map(|member| member.records.unwrap_or_default());
-        let records: Vec<Record> =
-            self.local_records(&group).into_iter().chain(remote_records).collect();
+        let mut inventory = self.inventory(Some(&group)).await;
+        for nodes in inventory.groups.values_mut() {
+            let is_local = |peer: &PeerId| self.runtime.node_manager().get(&group, peer).is_some();
+            nodes.nodes.retain(|peer, _| !is_local(peer));
+        }
+        inventory.groups.retain(|_, group| !group.nodes.is_empty());
+        let mut records = self.local_records(&group);
+        records.extend(self.cli.records(&inventory).await.groups.into_values().flatten());
         let refreshed = diagnose(&records);
         self.diagnoses.lock().insert(group, (self.runtime.env().clock.now(), refreshed));
     }
@@ -261,30 +235,31 @@ impl Groups {
         let ids = self.sampled_groups();
         self.history.lock().retain(|group, _| ids.contains(group));
         self.diagnoses.lock().retain(|group, _| ids.contains(group));
-        self.overviews.lock().await.retain(|group, _| ids.contains(group));
+        self.health
+            .lock()
+            .await
+            .retain(|group, _| group.as_ref().is_none_or(|it| ids.contains(it)));
         for group in ids {
-            let nodes = self.runtime.nodes_of(&group);
-            let is_leader = |node: &&Node| node.is_leader();
-            let report = match nodes.iter().find(is_leader).or_else(|| nodes.first()) {
-                Some(node) => Some(Box::new(node.report())),
-                // An overview contains the leader's report.
-                None => self.overview(&group).await.report,
-            };
-            let mut history = self.history.lock();
-            let history_entry = history.entry(group).or_default();
-            let load = report
-                .as_deref()
-                .map(|report| leader_load(report, history_entry.last_report.as_deref()));
-            history_entry.samples.push_back(load.unwrap_or_default());
-            history_entry.last_report = report;
-            if history_entry.samples.len() > MAX_SAMPLES {
-                history_entry.samples.pop_front();
+            let mut inventory = self.local_inventory(Some(&group));
+            if inventory.groups.is_empty() {
+                inventory = self.inventory(Some(&group)).await;
+            }
+            let now = self.runtime.env().clock.now();
+            let mut histories = self.history.lock();
+            let history = histories.entry(group).or_default();
+            let health = ClusterHealth::new(&inventory, now, history.baseline.as_ref());
+            history.samples.push_back(health.groups.first().map(|it| it.load).unwrap_or_default());
+            history.baseline = Some(health);
+            if history.samples.len() > MAX_SAMPLES {
+                history.samples.pop_front();
             }
         }
     }
 
-    pub(super) fn history(&self, group: &GroupId) -> History {
-        self.history.lock().get(group).cloned().unwrap_or_default()
+    /// Returns the load samples of `group`, oldest first.
+    pub(super) fn history(&self, group: &GroupId) -> Vec<Load> {
+        let histories = self.history.lock();
+        histories.get(group).map(|history| history.samples.clone().into()).unwrap_or_default()
     }
 }
 

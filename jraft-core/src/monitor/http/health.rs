@@ -8,14 +8,14 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node_status::Role;
-use crate::report::NodeReport;
+use crate::report::{Check, NodeReport};
 use crate::service::Runtime;
 
 /// Whether all checks passed, and a response body with one line per check.
 pub(super) type Health = (bool, String);
 
 /// The name of a check, and the problem if it fails.
-type Check = (String, Option<String>);
+type CheckResult = (String, Option<String>);
 
 /// An event loop that does not run a task within this time is considered stalled.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,10 +43,9 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
     }
     let nodes = runtime.nodes();
     let has_failed = |node: &&Node| node.status().role == Role::Error;
-    let have_all_failed = nodes.iter().all(|node| has_failed(&node) || node.group_report().removed);
-    let reason = |node: &Node| {
-        node.group_report().warnings.into_iter().next().unwrap_or_else(|| "failed".into())
-    };
+    let have_all_failed = nodes.iter().all(|node| has_failed(&node) || node.report().removed);
+    let reason =
+        |node: &Node| node.report().warnings.into_iter().next().unwrap_or_else(|| "failed".into());
     let failed = nodes.iter().find(has_failed).filter(|_| have_all_failed);
     checks.push(("nodes".to_owned(), failed.map(reason)));
     summarize(checks)
@@ -55,7 +54,7 @@ pub(super) async fn check_liveness(runtime: &Runtime) -> Health {
 /// Checks whether the local nodes of `group` are ready to serve clients.
 pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Health {
     let nodes = runtime.nodes_of(group);
-    summarize(check_nodes(nodes.iter().map(Node::group_report).collect()))
+    summarize(check_nodes(nodes.iter().map(Node::report).collect()))
 }
 
 /// Checks whether the process is ready in all of its groups. A rolling restart waits for this
@@ -63,7 +62,7 @@ pub(super) fn check_group_readiness(runtime: &Runtime, group: &GroupId) -> Healt
 pub(super) fn check_readiness(runtime: &Runtime) -> Health {
     let nodes = runtime.nodes();
     let (removed, members): (Vec<_>, Vec<_>) =
-        nodes.iter().map(Node::group_report).partition(|report| report.removed);
+        nodes.iter().map(Node::report).partition(|report| report.removed);
     let mut checks = Vec::new();
     #[cfg(feature = "wal")]
     checks.extend(check_stored_groups(runtime, &nodes));
@@ -78,7 +77,7 @@ pub(super) fn check_readiness(runtime: &Runtime) -> Health {
 /// Returns a failed check for each data directory that stores a group without a node. The other
 /// members of that group cannot rely on this process.
 #[cfg(feature = "wal")]
-fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<Check> {
+fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<CheckResult> {
     let running: std::collections::BTreeSet<&GroupId> = nodes.iter().map(Node::group).collect();
     let mut checks = Vec::new();
     for (path, log) in runtime.directory_logs() {
@@ -101,7 +100,7 @@ fn check_stored_groups(runtime: &Runtime, nodes: &[Node]) -> Vec<Check> {
 }
 
 /// Returns the readiness checks of the nodes. For several groups, only failed checks are listed.
-fn check_nodes(reports: Vec<NodeReport>) -> Vec<Check> {
+fn check_nodes(reports: Vec<NodeReport>) -> Vec<CheckResult> {
     // A process without groups cannot be distinguished from one that is still recovering them.
     let Some(first) = reports.first() else {
         return vec![(
@@ -111,11 +110,11 @@ fn check_nodes(reports: Vec<NodeReport>) -> Vec<Check> {
     };
     let is_one_group = reports.iter().all(|report| report.status.group == first.status.group);
     let mut checks = Vec::new();
-    for NodeReport { status, checks: node_checks, .. } in &reports {
-        for check in node_checks {
-            if is_one_group || check.problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
-                let name = format!("{} {} {}", status.group, status.id, check.name);
-                checks.push((name, check.problem.clone()));
+    for NodeReport { status, failed_checks, .. } in &reports {
+        for check in Check::ALL {
+            let problem = failed_checks.get(&check);
+            if is_one_group || problem.is_some() && checks.len() < MAX_LISTED_FAILURES {
+                checks.push((format!("{} {} {check}", status.group, status.id), problem.cloned()));
             }
         }
     }
@@ -135,9 +134,9 @@ fn list_groups<'a>(mut groups: impl Iterator<Item = &'a GroupId>) -> String {
     }
 }
 
-fn summarize(checks: Vec<Check>) -> Health {
+fn summarize(checks: Vec<CheckResult>) -> Health {
     let is_healthy = checks.iter().all(|(_, problem)| problem.is_none());
-    let line = |(name, problem): Check| match problem {
+    let line = |(name, problem): CheckResult| match problem {
         None => format!("[+]{name} ok\n"),
         Some(problem) => format!("[-]{name}: {problem}\n"),
     };

@@ -18,7 +18,7 @@ use super::cluster_page;
 use super::group::{Groups, Selection};
 use super::health::{check_group_readiness, check_liveness, check_readiness};
 use super::page;
-use crate::admin::ClusterOverview;
+use crate::admin::health::ClusterHealth;
 use crate::sync::Mutex;
 
 /// The state that all requests share.
@@ -201,41 +201,36 @@ impl Routes {
             }
             Selection::Nothing => page::no_nodes(/* group */ None, auto_refresh),
             Selection::Group(group) => {
-                let overview = self.groups.overview(&group).await;
-                // The diagnoses explain recent leader changes. The history holds load samples.
-                let diagnoses = self.groups.diagnoses(&group);
-                page::group_details(
-                    &overview,
-                    &diagnoses,
-                    &self.groups.history(&group),
-                    auto_refresh,
-                )
+                let health = self.groups.health(Some(&group)).await;
+                let (diagnoses, history) =
+                    (self.groups.diagnoses(&group), self.groups.history(&group));
+                match health.groups.first() {
+                    Some(group) => page::render(group, &diagnoses, &history, auto_refresh),
+                    None => cluster_page::render(&health, /* search */ "", auto_refresh),
+                }
             }
-            Selection::Cluster(cluster) => {
-                cluster_page::render(&cluster, query.search(), auto_refresh)
+            Selection::Cluster => {
+                let health = self.groups.health(/* group */ None).await;
+                cluster_page::render(&health, query.search(), auto_refresh)
             }
         };
         (StatusCode::OK, HTML, html)
     }
 
+    /// Returns what `jraft-admin status --json` prints, for at most 50 groups.
     async fn json(&self, query: &Query) -> Reply {
-        let body = match self.groups.select(query.group()).await {
+        let group = match self.groups.select(query.group()).await {
             Selection::Nothing if query.group().is_some() => return no_such_group(),
-            Selection::Nothing => json!({ "groups": [], "nodes": [] }),
-            Selection::Group(group) => {
-                let overview = self.groups.overview(&group).await;
-                let details =
-                    json!({ "now": overview, "leader_changes": self.groups.diagnoses(&group) });
-                let nodes = self.groups.runtime.nodes_of(&group);
-                let reports: Vec<_> = nodes.iter().map(|node| node.report()).collect();
-                json!({ "groups": [details], "nodes": reports })
-            }
-            Selection::Cluster(cluster) => {
-                let (groups, _) = cluster_page::select_groups(&cluster, query.search());
-                let groups = groups.into_iter().cloned().collect();
-                json!({ "cluster": ClusterOverview { groups, ..ClusterOverview::clone(&cluster) } })
-            }
+            Selection::Nothing | Selection::Cluster => None,
+            Selection::Group(group) => Some(group),
         };
+        let mut health = ClusterHealth::clone(&*self.groups.health(group.as_ref()).await);
+        health.groups.retain(|it| it.group.as_str().contains(query.search()));
+        health.groups.truncate(cluster_page::MAX_LISTED_GROUPS);
+        let mut body = json!(health);
+        if let Some(group) = group {
+            body["leader_changes"] = json!(self.groups.diagnoses(&group));
+        }
         (StatusCode::OK, "application/json", format!("{body}\n"))
     }
 }

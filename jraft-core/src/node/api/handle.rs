@@ -426,12 +426,6 @@ impl Node {
         self.inner.iterations.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Returns the number of fsyncs of the log and the Raft metadata. Groups that share a log
-    /// engine share this count.
-    pub fn fsyncs(&self) -> u64 {
-        self.inner.storage.log.fsync_count()
-    }
-
     /// Returns the applied index.
     pub(crate) fn applied(&self) -> LogIndex {
         self.inner.view.applied()

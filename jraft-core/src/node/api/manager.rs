@@ -14,7 +14,7 @@ use crate::node::leader_probe::LeaderProbes;
 use crate::node::metrics::recorder::RecorderBudget;
 use crate::node::snapshot::file_service::FileService;
 use crate::raft::effect::ReplyTo;
-use crate::report::NodeReport;
+use crate::report::NodeMetrics;
 use crate::sync::RwLock;
 
 /// The local nodes of a group, ordered by ID. The usual single node is stored inline, because every
@@ -29,7 +29,7 @@ pub struct NodeManager {
     nodes: RwLock<BTreeMap<GroupId, GroupNodes>>,
     /// The summed counters of the removed nodes of each address. Without them, a sum over all
     /// groups would decrease when a group stops. Locked after `nodes`.
-    removed_counters: RwLock<BTreeMap<Endpoint, NodeReport>>,
+    removed_counters: RwLock<BTreeMap<Endpoint, NodeMetrics>>,
     recorder_budget: Arc<RecorderBudget>,
     /// Serves snapshot files to other nodes.
     pub(crate) files: Arc<FileService>,
@@ -63,7 +63,7 @@ impl NodeManager {
     }
 
     /// Returns all nodes, and the summed counters of the nodes that have been removed, by address.
-    pub(crate) fn all_with_removed_counters(&self) -> (Vec<Node>, BTreeMap<Endpoint, NodeReport>) {
+    pub(crate) fn all_with_removed_counters(&self) -> (Vec<Node>, BTreeMap<Endpoint, NodeMetrics>) {
         let nodes = self.nodes.read();
         let all = nodes.values().flatten().map(|(_, node)| node.clone()).collect();
         (all, self.removed_counters.read().clone())
@@ -79,7 +79,7 @@ impl NodeManager {
     }
 
     pub(crate) fn remove(&self, node: &Node) {
-        let report = node.group_report();
+        let metrics = node.group_metrics();
         let mut nodes = self.nodes.write();
         if let Some(group) = nodes.get_mut(node.group()) {
             if let Some(position) = group.iter().position(|(id, _)| id == node.id()) {
@@ -87,8 +87,7 @@ impl NodeManager {
                 self.recorder_budget.remove_one();
                 let mut removed = self.removed_counters.write();
                 let sums = removed.entry(node.id().endpoint().clone());
-                sums.or_insert_with(|| NodeReport::new(report.status.clone()))
-                    .add_counters(&report);
+                sums.or_default().add_counters(&metrics);
             }
             if group.is_empty() {
                 nodes.remove(node.group());

@@ -1,12 +1,11 @@
-//! Assembles a `NodeReport` from the Raft state, the published status and the metrics.
+//! Assembles `NodeReport` and `NodeMetrics` from the Raft state, the status and the counters.
 
 use jraft_spi::LogIndex;
 
 use super::handle::Node;
-use crate::group_summary::GroupSummary;
 use crate::node::node_impl::NodeImpl;
 use crate::raft::event::Event;
-use crate::report::{NodeReport, in_millis};
+use crate::report::{NodeMetrics, NodeReport, in_millis};
 
 impl NodeImpl {
     /// Records the result of comparing the members' state machine hashes. If they differ,
@@ -21,40 +20,43 @@ impl NodeImpl {
 }
 
 impl Node {
-    /// Returns a detailed report: replication progress, metrics and non-default options.
-    ///
-    /// Calling this once per second has no measurable effect on a busy node.
+    /// Returns the node's status and health, and on the leader the progress of each member.
     pub fn report(&self) -> NodeReport {
-        let node = self.inner();
-        let mut report = self.group_report();
-        node.storage.log.metrics.add_to_report(node.env.clock.now(), &mut report.log);
-        let non_default_rows =
-            node.options.rows().into_iter().filter(|row| row.value != row.default);
-        report.options = non_default_rows.map(|row| (row.name.to_owned(), row.value)).collect();
-        report
-    }
-
-    /// Returns the node's role, progress and health in brief.
-    ///
-    /// This is much cheaper than [`report`](Self::report), so use it to check many groups.
-    pub fn summary(&self) -> GroupSummary {
-        GroupSummary::new(self.group_report())
-    }
-
-    /// Returns a report without the options and the metrics of the log, which groups can share.
-    pub(crate) fn group_report(&self) -> NodeReport {
         let node = self.inner();
         let now = node.env.clock.now();
         let mut report = NodeReport::new(self.status());
         report.wall_ms = node.env.wall_ms();
-        report.uptime_ms = in_millis(now.since(node.metrics.started_at));
         let applied = node.view.applied();
         node.with_state(|state| state.add_to_report(now, applied, &mut report));
-        let (leader_since, changes) = node.view.leader_changes();
+        let (leader_since, _) = node.view.leader_changes();
         report.leader_age_ms = in_millis(now.since(leader_since));
-        report.leader_changes = changes;
-        report.proposals.queued = node.queued_proposals();
         node.metrics.add_to_report(&mut report);
         report
+    }
+
+    /// Returns the node's counters, latency histograms and non-default options.
+    ///
+    /// Calling this once per second has no measurable effect on a busy node.
+    pub fn metrics(&self) -> NodeMetrics {
+        let node = self.inner();
+        let mut metrics = self.group_metrics();
+        node.storage.log.metrics.add_to(node.env.clock.now(), &mut metrics.log);
+        metrics.log.fsyncs = node.storage.log.fsync_count();
+        let changed = node.options.rows().into_iter().filter(|row| row.value != row.default);
+        metrics.options = changed.map(|row| (row.name.to_owned(), row.value)).collect();
+        metrics
+    }
+
+    /// Returns the metrics without the options and those of the log, which groups can share.
+    pub(crate) fn group_metrics(&self) -> NodeMetrics {
+        let node = self.inner();
+        let now = node.env.clock.now();
+        let uptime_ms = in_millis(now.since(node.metrics.started_at));
+        let (_, leader_changes) = node.view.leader_changes();
+        let mut metrics = NodeMetrics { uptime_ms, leader_changes, ..NodeMetrics::default() };
+        metrics.proposals.queued = node.queued_proposals();
+        node.with_state(|state| state.add_to_metrics(now, &mut metrics));
+        node.metrics.add_to_metrics(&mut metrics);
+        metrics
     }
 }

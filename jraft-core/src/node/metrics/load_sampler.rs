@@ -10,7 +10,7 @@ use jraft_spi::metrics::HistogramSnapshot;
 
 use super::load_sample::{LoadSample, SAMPLE_INTERVAL};
 use crate::node::node_impl::NodeImpl;
-use crate::report::{LogReport, in_millis};
+use crate::report::{LogMetrics, in_millis};
 
 /// Records the load samples of one node.
 #[derive(Default)]
@@ -71,8 +71,8 @@ impl LoadSampler {
 impl Interval {
     /// Starts an interval. Also returns the age of the oldest write in flight, in milliseconds.
     fn start(node: &NodeImpl, now: MonoTime, last_index: LogIndex) -> (Self, u64) {
-        let mut log = LogReport::default();
-        node.storage.log.metrics.add_to_report(now, &mut log);
+        let mut log = LogMetrics::default();
+        node.storage.log.metrics.add_to(now, &mut log);
         let interval = Self {
             ends_at: now + SAMPLE_INTERVAL,
             last_index,

@@ -14,12 +14,12 @@ use crate::error::Rejection;
 use crate::node_status::Role;
 use crate::raft::log_event::LogEvent;
 use crate::raft::reason::Reason;
-use crate::report::{NodeReport, ProposalReport};
+use crate::report::{NodeMetrics, NodeReport, ProposalMetrics};
 use crate::sync::Mutex;
 use crate::sync::atomic::{AtomicU64, Ordering};
 
 /// The metrics of one node, grouped by the thread that writes them.
-pub(crate) struct NodeMetrics {
+pub(crate) struct NodeCounters {
     pub(in crate::node) started_at: MonoTime,
     pub(in crate::node) iteration: IterationMetrics,
     pub(in crate::node) fsm: FsmMetrics,
@@ -133,7 +133,7 @@ impl ProposalTracker {
         &mut self,
         last_index: LogIndex,
         now: MonoTime,
-        metrics: &NodeMetrics,
+        metrics: &NodeCounters,
     ) {
         let mut committed = metrics.fsm.committed_batches.lock();
         while let Some(batch) = self.batches.pop_front_if(|batch| batch.last <= last_index) {
@@ -267,7 +267,7 @@ const fn rejection_label(reason: &Reason) -> &'static str {
     }
 }
 
-impl NodeMetrics {
+impl NodeCounters {
     pub(in crate::node) fn new(now: MonoTime) -> Self {
         Self {
             started_at: now,
@@ -283,21 +283,24 @@ impl NodeMetrics {
         *self.state_divergence.lock() = difference;
     }
 
-    pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
+    pub(in crate::node) fn add_to_metrics(&self, metrics: &mut NodeMetrics) {
         let Self { iteration, fsm, callers, .. } = self;
-        self.add_proposals(&mut report.proposals);
-        report.reads.by_index = callers.read_index_reads.get();
-        report.reads.by_lease = callers.leased_reads.get();
-        report.reads.failed = callers.failed_reads.get();
-        report.elections.won = iteration.elections_won.get();
-        report.elections.lost = iteration.elections_lost.get();
-        report.elections.step_downs = copy_counts(&iteration.step_downs);
-        report.log.snapshots = iteration.snapshots.get();
-        report.log.snapshots_failed = iteration.snapshots_failed.get();
-        report.proposals.unknown = fsm.unknown_outcomes.get();
+        self.add_proposals(&mut metrics.proposals);
+        metrics.reads.by_index = callers.read_index_reads.get();
+        metrics.reads.by_lease = callers.leased_reads.get();
+        metrics.reads.failed = callers.failed_reads.get();
+        metrics.elections.won = iteration.elections_won.get();
+        metrics.elections.lost = iteration.elections_lost.get();
+        metrics.elections.step_downs = copy_counts(&iteration.step_downs);
+        metrics.log.snapshots = iteration.snapshots.get();
+        metrics.log.snapshots_failed = iteration.snapshots_failed.get();
+        metrics.proposals.unknown = fsm.unknown_outcomes.get();
+    }
+
+    pub(in crate::node) fn add_to_report(&self, report: &mut NodeReport) {
         // Every member knows the result of the state hash comparison, but only the leader reports
         // it.
-        let is_leader = report.is_leader();
+        let is_leader = report.status.is_leader();
         if let Some(difference) = self.state_divergence.lock().as_ref().filter(|_| is_leader) {
             report.state_divergence = Some(difference.clone());
         }
@@ -315,16 +318,16 @@ impl NodeMetrics {
         *self.iteration.rejected.lock().entry(label).or_default() += 1;
     }
 
-    fn add_proposals(&self, report: &mut ProposalReport) {
+    fn add_proposals(&self, metrics: &mut ProposalMetrics) {
         let Self { iteration, fsm, callers, .. } = self;
-        report.committed = fsm.applied_proposals.get();
-        report.rejected = copy_counts(&iteration.rejected);
-        report.rejected.insert("busy".to_owned(), callers.busy_rejections.get());
-        report.queue = iteration.queue_latency.snapshot();
-        report.commit = iteration.commit_latency.snapshot();
-        report.apply_wait = fsm.apply_wait.snapshot();
-        report.apply = fsm.apply_duration.snapshot();
-        report.total = fsm.total_latency.snapshot();
+        metrics.committed = fsm.applied_proposals.get();
+        metrics.rejected = copy_counts(&iteration.rejected);
+        metrics.rejected.insert("busy".to_owned(), callers.busy_rejections.get());
+        metrics.queue = iteration.queue_latency.snapshot();
+        metrics.commit = iteration.commit_latency.snapshot();
+        metrics.apply_wait = fsm.apply_wait.snapshot();
+        metrics.apply = fsm.apply_duration.snapshot();
+        metrics.total = fsm.total_latency.snapshot();
     }
 }
 
@@ -344,7 +347,7 @@ mod tests {
 
     #[test]
     fn times_each_stage_once_per_batch() {
-        let metrics = NodeMetrics::new(at_ms(0));
+        let metrics = NodeCounters::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
         tracker.record_appended(LogIndex(10), (10, 10), (at_ms(1), at_ms(2)), &metrics.iteration);
         tracker.record_appended(LogIndex(12), (2, 2), (at_ms(3), at_ms(5)), &metrics.iteration);
@@ -353,9 +356,9 @@ mod tests {
         metrics.fsm.record_call_start_or_end(None, Some((ON_APPLY, at_ms(14))), at_ms(16));
         metrics.fsm.record_applied(LogIndex(9), || unreachable!("no batch ends at index 9"));
         metrics.fsm.record_applied(LogIndex(11), || at_ms(17));
-        let mut report = NodeReport::for_test("a:1");
-        metrics.add_to_report(&mut report);
-        let ProposalReport { committed, queue, commit, apply_wait, apply, total, .. } =
+        let mut report = NodeMetrics::default();
+        metrics.add_to_metrics(&mut report);
+        let ProposalMetrics { committed, queue, commit, apply_wait, apply, total, .. } =
             report.proposals;
         assert_eq!(committed, 10, "a partly committed batch must not be counted");
         let millis = Duration::from_millis;
@@ -370,7 +373,7 @@ mod tests {
 
     #[test]
     fn stalled_state_machine_does_not_grow_batch_queue() {
-        let metrics = NodeMetrics::new(at_ms(0));
+        let metrics = NodeCounters::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
         for index in 1..5000 {
             tracker.record_committed(LogIndex(index), at_ms(index), &metrics);

@@ -112,7 +112,7 @@ impl Transfer {
             .with_state(|state| (state.last_log(), ConfigurationEntry::clone(state.conf())));
         let mut request = self.request(ConfigurationEntry { id, ..conf }, /* reader_id */ 0);
         request.is_reservation = true;
-        let timeout = Duration::from_millis(self.node.options.rpc.rpc_default_timeout);
+        let timeout = Duration::from_millis(self.node.options.rpc_default_timeout);
         let request = RaftRequest::InstallSnapshot(request);
         self.node.client.call(self.sent.peer.endpoint(), request, timeout).await
     }
@@ -209,8 +209,8 @@ impl Transfer {
         reader: &OpenReader,
     ) -> Result<RaftResponse, RpcError> {
         let (node, to) = (&self.node, self.sent.peer.endpoint());
-        let timeout = Duration::from_millis(node.options.rpc.rpc_install_snapshot_timeout);
-        let idle_timeout = Duration::from_millis(node.options.rpc.rpc_default_timeout);
+        let timeout = Duration::from_millis(node.options.rpc_install_snapshot_timeout);
+        let idle_timeout = Duration::from_millis(node.options.rpc_default_timeout);
         loop {
             let request = RaftRequest::InstallSnapshot(request.clone());
             let result = tokio::select! {

@@ -7,7 +7,7 @@
 //!
 //! - The leader checks that the member responds, counts toward the quorum and keeps up with the log
 //!   (`Replicator::problem`). It sends the result in each heartbeat.
-//! - The member checks its own state (`NodeState::readiness_checks`), which includes the leader's
+//! - The member checks its own state (`NodeState::run_check`), which includes the leader's
 //!   result. It sends the outcome in each heartbeat response.
 //!
 //! SOFAJRaft sends neither result, so each side also measures the lag on its own.
@@ -25,30 +25,30 @@ use jraft_spi::{LogIndex, PeerId};
 
 use super::progress::Target;
 use crate::raft::node_state::NodeState;
-use crate::report::spare_voters;
+use crate::report::{Check, spare_voters};
 
 impl NodeState {
-    /// Returns the name of each readiness check, and the problem if the check fails. `applied` is
-    /// the state machine's applied index.
-    pub(super) fn readiness_checks(
+    /// Returns the reason if `check` fails. `applied` is the state machine's applied index.
+    pub(super) fn run_check(
         &self,
+        check: Check,
         now: MonoTime,
         applied: LogIndex,
-    ) -> impl Iterator<Item = (&'static str, Option<String>)> {
-        [
-            ("member", self.member_problem(now)),
-            ("leader", self.leader_problem(now)),
-            ("disk", self.disk_full_status().map(|reason| reason.message().to_owned())),
-            ("log", self.log_problem(now, applied)),
-            ("votes", self.vote_problem(now)),
-            ("time", self.group_time_problem()),
-        ]
-        .into_iter()
+    ) -> Option<String> {
+        match check {
+            Check::Member => self.member_problem(now),
+            Check::Leader => self.leader_problem(now),
+            Check::Disk => self.disk_full_status().map(|reason| reason.message().to_owned()),
+            Check::Log => self.log_problem(now, applied),
+            Check::Votes => self.vote_problem(now),
+            Check::Time => self.group_time_problem(),
+            Check::Unknown => None,
+        }
     }
 
     /// Returns whether all readiness checks pass.
     pub(in crate::raft) fn is_ready(&self, now: MonoTime) -> bool {
-        self.readiness_checks(now, self.health.applied).all(|(_, problem)| problem.is_none())
+        Check::ALL.iter().all(|check| self.run_check(*check, now, self.health.applied).is_none())
     }
 
     /// Returns how many healthy voters can fail without losing the quorum, or `None` unless this

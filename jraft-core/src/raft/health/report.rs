@@ -1,4 +1,4 @@
-//! Fills in the parts of a `NodeReport` that come from the Raft state.
+//! Fills in the parts of `NodeReport` and `NodeMetrics` that come from the Raft state.
 
 use jraft_spi::LogIndex;
 use jraft_spi::env::MonoTime;
@@ -6,18 +6,12 @@ use jraft_spi::env::MonoTime;
 use crate::raft::node_state::NodeState;
 use crate::raft::replication::replicator::Replicator;
 use crate::raft::setup::Timing;
-use crate::report::{Check, LogReport, NodeReport, PeerReport, in_millis};
+use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, in_millis};
 
 impl NodeState {
     /// Fills in `report`. `applied` is the state machine's applied index.
     pub(crate) fn add_to_report(&self, now: MonoTime, applied: LogIndex, report: &mut NodeReport) {
         report.app_version = self.setup.app_version;
-        // `leader` is the known leader. `leadership` is set only if this node is the leader.
-        if self.leader.is_some() && self.leadership.is_none() {
-            report.leader_last_contact_ms =
-                Some(elapsed_ms(now, self.election.last_leader_contact));
-        }
-        // `halted` is set if the state machine has stopped applying entries.
         let halt_reason = self.halted().map(|halted| &halted.reason);
         let warnings =
             [self.error(), halt_reason, self.disk_full_status(), self.no_leader_diagnosis()];
@@ -26,16 +20,20 @@ impl NodeState {
         report.group_time_ms = self.group_clock().map(|clock| clock.time(now) / 1000);
         report.lost_data = self.has_lost_data();
         report.removed = self.is_removed(now);
-        report.log.applied = applied.0;
-        self.add_to_log_report(now, &mut report.log);
+        let backup = self.snapshots.backup.map(|backup| backup.last);
+        report.full_snapshot = backup.unwrap_or_else(|| self.snapshots.last_full()).index;
         if let Some(leadership) = &self.leadership {
-            let last = self.last_log().index.0;
-            let peers = leadership.replicators.values();
-            report.peers = peers.map(|peer| peer_report(peer, last, self.timing(), now)).collect();
+            for peer in leadership.replicators.values() {
+                let progress = peer_report(peer, self.last_log().index, self.timing(), now);
+                report.peers.insert(peer.peer.clone(), progress);
+            }
             report.state_divergence = leadership.log_hash_check.describe_mismatches();
         }
-        let checks = self.readiness_checks(now, applied);
-        report.checks = checks.map(|(name, problem)| Check::new(name, problem)).collect();
+        for check in Check::ALL {
+            if let Some(reason) = self.run_check(check, now, applied) {
+                report.failed_checks.insert(check, reason);
+            }
+        }
         report.failure_tolerance = self.failure_tolerance(report.is_ready(), now);
     }
 
@@ -44,28 +42,32 @@ impl NodeState {
         self.log.durable() < self.log.last().index
     }
 
-    fn add_to_log_report(&self, now: MonoTime, report: &mut LogReport) {
-        report.first = self.log.first().0;
-        report.last = self.log.last().index.0;
-        report.committed = self.log.committed().0;
-        report.snapshot = self.last_snapshot_id().index.0;
-        let backup = self.snapshots.backup.map(|backup| backup.last);
-        report.full_snapshot = Some(backup.unwrap_or_else(|| self.snapshots.last_full()).index.0);
-        report.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
-        report.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
-        report.memory_bytes = self.log.bytes_in_memory() as u64;
-        report.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
-        report.oldest_entry_age_ms =
+    pub(crate) fn add_to_metrics(&self, now: MonoTime, metrics: &mut NodeMetrics) {
+        if self.leader.is_some() && self.leadership.is_none() {
+            metrics.leader_last_contact_ms =
+                Some(elapsed_ms(now, self.election.last_leader_contact));
+        }
+        let log = &mut metrics.log;
+        log.first = self.log.first();
+        log.snapshot_save_ms = self.snapshots.save_duration.map(in_millis);
+        log.snapshot_install_ms = self.snapshots.install_duration.map(in_millis);
+        log.memory_bytes = self.log.bytes_in_memory() as u64;
+        log.disk_bytes = self.snapshots.retention.bytes_after(self.log.first().prev());
+        log.oldest_entry_age_ms =
             elapsed_ms(now, self.snapshots.retention.oldest_write_time().unwrap_or(now));
     }
 }
 
 /// Reports on replication to one peer. `last` is the leader's last log index.
-fn peer_report(replicator: &Replicator, last: u64, timing: &Timing, now: MonoTime) -> PeerReport {
+fn peer_report(
+    replicator: &Replicator,
+    last: LogIndex,
+    timing: &Timing,
+    now: MonoTime,
+) -> PeerReport {
     PeerReport {
-        peer: replicator.peer.to_string(),
         state: replicator.replication_state(),
-        lag: replicator.position().map(|position| last.saturating_sub(position.0)),
+        lag: replicator.position().map(|position| last.0.saturating_sub(position.0)),
         last_contact_ms: elapsed_ms(now, replicator.contact.last_response()),
         reachable: replicator.contact.has_responded_within(timing.election_timeout, now),
         problem: replicator.problem(timing, now).map(str::to_owned),

@@ -6,7 +6,7 @@
 //! backpressure begins only when the log exceeds the budget by a margin
 //! (`raft::health::full_disk`).
 
-use jraft_spi::RaftOptions;
+use jraft_spi::NodeOptions;
 
 /// The minimum share. A smaller one would cause very frequent snapshots.
 const MIN_SHARE_BYTES: u64 = 4 << 20;
@@ -33,8 +33,11 @@ pub(crate) struct LogShare {
 }
 
 impl LogBudget {
-    pub(crate) const fn new(options: &RaftOptions) -> Self {
-        Self { dir_bytes: options.log_dir_bytes, peer_bytes: options.log_retention_for_peer_bytes }
+    pub(crate) const fn new(options: &NodeOptions) -> Self {
+        Self {
+            dir_bytes: options.runtime.log_dir_bytes,
+            peer_bytes: options.raft.log_retention_for_peer_bytes,
+        }
     }
 
     /// Returns a group's share of a log in which `groups` groups store `live_bytes` of entries, or

@@ -17,7 +17,7 @@ impl Group {
 
     /// Returns the failed readiness checks of node `i`.
     fn problems(&self, i: usize) -> Vec<String> {
-        self.report(i).checks.into_iter().filter_map(|check| check.problem).collect()
+        self.report(i).failed_checks.into_values().collect()
     }
 
     /// Runs for a second, firing the timers of the leader (node 0) every 100 ms.
@@ -191,7 +191,7 @@ fn new_leader_does_not_count_member_that_has_not_responded() {
         group.run_heartbeat_round(1);
     }
     assert_eq!(group.health(), (vec![1, 2], 0));
-    let lags: Vec<_> = group.report(1).peers.iter().map(|peer| peer.lag).collect();
+    let lags: Vec<_> = group.report(1).peers.values().map(|peer| peer.lag).collect();
     assert_eq!(lags, [None, Some(0)], "the leader does not know the log of the stopped member");
 }
 

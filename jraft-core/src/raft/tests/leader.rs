@@ -512,7 +512,7 @@ fn window_bounds_requests_in_flight() {
 /// number of entries in one request.
 fn max_entries_per_request(max_frame_bytes: u32) -> usize {
     let mut options = NodeOptions::default();
-    options.rpc.max_frame_bytes = max_frame_bytes;
+    options.runtime.max_frame_bytes = max_frame_bytes;
     let images = vec![image(1, &[1; 6]), image(1, &[1; 6]), DiskImage::default()];
     let mut group = Group::from_images(options, images, "a:1,b:1,c:1");
     // Drop the packets from node 2 to node 0, so that node 2 falls behind.

@@ -193,7 +193,7 @@ fn outbox_timeouts(group: &Group, kind: AppendKind) -> Vec<Duration> {
 #[test]
 fn heartbeats_and_probes_have_own_timeouts() {
     let options = NodeOptions::default();
-    let (election, rpc) = (options.election_timeout_ms, options.rpc.rpc_default_timeout);
+    let (election, rpc) = (options.election_timeout_ms, options.rpc_default_timeout);
     let mut group = Group::with_options(2, options);
     group.advance_ms(3000);
     group.act(0, |state, step| state.elect_self(Reason::TimeoutNow, step));

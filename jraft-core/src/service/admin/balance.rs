@@ -13,10 +13,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream;
 use jraft_spi::env::Env;
-use jraft_spi::{Endpoint, GroupId, PeerId};
+use jraft_spi::{Endpoint, GroupId, NodeId, PeerId};
 
-use crate::group_summary::GroupSummary;
-use crate::node::NodeManager;
+use crate::node::{Node, NodeManager};
+use crate::report::NodeReport;
 
 /// The maximum number of transfers in flight. Each pauses the writes of one group briefly.
 pub(crate) const CONCURRENT_TRANSFERS: usize = 32;
@@ -153,14 +153,14 @@ pub(in crate::service) fn spawn_rebalancer(
         loop {
             task_env.sleep(interval).await;
             let Some(manager) = manager.upgrade() else { return };
-            let summaries: Vec<_> = manager.all().iter().map(|node| node.summary()).collect();
-            let transfer = async |(leader, to): (GroupSummary, PeerId)| {
-                let Some(node) = manager.get(&leader.group, &leader.id) else { return };
+            let reports: Vec<_> = manager.all().iter().map(Node::report).collect();
+            let transfer = async |(leader, to): (NodeId, PeerId)| {
+                let Some(node) = manager.get(&leader.group, &leader.peer) else { return };
                 let timeout = Duration::from_millis(node.inner().options.election_timeout_ms);
                 // A failed transfer is planned again in the next round.
                 drop(node.transfer_leadership(Some(to), timeout).await);
             };
-            let transfers = stream::iter(plan_local_transfers(&summaries));
+            let transfers = stream::iter(plan_local_transfers(&reports));
             transfers.for_each_concurrent(CONCURRENT_TRANSFERS, transfer).await;
         }
     });
@@ -170,14 +170,15 @@ pub(in crate::service) fn spawn_rebalancer(
 ///
 /// Groups are balanced only against groups with the same voters. Each of those voters hosts all of
 /// these groups and knows their leaders, so all compute the same plan without communicating.
-fn plan_local_transfers(summaries: &[GroupSummary]) -> Vec<(GroupSummary, PeerId)> {
-    let mut by_voters: BTreeMap<BTreeSet<&Endpoint>, BTreeMap<&GroupId, &GroupSummary>> =
+fn plan_local_transfers(reports: &[NodeReport]) -> Vec<(NodeId, PeerId)> {
+    let mut by_voters: BTreeMap<BTreeSet<&Endpoint>, BTreeMap<&GroupId, &NodeReport>> =
         BTreeMap::new();
-    for summary in summaries {
-        let voters = summary.conf.peers().iter().map(PeerId::endpoint).collect();
-        let view = by_voters.entry(voters).or_default().entry(&summary.group).or_insert(summary);
-        if summary.is_leader() {
-            *view = summary;
+    for report in reports {
+        let voters = report.status.conf.peers().iter().map(PeerId::endpoint).collect();
+        let view =
+            by_voters.entry(voters).or_default().entry(&report.status.group).or_insert(report);
+        if report.status.is_leader() {
+            *view = report;
         }
     }
     let mut transfers = Vec::new();
@@ -185,21 +186,22 @@ fn plan_local_transfers(summaries: &[GroupSummary]) -> Vec<(GroupSummary, PeerId
         // Only a leader knows which members are healthy. A process that is unhealthy in one group,
         // for example because it is still catching up after a restart, receives no leadership.
         let unhealthy: BTreeSet<&Endpoint> =
-            groups.values().flat_map(|view| &view.unhealthy_peers).map(PeerId::endpoint).collect();
-        let placement = |view: &&GroupSummary| {
+            groups.values().flat_map(|view| view.unhealthy_peers()).map(PeerId::endpoint).collect();
+        let placement = |view: &&NodeReport| {
             let is_healthy = |voter: &PeerId| !unhealthy.contains(voter.endpoint());
             Some(Placement::new(
-                view.group.clone(),
-                view.leader.clone()?,
-                view.conf.peers(),
+                view.status.group.clone(),
+                view.status.leader.clone()?,
+                view.status.conf.peers(),
                 is_healthy,
             ))
         };
         let placements: Vec<Placement> = groups.values().filter_map(placement).collect();
         for (placement, to) in plan_transfers(&placements) {
             let view = groups[&placement.group];
-            if view.is_leader() {
-                transfers.push((view.clone(), to.clone()));
+            if view.status.is_leader() {
+                let leader = NodeId::new(placement.group.clone(), placement.leader.clone());
+                transfers.push((leader, to.clone()));
             }
         }
     }

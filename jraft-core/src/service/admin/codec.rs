@@ -37,7 +37,7 @@ mod tests {
 
     use super::*;
     use crate::node_status::{Halted, Role, SnapshotProgress};
-    use crate::report::{NodeReport, PeerReport, ReplicationState};
+    use crate::report::{Check, NodeReport, PeerReport, ReplicationState};
 
     #[test]
     fn report_round_trips() {
@@ -56,7 +56,8 @@ mod tests {
         status.error = Some(Status::from_wire(4711, "two\nlines"));
         status.halted = Some(Halted::new(LogIndex(5), Status::new(RaftError::ESTATEMACHINE, "x")));
         let state = ReplicationState::NeedsSnapshot;
-        report.peers.push(PeerReport { state, ..PeerReport::default() });
+        report.peers.insert("b:1".parse().unwrap(), PeerReport { state, ..PeerReport::default() });
+        report.failed_checks.insert(Check::Disk, "full".to_owned());
         assert_eq!(round_trip(&report), Ok(report.clone()));
     }
 

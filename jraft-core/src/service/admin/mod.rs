@@ -1,5 +1,5 @@
-//! The admin RPCs that SOFAJRaft does not have. They return a node's status report, its flight
-//! recorder data (a history of recent events) and its wall clock time, and list a port's groups.
+//! The admin RPCs that SOFAJRaft does not have. They return the reports of a port's nodes, and the
+//! records of a node's flight recorder.
 //!
 //! They are sent like application requests (`UserRequest`), which every transport supports.
 //! Requests and responses are MessagePack with named fields, so later versions can add fields. The
@@ -10,5 +10,5 @@
 
 pub(crate) mod balance;
 pub(crate) mod codec;
-pub(crate) mod list_groups;
-pub(crate) mod processors;
+pub(crate) mod records;
+pub(crate) mod reports;

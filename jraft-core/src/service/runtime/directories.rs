@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jraft_spi::env::Env;
 use jraft_spi::storage::StorageError;
-use jraft_spi::{Endpoint, GroupId, NodeId, RaftOptions};
+use jraft_spi::{Endpoint, GroupId, NodeId, NodeOptions};
 use jraft_storage::{DataDirEngine, Disk, RealDisk, WalOptions};
 use tokio::sync::OwnedMutexGuard;
 
@@ -55,14 +55,12 @@ pub(in crate::service) struct Directories {
     workers: Mutex<BTreeMap<PathBuf, Arc<LogThread>>>,
 }
 
-/// The engine of a directory, and the settings of the group that opened it.
+/// The engine of a directory, and the address of its groups.
 struct DirEngine {
     engine: WeakEngine,
     /// The worker outlives the last user of `engine`, and unlocks the directory when it stops.
     worker: Arc<LogThread>,
     member: Endpoint,
-    segment_bytes: u64,
-    log_dir_bytes: u64,
 }
 
 impl Default for Directories {
@@ -81,13 +79,13 @@ impl Directories {
     pub(in crate::service) async fn engine(
         &self,
         path: &DirPath,
-        (id, options): (&NodeId, &RaftOptions),
+        (id, options): (&NodeId, &NodeOptions),
         env: &Env,
         loop_owner: &(impl Clone + Send + 'static),
     ) -> Result<SharedLogEngine, StartError> {
         let (mut latest, engine) = self.lock(path, env).await;
         if let Some((latest, engine)) = latest.as_ref().zip(engine) {
-            latest.check_settings(path, id, options, &env.log)?;
+            latest.check_address(path, id)?;
             return Ok(engine);
         }
         let disk = Arc::clone(&self.disk);
@@ -99,8 +97,6 @@ impl Directories {
             engine: engine.downgrade(),
             worker,
             member: id.peer.endpoint().clone(),
-            segment_bytes: options.wal_segment_bytes,
-            log_dir_bytes: options.log_dir_bytes,
         });
         Ok(engine)
     }
@@ -184,13 +180,7 @@ impl Directories {
 
 impl DirEngine {
     /// Checks that the node `id` can share this engine.
-    fn check_settings(
-        &self,
-        path: &DirPath,
-        id: &NodeId,
-        options: &RaftOptions,
-        log: &slog::Logger,
-    ) -> Result<(), StartError> {
+    fn check_address(&self, path: &DirPath, id: &NodeId) -> Result<(), StartError> {
         let owner = &self.member;
         if owner != id.peer.endpoint() {
             let reason = format!(
@@ -200,24 +190,13 @@ impl DirEngine {
             );
             return Err(StartError::Identity { node: id.clone(), reason });
         }
-        if options.wal_segment_bytes != self.segment_bytes {
-            slog::warn!(
-                log, "ignoring wal_segment_bytes in favor of the directory's segment size";
-                "node" => %id, "dir" => %path.given.display(), "bytes" => self.segment_bytes
-            );
-        }
-        if options.log_dir_bytes != self.log_dir_bytes {
-            slog::warn!(
-                log, "groups of one directory differ in log_dir_bytes; each applies its own value";
-                "node" => %id, "dir" => %path.given.display(), "bytes" => options.log_dir_bytes
-            );
-        }
         Ok(())
     }
 }
 
-fn wal_options(options: &RaftOptions) -> WalOptions {
-    let mut wal = WalOptions { segment_bytes: options.wal_segment_bytes, ..WalOptions::default() };
+fn wal_options(options: &NodeOptions) -> WalOptions {
+    let (segment_bytes, options) = (options.runtime.wal_segment_bytes, &options.raft);
+    let mut wal = WalOptions { segment_bytes, ..WalOptions::default() };
     if options.snapshot_log_bytes > 0 {
         // The WAL must hold the retained log and the growth between two snapshots. Members take
         // their snapshots at different times. The leader is the last to do so, and waits until the

@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jraft_spi::identity::Access;
-use jraft_spi::rpc::{RaftRpcFactory, UserMessage, UserRequest};
-use jraft_spi::{Endpoint, NodeId, ParseError, RaftError, RpcOptions, Status};
+use jraft_spi::rpc::{UserMessage, UserRequest};
+use jraft_spi::{Endpoint, NodeId, ParseError, RaftError, Status};
 use tokio::sync::oneshot;
 
-use super::listeners::Transport;
 use super::{Runtime, RuntimeBuilder};
-use crate::memory::Network;
 use crate::node::Node;
 use crate::service::error::StartError;
 use crate::service::processors::FnProcessor;
@@ -63,51 +61,13 @@ impl Runtime {
         E: TryInto<Endpoint>,
         E::Error: Into<ParseError>,
     {
-        self.listen_with(address, &RpcOptions::default()).await
-    }
-
-    /// Like [`listen`](Self::listen), but with other limits than the defaults.
-    ///
-    /// A port keeps the options with which it opened, so pass the `rpc` options of the groups.
-    ///
-    /// # Errors
-    /// Returns the errors of [`listen`](Self::listen).
-    pub async fn listen_with<E>(&self, address: E, options: &RpcOptions) -> Result<(), StartError>
-    where
-        E: TryInto<Endpoint>,
-        E::Error: Into<ParseError>,
-    {
         let endpoint = address.try_into().map_err(Into::into)?.validate_port()?;
-        let factory = self.inner.net.default_transport(&self.env(), options);
-        let missing = StartError::Missing { missing: "a transport", call: "rpc" };
-        self.keep_open(Transport::BuiltIn, factory.ok_or(missing)?, endpoint).await
-    }
-
-    /// Like [`listen`](Self::listen), but on an in-memory network.
-    ///
-    /// # Errors
-    /// Returns the errors of [`listen`](Self::listen).
-    pub async fn listen_in_memory<E>(&self, address: E, network: &Network) -> Result<(), StartError>
-    where
-        E: TryInto<Endpoint>,
-        E::Error: Into<ParseError>,
-    {
-        let endpoint = address.try_into().map_err(Into::into)?.validate_port()?;
-        let factory = network.factory(&self.env());
-        self.keep_open(Transport::Memory(network.clone()), factory, endpoint).await
-    }
-
-    async fn keep_open(
-        &self,
-        transport: Transport,
-        factory: Arc<dyn RaftRpcFactory>,
-        endpoint: Endpoint,
-    ) -> Result<(), StartError> {
+        let factory = self.inner.net.factory(&self.env());
         let (sender, receiver) = oneshot::channel();
         let runtime = self.clone();
         // Bind on the event loop: a socket belongs to the executor that opens it.
         self.env().spawn_on_loop("listen", async move {
-            let result = runtime.inner.listeners.keep_open((transport, &*factory), &endpoint).await;
+            let result = runtime.inner.listeners.keep_open(&*factory, &endpoint).await;
             // The caller may not be waiting.
             drop(sender.send(result));
         });

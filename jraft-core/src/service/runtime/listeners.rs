@@ -6,15 +6,14 @@ use std::sync::{Arc, Weak};
 
 use jraft_spi::Endpoint;
 use jraft_spi::rpc::{
-    RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserProcessor, UserProcessors,
+    RaftRpcFactory, RaftServerService, RpcListener, UserProcessor, UserProcessors,
 };
 use jraft_spi::stats::PortStats;
 use tokio::sync::Mutex;
 
-use crate::memory::Network;
 use crate::node::{Node, NodeManager};
-use crate::service::admin::list_groups::PortNodes;
-use crate::service::admin::processors::admin_processors;
+use crate::service::admin::records::RecordsProcessor;
+use crate::service::admin::reports::PortNodes;
 use crate::service::error::StartError;
 use crate::service::processors::Registry;
 
@@ -30,35 +29,12 @@ pub(in crate::service) struct Listeners {
 
 /// An open listener, with the request processors of the nodes that share it.
 struct Port {
-    transport: Transport,
     node_count: usize,
     /// Whether `Runtime::listen` keeps the port open without nodes.
     is_kept_open: bool,
     nodes: Arc<PortNodes>,
     registry: Arc<Registry>,
     listener: Box<dyn RpcListener>,
-}
-
-/// Identifies a node's transport. Nodes that share a listener must use the same transport.
-///
-/// Transports are compared by pointer. Each variant keeps its transport alive, so that another
-/// transport cannot be allocated at the same memory address.
-pub(in crate::service) enum Transport {
-    /// The default transport, which implements Bolt, the RPC protocol of SOFAJRaft.
-    BuiltIn,
-    Memory(Network),
-    Custom(Arc<dyn RaftRpcFactory>),
-}
-
-impl Transport {
-    fn is_same(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::BuiltIn, Self::BuiltIn) => true,
-            (Self::Memory(a), Self::Memory(b)) => a.ptr_eq(b),
-            (Self::Custom(a), Self::Custom(b)) => Arc::ptr_eq(a, b),
-            _ => false,
-        }
-    }
 }
 
 /// A node's reference to a shared listener. It lists the node's request processors by request name,
@@ -87,27 +63,14 @@ fn duplicate_error(name: String) -> StartError {
     StartError::Duplicate(format!("the request name {name}"))
 }
 
-impl Port {
-    fn check_transport(&self, transport: &Transport, endpoint: &Endpoint) -> Result<(), RpcError> {
-        if self.transport.is_same(transport) {
-            return Ok(());
-        }
-        let reason = "this runtime already listens on this address with a different transport";
-        Err(RpcError::Listen { endpoint: endpoint.clone(), reason: reason.to_owned() })
-    }
-}
-
 /// Returns the address of the listener for `endpoint`. That is a wildcard address with the same
 /// port number if `Runtime::listen` has opened one, because `endpoint` could not be bound beside
 /// it.
 fn listener_address(ports: &BTreeMap<Endpoint, Port>, endpoint: &Endpoint) -> Endpoint {
     let mut wildcards =
         ["0.0.0.0", "[::]"].into_iter().map(|host| Endpoint::new(host, endpoint.port()));
-    let is_kept_open = |address: &Endpoint| {
-        ports.get(address).is_some_and(|port| {
-            port.is_kept_open && !matches!(port.transport, Transport::Memory(_))
-        })
-    };
+    let is_kept_open =
+        |address: &Endpoint| ports.get(address).is_some_and(|port| port.is_kept_open);
     wildcards.find(is_kept_open).unwrap_or_else(|| endpoint.clone())
 }
 
@@ -124,7 +87,7 @@ impl Listeners {
     /// Adds a node to the listener at `endpoint`, and opens the listener if necessary.
     pub(in crate::service) async fn join(
         &self,
-        (transport, factory): (Transport, &dyn RaftRpcFactory),
+        factory: &dyn RaftRpcFactory,
         endpoint: &Endpoint,
         node: &Node,
         processors: &[Arc<dyn UserProcessor>],
@@ -133,7 +96,7 @@ impl Listeners {
             processors.iter().map(|processor| processor.request_name().to_owned()).collect();
         let mut ports = self.ports.lock().await;
         let endpoint = listener_address(&ports, endpoint);
-        let port = self.open(&mut ports, (transport, factory), &endpoint, processors).await?;
+        let port = self.open(&mut ports, factory, &endpoint, processors).await?;
         port.node_count += 1;
         port.nodes.add(node);
         let registry = Arc::clone(&port.registry);
@@ -143,11 +106,11 @@ impl Listeners {
     /// Opens the listener at `endpoint` if necessary, and keeps it open until `release_runtime`.
     pub(super) async fn keep_open(
         &self,
-        transport: (Transport, &dyn RaftRpcFactory),
+        factory: &dyn RaftRpcFactory,
         endpoint: &Endpoint,
     ) -> Result<(), StartError> {
         let mut ports = self.ports.lock().await;
-        self.open(&mut ports, transport, endpoint, &[]).await?.is_kept_open = true;
+        self.open(&mut ports, factory, endpoint, &[]).await?.is_kept_open = true;
         Ok(())
     }
 
@@ -157,23 +120,22 @@ impl Listeners {
     async fn open<'a>(
         &self,
         ports: &'a mut BTreeMap<Endpoint, Port>,
-        (transport, factory): (Transport, &dyn RaftRpcFactory),
+        factory: &dyn RaftRpcFactory,
         endpoint: &Endpoint,
         processors: &[Arc<dyn UserProcessor>],
     ) -> Result<&'a mut Port, StartError> {
         let vacant = match ports.entry(endpoint.clone()) {
             Entry::Vacant(vacant) => vacant,
             Entry::Occupied(port) => {
-                port.get().check_transport(&transport, endpoint)?;
                 port.get().registry.add(processors).map_err(duplicate_error)?;
                 return Ok(port.into_mut());
             }
         };
         let registry = Arc::new(Registry::with_shared(&self.shared));
         let nodes = Arc::<PortNodes>::default();
-        let list_groups = [Arc::clone(&nodes) as Arc<dyn UserProcessor>];
-        let admin = admin_processors(&self.manager);
-        registry.add(&[&admin[..], &list_groups, processors].concat()).map_err(duplicate_error)?;
+        let records = RecordsProcessor(Arc::clone(&self.manager));
+        let admin: [Arc<dyn UserProcessor>; 2] = [Arc::new(records), Arc::clone(&nodes) as _];
+        registry.add(&[&admin, processors].concat()).map_err(duplicate_error)?;
         {
             let mut registries = self.registries.lock();
             registries.retain(|registry| registry.strong_count() > 0);
@@ -183,7 +145,7 @@ impl Listeners {
         let user_processors = Arc::clone(&registry) as Arc<dyn UserProcessors>;
         let listener = factory.listen(endpoint, raft, user_processors).await?;
         let (node_count, is_kept_open) = (0, false);
-        Ok(vacant.insert(Port { transport, node_count, is_kept_open, nodes, registry, listener }))
+        Ok(vacant.insert(Port { node_count, is_kept_open, nodes, registry, listener }))
     }
 
     /// Registers a processor on all current and future ports.

@@ -13,17 +13,17 @@ use super::logging::repeats::Repeats;
 use super::runtime::listeners::Listeners;
 use super::runtime::loop_watchdog::start_loop_watchdog;
 use super::runtime::members::Members;
-use super::runtime::net::{NetSettings, SharedNet};
+use super::runtime::net::{NetSettings, SharedNet, Transport};
 use super::runtime::os_env::LoopThread;
 use crate::memory::Network;
 use crate::node::{EventLoop, LimitSettings, Node, NodeManager, ProcessLimits};
 use crate::sync::Mutex;
-use jraft_spi::env::{BoxFuture, Env, ready};
+use jraft_spi::env::Env;
 use jraft_spi::message::{RaftRequest, RaftResponse};
 use jraft_spi::metrics::HistogramSnapshot;
-use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
+use jraft_spi::rpc::{RaftClientService, RaftRpcFactory, RpcError, UserMessage};
 use jraft_spi::stats::PortStats;
-use jraft_spi::{Endpoint, GroupId, RpcOptions};
+use jraft_spi::{Endpoint, GroupId, RuntimeOptions};
 
 /// The threads that run nodes, and their shared listeners, log engines and clock.
 ///
@@ -53,6 +53,7 @@ pub(super) struct Inner {
     pub(super) manager: Arc<NodeManager>,
     pub(super) listeners: Listeners,
     pub(super) net: SharedNet,
+    pub(super) options: RuntimeOptions,
     #[cfg(feature = "wal")]
     pub(super) directories: directories::Directories,
     user_client: Mutex<Option<Arc<dyn RaftClientService>>>,
@@ -97,6 +98,7 @@ pub struct RuntimeBuilder {
     logger: Option<slog::Logger>,
     env: Option<Env>,
     pub(super) net: NetSettings,
+    options: RuntimeOptions,
     pub(super) rebalance_interval: Option<Duration>,
     limits: LimitSettings,
     metrics: MetricsLevel,
@@ -178,11 +180,37 @@ impl RuntimeBuilder {
         self
     }
 
-    /// Runs the built-in transport, including TLS, over `net` instead of TCP. Intended for tests on
-    /// virtual time.
-    #[cfg(all(feature = "sim", feature = "bolt"))]
-    pub fn net(mut self, net: Arc<dyn jraft_rpc::io::Net>) -> Self {
-        self.net.base = Some(net);
+    /// Sets the options of the ports and data directories.
+    ///
+    /// ```
+    /// let mut options = jraft_core::option::RuntimeOptions::default();
+    /// options.max_connections = 10_000;
+    /// let runtime = jraft_core::Runtime::builder().options(options).build()?;
+    /// # Ok::<(), jraft_core::StartError>(())
+    /// ```
+    pub const fn options(mut self, options: RuntimeOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Carries the traffic of all nodes and clients over `net` instead of TCP. TLS, if it is
+    /// configured, runs on top of it. [The guide](crate::guide::extending) has an example.
+    #[cfg(feature = "bolt")]
+    pub fn transport(mut self, net: Arc<dyn jraft_rpc::io::Net>) -> Self {
+        self.net.transport = Some(Transport::Streams(net));
+        self
+    }
+
+    /// Connects all nodes and clients to `network`, without sockets or serialization.
+    pub fn in_memory(mut self, network: &Network) -> Self {
+        self.net.transport = Some(Transport::Memory(network.clone()));
+        self
+    }
+
+    /// Replaces the RPC layer, so that tests can observe and drop protocol messages.
+    #[doc(hidden)]
+    pub fn rpc_factory(mut self, factory: Arc<dyn RaftRpcFactory>) -> Self {
+        self.net.transport = Some(Transport::Factory(factory));
         self
     }
 
@@ -196,9 +224,10 @@ impl RuntimeBuilder {
     /// Builds the runtime and starts its threads.
     ///
     /// # Errors
-    /// Returns [`StartError::Threads`] if a thread cannot be spawned, or [`StartError::Tls`] if the
-    /// TLS files are invalid.
+    /// Returns [`StartError::Threads`] if a thread cannot be spawned, [`StartError::Options`] if
+    /// an option is out of range, or [`StartError::Tls`] if the TLS files are invalid.
     pub fn build(self) -> Result<Runtime, StartError> {
+        self.options.validate()?;
         let limits = ProcessLimits::new(self.limits);
         let (loops, log) = match self.env {
             Some(env) => (vec![Loop::new(env, &limits)], None),
@@ -215,7 +244,8 @@ impl RuntimeBuilder {
         }
         let inner = Inner {
             repeats: Repeats::new(&loops[0].env),
-            net: self.net.build(&loops[0].env)?,
+            net: self.net.build(&loops[0].env, &self.options)?,
+            options: self.options,
             loops,
             next_loop_index: AtomicUsize::new(0),
             listeners: Listeners::new(Arc::clone(&manager)),
@@ -317,20 +347,8 @@ impl Runtime {
     /// Returns a client that sends application requests to any address.
     pub fn user_client(&self) -> UserClient {
         let mut client = self.inner.user_client.lock();
-        let client = client.get_or_insert_with(|| {
-            let env = &self.inner.loops[0].env;
-            match self.inner.net.default_transport(env, &RpcOptions::default()) {
-                Some(factory) => factory.client(),
-                None => Arc::new(NoTransport),
-            }
-        });
+        let client = client.get_or_insert_with(|| self.inner.net.factory(&self.env()).client());
         UserClient { client: Arc::clone(client), _runtime: self.clone() }
-    }
-
-    /// Returns a client for an in-memory network.
-    pub(crate) fn in_memory_client(&self, network: &Network) -> UserClient {
-        let client = network.factory(&self.inner.loops[0].env).client();
-        UserClient { client, _runtime: self.clone() }
     }
 
     /// Wraps `logger` so that its panics do not affect nodes. If there is a logging thread,
@@ -422,36 +440,6 @@ impl UserClient {
 impl std::fmt::Debug for UserClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("UserClient")
-    }
-}
-
-/// A client that fails every call, used when no transport is compiled in.
-struct NoTransport;
-
-impl NoTransport {
-    fn error(to: &Endpoint) -> RpcError {
-        let reason = "no transport is built in (feature `bolt`)".to_owned();
-        RpcError::NotConnected { to: to.clone(), reason }
-    }
-}
-
-impl RaftClientService for NoTransport {
-    fn call(
-        &self,
-        to: &Endpoint,
-        _: RaftRequest,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<RaftResponse, RpcError>> {
-        ready(Err(Self::error(to)))
-    }
-
-    fn invoke(
-        &self,
-        to: &Endpoint,
-        _: UserMessage,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<UserMessage, RpcError>> {
-        ready(Err(Self::error(to)))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The network shared by a runtime's listeners and clients: TCP, with TLS if it is configured. The
-//! `bolt` feature enables the built-in transport, which uses SOFAJRaft's RPC protocol.
+//! The transport of a runtime, which all of its listeners and clients use. By default, that is
+//! bolt, SOFAJRaft's RPC protocol, over TCP, with TLS if it is configured.
 
 use std::sync::{Arc, Weak};
 
@@ -7,38 +7,64 @@ use std::sync::{Arc, Weak};
 use jraft_rpc::io::{Net, TcpNet};
 use jraft_spi::env::Env;
 use jraft_spi::rpc::{RaftClientService, RaftRpcFactory};
-use jraft_spi::{Endpoint, RpcOptions};
+use jraft_spi::{Endpoint, RuntimeOptions};
 
+use crate::memory::Network;
 use crate::node::EventLoop;
 use crate::service::error::StartError;
 use crate::sync::Mutex;
 
+/// How the messages of a runtime travel.
+pub(in crate::service) enum Transport {
+    /// As bolt frames over byte streams.
+    #[cfg(feature = "bolt")]
+    Streams(Arc<dyn Net>),
+    Memory(Network),
+    /// Through a test's or a simulator's own RPC layer.
+    Factory(Arc<dyn RaftRpcFactory>),
+}
+
 /// The network settings of a `RuntimeBuilder`.
 #[derive(Default)]
 pub(in crate::service) struct NetSettings {
-    /// The network to use instead of TCP. If TLS is configured, it runs on top of this network.
-    #[cfg(feature = "bolt")]
-    pub(in crate::service) base: Option<Arc<dyn Net>>,
+    /// `None` selects TCP.
+    pub(in crate::service) transport: Option<Transport>,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsFiles>,
 }
 
 impl NetSettings {
-    pub(in crate::service) fn build(self, env: &Env) -> Result<SharedNet, StartError> {
-        // `env` is unused without the `tls` feature.
-        let _ = env;
+    pub(in crate::service) fn build(
+        self,
+        env: &Env,
+        options: &RuntimeOptions,
+    ) -> Result<SharedNet, StartError> {
+        // These are unused without the features `tls` and `bolt`.
+        let _ = (env, options);
         #[cfg(feature = "bolt")]
-        let base = self.base.unwrap_or_else(|| Arc::new(TcpNet));
+        let transport = self.transport.unwrap_or_else(|| Transport::Streams(Arc::new(TcpNet)));
+        #[cfg(not(feature = "bolt"))]
+        let transport = (self.transport)
+            .ok_or(StartError::Missing { missing: "a transport", call: "in_memory" })?;
+        #[cfg(feature = "tls")]
+        let tls = match (self.tls, &transport) {
+            (None, _) => None,
+            (Some(files), Transport::Streams(net)) => {
+                let tls = jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(net), files);
+                Some(tls.map_err(|error| StartError::Tls(error.to_string()))?)
+            }
+            (Some(_), _) => {
+                return Err(StartError::Tls("an in-memory network cannot use TLS".to_owned()));
+            }
+        };
         Ok(SharedNet {
+            transport,
+            #[cfg(feature = "bolt")]
+            options: options.clone(),
             #[cfg(feature = "tls")]
-            tls: (self.tls)
-                .map(|files| jraft_rpc::io::tls::TlsNet::new(env, Arc::clone(&base), files))
-                .transpose()
-                .map_err(|error| StartError::Tls(error.to_string()))?,
+            tls,
             #[cfg(feature = "tls")]
             member_hosts: Mutex::default(),
-            #[cfg(feature = "bolt")]
-            base,
             #[cfg(feature = "bolt")]
             observed_addrs: jraft_rpc::ObservedAddrs::default(),
             member_clients: Mutex::default(),
@@ -48,8 +74,9 @@ impl NetSettings {
 
 /// The network of a runtime.
 pub(in crate::service) struct SharedNet {
+    transport: Transport,
     #[cfg(feature = "bolt")]
-    base: Arc<dyn Net>,
+    options: RuntimeOptions,
     #[cfg(feature = "tls")]
     pub(in crate::service) tls: Option<jraft_rpc::io::tls::TlsNet>,
     /// The hosts for which the TLS settings were checked, so that many groups warn only once.
@@ -63,27 +90,47 @@ pub(in crate::service) struct SharedNet {
     member_clients: Mutex<Vec<(ClientKey, Weak<dyn RaftClientService>)>>,
 }
 
-/// What nodes must have in common to share a client: the event loop (by address), their own
-/// endpoint and the options. A peer infers from a closed connection that the endpoint may be gone.
-type ClientKey = (usize, Endpoint, RpcOptions);
+/// What nodes must have in common to share a client: the event loop (by address) and their own
+/// endpoint. A peer infers from a closed connection that the endpoint may be gone.
+type ClientKey = (usize, Endpoint);
 
 impl SharedNet {
-    /// Returns the built-in client for a node at `endpoint`. Sharing it lets the messages of all
-    /// groups to one peer travel in the same socket writes.
+    /// Returns the factory for the clients and listeners that run on the event loop of `env`.
+    pub(in crate::service) fn factory(&self, env: &Env) -> Arc<dyn RaftRpcFactory> {
+        match &self.transport {
+            #[cfg(feature = "bolt")]
+            Transport::Streams(net) => {
+                let net = Arc::clone(net);
+                #[cfg(feature = "tls")]
+                let net = self.tls.clone().map_or(net, |tls| Arc::new(tls));
+                let bolt = jraft_rpc::BoltRpcFactory::new(env.clone(), net, self.options.clone());
+                Arc::new(bolt.with_observed_addrs(&self.observed_addrs))
+            }
+            Transport::Memory(network) => network.factory(env),
+            Transport::Factory(factory) => Arc::clone(factory),
+        }
+    }
+
+    /// Returns whether a listener has no address other than that of its members.
+    pub(in crate::service) const fn is_in_memory(&self) -> bool {
+        matches!(self.transport, Transport::Memory(_))
+    }
+
+    /// Returns the client for a node at `endpoint`. Sharing it lets the messages of all groups to
+    /// one peer travel in the same socket writes.
     pub(in crate::service) fn member_client(
         &self,
         event_loop: &Arc<EventLoop>,
         endpoint: &Endpoint,
-        options: &RpcOptions,
-    ) -> Option<Arc<dyn RaftClientService>> {
-        let key = (Arc::as_ptr(event_loop).addr(), endpoint.clone(), options.clone());
+    ) -> Arc<dyn RaftClientService> {
+        let key = (Arc::as_ptr(event_loop).addr(), endpoint.clone());
         let mut clients = self.member_clients.lock();
         clients.retain(|(_, client)| client.strong_count() > 0);
         let mut matching = clients.iter().filter(|(other, _)| *other == key);
-        matching.find_map(|(_, client)| client.upgrade()).or_else(|| {
-            let client = self.default_transport(&event_loop.env, options)?.client();
+        matching.find_map(|(_, client)| client.upgrade()).unwrap_or_else(|| {
+            let client = self.factory(&event_loop.env).client();
             clients.push((key, Arc::downgrade(&client)));
-            Some(client)
+            client
         })
     }
 
@@ -115,31 +162,4 @@ impl SharedNet {
 
     #[cfg(not(feature = "tls"))]
     pub(in crate::service) fn register_member_host(&self, _: &str, _: &slog::Logger) {}
-
-    /// Returns the default transport.
-    #[cfg(feature = "bolt")]
-    pub(in crate::service) fn default_transport(
-        &self,
-        env: &Env,
-        options: &RpcOptions,
-    ) -> Option<Arc<dyn RaftRpcFactory>> {
-        let net = Arc::clone(&self.base);
-        #[cfg(feature = "tls")]
-        let net = match &self.tls {
-            Some(tls) => Arc::new(tls.clone()),
-            None => net,
-        };
-        let factory = jraft_rpc::BoltRpcFactory::new(env.clone(), net, options.clone());
-        Some(Arc::new(factory.with_observed_addrs(&self.observed_addrs)))
-    }
-
-    /// Returns `None`: no transport is compiled in.
-    #[cfg(not(feature = "bolt"))]
-    pub(in crate::service) fn default_transport(
-        &self,
-        _: &Env,
-        _: &RpcOptions,
-    ) -> Option<Arc<dyn RaftRpcFactory>> {
-        None
-    }
 }

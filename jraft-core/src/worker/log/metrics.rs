@@ -6,7 +6,7 @@ use std::time::Duration;
 use jraft_spi::env::{Clock, MonoTime};
 use jraft_spi::metrics::{Counter, Gauge, Histogram};
 
-use crate::report::{LogReport, in_millis};
+use crate::report::{LogMetrics, in_millis};
 use crate::sync::Mutex;
 
 /// Minimum time between two flight recorder dumps by the groups that share a log.
@@ -14,7 +14,7 @@ const MIN_DUMP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counts of the written entries and bytes, fsync latencies, and disk stall time.
 #[derive(Default)]
-pub(crate) struct LogMetrics {
+pub(crate) struct LogCounters {
     /// Latency of the fsyncs of the log.
     pub(in crate::worker) sync: Histogram,
     /// Time taken to persist the metadata, such as the term and vote.
@@ -37,7 +37,7 @@ pub(crate) struct LogMetrics {
 #[derive(Clone, Copy)]
 pub(in crate::worker) struct SyncStart(MonoTime);
 
-impl LogMetrics {
+impl LogCounters {
     /// Records the start of a write.
     pub(super) fn start_write(&self, clock: &dyn Clock) {
         if self.unsynced_since.get() == 0 {
@@ -80,15 +80,15 @@ impl LogMetrics {
         is_due
     }
 
-    pub(crate) fn add_to_report(&self, now: MonoTime, report: &mut LogReport) {
+    pub(crate) fn add_to(&self, now: MonoTime, metrics: &mut LogMetrics) {
         let since = [&self.unsynced_since, &self.syncing_since].map(Gauge::get).into_iter();
         let oldest = since.filter(|since| *since > 0).min().map(MonoTime::from_nanos);
         let stall_time = oldest.map_or(Duration::ZERO, |oldest| now.since(oldest));
-        report.disk_stall_ms = in_millis(stall_time);
-        report.fsync = self.sync.snapshot();
-        report.meta_fsync = self.meta_fsync.snapshot();
-        report.written_entries = self.entries.get();
-        report.written_bytes = self.bytes.get();
+        metrics.disk_stall_ms = in_millis(stall_time);
+        metrics.fsync = self.sync.snapshot();
+        metrics.meta_fsync = self.meta_fsync.snapshot();
+        metrics.written_entries = self.entries.get();
+        metrics.written_bytes = self.bytes.get();
     }
 }
 
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn allows_one_dump_per_minute() {
-        let metrics = LogMetrics::default();
+        let metrics = LogCounters::default();
         let may_dump =
             |second: &u64| metrics.try_start_dump(MonoTime::from_nanos(second * 1_000_000_000));
         assert!((5..150).filter(may_dump).eq([5, 65, 125]));

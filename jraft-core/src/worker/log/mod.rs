@@ -19,7 +19,7 @@ use jraft_spi::storage::{LogReader, RaftMeta, Recovered, StorageError};
 use jraft_spi::{GroupId, LogIndex};
 use tokio::sync::oneshot;
 
-use super::log::metrics::LogMetrics;
+use super::log::metrics::LogCounters;
 use super::thread::{Work, WorkerThread};
 use super::{Inbox, storage_error_status};
 use crate::raft::effect::Write;
@@ -126,7 +126,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct LogThread {
     pub(crate) thread: WorkerThread<Command>,
     pub(super) log_syncs: AtomicU64,
-    pub(crate) metrics: Arc<LogMetrics>,
+    pub(crate) metrics: Arc<LogCounters>,
     /// The groups that the engine stores, for callers that must not wait for the disk. `None` until
     /// the first group has been opened.
     pub(crate) stored_groups: Mutex<Option<BTreeSet<GroupId>>>,

@@ -156,9 +156,9 @@ impl ServeArgs {
         // A restart reads the log of every shard since its checkpoint, so keep each part short.
         options.raft.snapshot_log_bytes = 8 << 20;
         options.raft.log_retention_bytes = 8 << 20;
-        options.raft.log_dir_bytes = 1 << 30;
+        options.runtime.log_dir_bytes = 1 << 30;
         // A call holds at least one command, whose encoding adds a few bytes to each argument.
-        options.rpc.max_call_bytes = 2 * crate::limits::MAX_MESSAGE_BYTES as u32;
+        options.max_call_bytes = 2 * crate::limits::MAX_MESSAGE_BYTES as u32;
         for pair in &self.set {
             options.set_pair(pair)?;
         }

@@ -42,11 +42,12 @@ pub(super) async fn run(args: ServeArgs) -> Result<()> {
     let database = block_in_place(|| open_database(&args))?;
     // Each group logs its elections, which would flood a terminal.
     let raft_level = if io::stderr().is_terminal() { Level::Warning } else { Level::Info };
-    let runtime = args.tls.runtime_builder().logger(logger(raft_level));
+    let runtime =
+        args.tls.runtime_builder().logger(logger(raft_level)).options(options.runtime.clone());
     let runtime =
         runtime.log_memory_bytes(LOG_MEMORY_BYTES).metrics(MetricsLevel::Totals).build()?;
     let directory = Directory::open(&runtime, &args.data, args.raft.clone())?;
-    runtime.listen_with(args.raft_listen().to_string(), &options.rpc).await?;
+    runtime.listen(args.raft_listen().to_string()).await?;
     let _status_port = serve_status(&args, &runtime).await?;
 
     let server = Arc::new(Server::new(config, &runtime, &directory, &log));

@@ -36,16 +36,21 @@ impl Survey {
         for (id, list) in placement.machines.keys().zip(lists) {
             let Ok(Ok(nodes)) = list else { continue };
             // Another cluster may have taken over the address.
-            if nodes.iter().any(|node| !groups.contains_key(&node.group)) {
+            if nodes.iter().any(|node| !groups.contains_key(&node.status.group)) {
                 continue;
             }
             // A replica that has not started is not ready either.
             let assigned = placement.groups().filter(|(_, it)| it.replicas.contains(id));
             let ready = nodes.iter().filter(|node| node.is_ready());
-            let ready: BTreeSet<_> = ready.map(|node| groups[&node.group]).collect();
+            let ready: BTreeSet<_> = ready.map(|node| groups[&node.status.group]).collect();
             up.insert(id.clone(), assigned.filter(|(group, _)| !ready.contains(group)).count());
-            for node in nodes.iter().filter(|node| node.is_leader()) {
-                leaders.push((node.term, groups[&node.group], id, node.conf.peers().len()));
+            for node in nodes.iter().filter(|node| node.status.is_leader()) {
+                leaders.push((
+                    node.status.term,
+                    groups[&node.status.group],
+                    id,
+                    node.status.conf.peers().len(),
+                ));
             }
         }
         // If two machines claim to lead a group, the later term wins.

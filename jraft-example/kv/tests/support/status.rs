@@ -114,16 +114,19 @@ impl Cluster {
         let mut hosts = BTreeMap::<String, BTreeSet<String>>::new();
         for index in self.running() {
             for node in cli.list_groups(&self[index].raft.parse()?).await? {
-                hosts.entry(node.group.to_string()).or_default().insert(self[index].raft.clone());
+                hosts
+                    .entry(node.status.group.to_string())
+                    .or_default()
+                    .insert(self[index].raft.clone());
                 nodes.push(node);
             }
         }
         for node in nodes {
-            let hosts = &hosts[node.group.as_str()];
-            let voters = node.conf.peers().iter().map(|peer| peer.endpoint().to_string());
+            let hosts = &hosts[node.status.group.as_str()];
+            let voters = node.status.conf.peers().iter().map(|peer| peer.endpoint().to_string());
             let is_healthy = node.is_ready()
                 && !node.lost_data
-                && (!node.is_leader() || node.failure_tolerance == Some(1));
+                && (!node.status.is_leader() || node.failure_tolerance == Some(1));
             if !is_healthy || hosts.len() != 3 || BTreeSet::from_iter(voters) != *hosts {
                 return Err(format!("replicas on {hosts:?}, one of which is {node:#?}").into());
             }

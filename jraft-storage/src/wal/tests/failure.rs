@@ -177,7 +177,7 @@ fn node_option_and_wal_accept_same_segment_sizes() {
     let (min, max) = (8192, 1_u64 << 31);
     for bytes in [4096, min - 1, min, 64 << 20, max, max + 1, 1 << 40] {
         let mut options = jraft_spi::option::NodeOptions::default();
-        let option_result = options.set("raft.wal_segment_bytes", &bytes.to_string());
+        let option_result = options.set("runtime.wal_segment_bytes", &bytes.to_string());
         let wal_result =
             validate_options(WalOptions { segment_bytes: bytes, ..WalOptions::default() });
         assert_eq!(option_result.is_ok(), (min..=max).contains(&bytes), "{bytes}");

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use jraft_core::storage::DATA_LOSS_REMEDY;
+use jraft_spi::storage::DATA_LOSS_REMEDY;
 use jraft_storage::sim_disk::SimDisk;
 
 use super::membership::await_catch_up;

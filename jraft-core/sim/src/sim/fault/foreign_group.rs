@@ -4,13 +4,13 @@
 use std::sync::{Arc, Weak};
 
 use jraft_core::members::ConfigurationEntry;
-use jraft_core::rpc::RaftServerService;
-use jraft_core::rpc::message::{
+use jraft_core::storage::LogEntry;
+use jraft_core::{GroupId, LogId, LogIndex, PeerId, Status, Term};
+use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, EntryBatch, RaftRequest, RaftResponse, RequestVoteRequest,
     TimeoutNowRequest,
 };
-use jraft_core::storage::LogEntry;
-use jraft_core::{GroupId, LogId, LogIndex, PeerId, Status, Term};
+use jraft_spi::rpc::RaftServerService;
 
 use crate::sim::executor::ProcessId;
 use crate::sim::world::{GROUP, World};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jraft_core::rpc::message::{AppendKind, RaftRequest};
+use jraft_spi::message::{AppendKind, RaftRequest};
 
 use crate::sim::executor::{Executor, ProcessId};
 use crate::sim::rng::KeyedRng;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use jraft_core::PeerId;
 use jraft_core::env::{BoxFuture, Env, MonoTime, ready};
 use jraft_core::members::Endpoint;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::rpc::{
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{
     RaftClientService, RaftRpcFactory, RaftServerService, RpcError, RpcListener, UserMessage,
     UserProcessors,
 };

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use jraft_core::env::{BoxFuture, ready};
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
-use jraft_core::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
 use jraft_core::{RaftError, Status};
+use jraft_spi::message::{RaftRequest, RaftResponse};
+use jraft_spi::rpc::{RaftServerService, Replier, UserMessage, UserProcessors, UserRequest};
 
 use super::links::{MessageHeader, MessageKind};
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use jraft_core::rpc::message::{EntryBatch, RaftRequest, RaftResponse};
 use jraft_core::storage::LogEntry;
+use jraft_spi::message::{EntryBatch, RaftRequest, RaftResponse};
 
 /// Removes the extension fields from a request.
 pub fn strip_request(mut request: RaftRequest) -> RaftRequest {

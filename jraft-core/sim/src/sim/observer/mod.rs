@@ -6,8 +6,8 @@ pub mod timeline;
 use std::sync::{Arc, OnceLock};
 
 use jraft_core::Node;
-use jraft_core::rpc::message::{RaftRequest, RaftResponse};
 use jraft_core::task::RawHandle;
+use jraft_spi::message::{RaftRequest, RaftResponse};
 use parking_lot::Mutex;
 
 use super::app::checker::AppChecker;

@@ -4,10 +4,10 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
 use jraft_core::sim::Inspector;
 use jraft_core::status::Role;
 use jraft_core::{LogId, PeerId, Term};
+use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use parking_lot::Mutex;
 
 use super::columns::{self, Line, LineKind};

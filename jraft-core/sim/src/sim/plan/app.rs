@@ -62,7 +62,7 @@ pub fn custom_client_plan(seed: u64) -> Plan {
     plan.load.clients = plan.nodes as u64;
     plan.load.think_time = rng.choose(&[(100_000, 300_000), (200_000, 600_000)]);
     let timeout_ms: u64 = rng.choose(&[100, 100, 1_000]);
-    plan.options.push(("rpc.rpc_default_timeout".to_owned(), timeout_ms.to_string()));
+    plan.options.push(("rpc_default_timeout".to_owned(), timeout_ms.to_string()));
     plan.options.push(("request_timeout_ms".to_owned(), timeout_ms.to_string()));
     plan
 }

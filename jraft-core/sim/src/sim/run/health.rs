@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use jraft_core::LogId;
-use jraft_core::report::NodeReport;
+use jraft_core::status::NodeReport;
 
 use super::{await_or_fail, restart_down_nodes};
 use crate::sim::world::World;
@@ -132,7 +132,8 @@ pub(super) fn check_all_healthy(world: &Arc<World>) {
     };
     await_or_fail(world, world.election_and_commit_limit_nanos(), is_healthy, || {
         let reports = Signals::read(world).0.into_iter().flatten();
-        let checks = reports.map(|report| format!("{}: {:?}", report.status.id, report.checks));
+        let checks =
+            reports.map(|report| format!("{}: {:?}", report.status.id, report.failed_checks));
         let checks = checks.collect::<Vec<_>>().join("; ");
         format!(
             "failure_tolerance: the group has converged, but is not reported as healthy: {checks}"

@@ -154,7 +154,7 @@ fn await_convergence(world: &Arc<World>) -> bool {
 
 /// Returns the RPC timeout in nanoseconds, which bounds how long a request is in flight.
 const fn rpc_timeout(world: &World) -> u64 {
-    world.options().rpc.rpc_default_timeout * 1_000_000
+    world.options().rpc_default_timeout * 1_000_000
 }
 
 impl HealthyQuorum {
@@ -533,7 +533,7 @@ mod tests {
         let options = vec![
             option("election_timeout_ms", 200),
             option("raft.max_election_delay_ms", 50),
-            option("rpc.rpc_default_timeout", 1000),
+            option("rpc_default_timeout", 1000),
             option("request_timeout_ms", 1000),
         ];
         let load = Workload { clients: 1, think_time: (50_000, 90_000), ..Plan::default().load };

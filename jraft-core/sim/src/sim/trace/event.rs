@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jraft_core::rpc::message::{AppendKind, RaftRequest, RaftResponse};
+use jraft_spi::message::{AppendKind, RaftRequest, RaftResponse};
 use serde::{Deserialize, Serialize};
 
 /// One line of a trace.

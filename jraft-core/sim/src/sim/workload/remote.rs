@@ -87,7 +87,7 @@ pub(crate) fn start(
         let transport = net.remote_client(rng.index(plan.nodes), &env);
         let runtime = Runtime::builder().env(env).build().expect("a custom `Env` needs no threads");
         let timeout = Duration::from_millis(rng.choose(&[1_000, 1_000, 3_000]));
-        let group = Client::with_transport(&runtime, transport, addresses)
+        let group = Client::with_rpc_client(&runtime, transport, addresses)
             .and_then(|client| client.timeout(timeout).group(group))
             .expect("the addresses and the group name must be valid");
         let client = RemoteClient {

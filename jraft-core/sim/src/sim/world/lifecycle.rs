@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use jraft_core::env::Env;
-use jraft_core::rpc::RaftRpcFactory;
 use jraft_core::status::{NodeStatus, Role};
 use jraft_core::storage::SharedLogEngine;
 use jraft_core::{Configuration, GroupId, Node, PeerId, RaftGroupService, Runtime};
 use jraft_rpc::BoltRpcFactory;
+use jraft_spi::rpc::RaftRpcFactory;
 use jraft_storage::sim_disk::Crash;
 
 use super::service::{NoopProcessor, Service};
@@ -92,8 +92,9 @@ impl World {
         let log = self.observer.timeline.logger(&self.executor, pid.node);
         let env = process_env(&self.executor, pid, log);
         let transport = self.transport(pid, &env);
-        let Ok(runtime) = Runtime::builder().env(env).build() else { return };
         let Ok(options) = node_options(&self.plan, pid.node) else { return };
+        let runtime = Runtime::builder().env(env).options(options.runtime.clone());
+        let Ok(runtime) = runtime.rpc_factory(transport).build() else { return };
         if self.plan.node_overrides.iter().any(|(node, ..)| *node == pid.node) {
             self.fault_counts.lock().increment("per-node options");
         }
@@ -126,7 +127,6 @@ impl World {
             .initial_conf(self.initial_conf_of(pid.node))
             .options(options)
             .runtime(&runtime)
-            .rpc(transport)
             .log_engine(&SharedLogEngine::new(engine));
         let builder = match snapshots {
             Some(snapshots) => builder.snapshot_storage(snapshots),
@@ -188,7 +188,7 @@ impl World {
 
     fn transport(&self, pid: ProcessId, env: &Env) -> Arc<dyn RaftRpcFactory> {
         let inner = if self.plan.real_transport {
-            let options = self.options.rpc.clone();
+            let options = self.options.runtime.clone();
             Arc::new(BoltRpcFactory::new(env.clone(), self.byte_net.for_process(pid), options))
         } else {
             self.net.factory(pid, env)

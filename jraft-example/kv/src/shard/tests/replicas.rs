@@ -19,13 +19,13 @@ struct Replica {
 }
 
 impl Replica {
-    async fn start(runtime: &Runtime, network: &Network, address: &str, members: &str) -> Self {
+    async fn start(runtime: &Runtime, address: &str, members: &str) -> Self {
         let (dir, database) = create();
         let builder = RaftGroupService::builder("shard", address).initial_conf(members);
-        let builder = builder.runtime(runtime).in_memory(network);
+        let builder = builder.runtime(runtime).in_memory();
         let builder = builder.configure(|options| options.raft.log_retention_bytes = 0);
         let service = crate::shard::start(builder, &database, 0).await.unwrap();
-        let client = Client::in_memory(runtime, network, address).unwrap().discovery(false);
+        let client = Client::new(runtime, address).unwrap().discovery(false);
         Self { service, client: client.group("shard").unwrap(), database, _dir: dir }
     }
 
@@ -47,14 +47,14 @@ impl Replica {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_gives_new_replica_equal_state() {
-    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-    let a = Replica::start(&runtime, &network, "a:1", "a:1").await;
+    let runtime = Runtime::builder().in_memory(&Network::new()).build().unwrap();
+    let a = Replica::start(&runtime, "a:1", "a:1").await;
     // Several pages, and several batches of the load.
     a.write((0..3).map(|i| format!("setrange large{i} 600000 v"))).await;
     a.write((0..100).map(|i| format!("set k{i} v ex {}", 3600 + i))).await;
     a.service.node().snapshot().await.unwrap();
-    block_in_place(|| wait_for(|| (a.service.node().report().log.first > 2).then_some(())));
-    let b = Replica::start(&runtime, &network, "b:1", "").await;
+    block_in_place(|| wait_for(|| (a.service.node().metrics().log.first.0 > 2).then_some(())));
+    let b = Replica::start(&runtime, "b:1", "").await;
     a.add(&b).await;
     assert_eq!(b.read(Read::Count).await, Reply::Integer(103));
     assert_eq!(checked_records(&b.database, 0), checked_records(&a.database, 0));
@@ -70,7 +70,7 @@ async fn snapshot_gives_new_replica_equal_state() {
         let count = || replica.database.header(0).unwrap().unwrap().count;
         block_in_place(|| wait_for(|| (count() == 102).then_some(())));
     }
-    let (cli, status) = (CliService::in_memory(&runtime, &network), a.service.node().status());
+    let (cli, status) = (CliService::new(&runtime), a.service.node().status());
     let check = cli.check_hash(&status.group, &status.conf).await.unwrap();
     assert!(check.is_consistent() && check.members.len() == 2, "{check:?}");
     runtime.shutdown().await.unwrap();
@@ -79,9 +79,9 @@ async fn snapshot_gives_new_replica_equal_state() {
 /// A key cannot reappear if the log has passed its deadline before any read misses it.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_misses_key_from_its_deadline_and_only_once_log_has_passed_it() {
-    let (runtime, network) = (Runtime::new().unwrap(), Network::new());
-    let a = Replica::start(&runtime, &network, "a:1", "a:1").await;
-    let b = Replica::start(&runtime, &network, "b:1", "").await;
+    let runtime = Runtime::builder().in_memory(&Network::new()).build().unwrap();
+    let a = Replica::start(&runtime, "a:1", "a:1").await;
+    let b = Replica::start(&runtime, "b:1", "").await;
     a.write(["set permanent v".into()]).await;
     a.add(&b).await;
     for round in 0..40 {

@@ -71,10 +71,11 @@ async fn report_status(
     loop {
         let mut text = String::new();
         for Group { service, calls, acknowledged } in groups {
-            let log = service.node().report().log;
+            let node = service.node();
+            let (first, last) = (node.metrics().log.first, node.status().last_log.index);
             let [writes, saves, loads] =
                 [acknowledged, &calls.saves, &calls.loads].map(|count| count.load(Relaxed));
-            writeln!(text, "{} {} {writes} {saves} {loads}", log.first, log.last)?;
+            writeln!(text, "{first} {last} {writes} {saves} {loads}")?;
         }
         fs_err::write(dir.join("status.new"), text)?;
         fs_err::rename(dir.join("status.new"), dir.join("status"))?;

@@ -81,7 +81,8 @@ async fn main() -> ExitCode {
 
 async fn run(args: Arguments) -> Result<ExitCode, Box<dyn Error>> {
     fs_err::create_dir_all(&args.dir)?;
-    let runtime = Runtime::builder().logger(to_stderr(Level::Info)).build()?;
+    let options = args.settings.apply_to(NodeOptions::default())?.runtime;
+    let runtime = Runtime::builder().options(options).logger(to_stderr(Level::Info)).build()?;
     if let Some(count) = args.groups {
         groups::run(&args, count, &runtime).await?;
         return Ok(ExitCode::SUCCESS);

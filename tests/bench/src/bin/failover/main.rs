@@ -100,7 +100,6 @@ fn start_member(args: &Args, dir: &Path, me: &str, peers: &str) -> Result<Servic
     let builder = RaftGroupService::builder(GROUP, me)
         .logger(to_stderr(if args.log { slog::Level::Info } else { slog::Level::Error }))
         .initial_conf(peers)
-        .runtime(&Runtime::new()?)
         .options(args.settings.apply_to(options)?)
         .data_dir(dir.join(me.replace(':', "-")));
     let service = block_on(builder.start_app(Counters::default()))?;

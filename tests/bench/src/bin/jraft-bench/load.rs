@@ -76,11 +76,12 @@ impl Load {
             submit(&submitter, &submit_args, &shared, &machine);
         })?;
         real_time::sleep(Duration::from_secs(args.warmup)).await;
-        let (started, fsyncs_before) = (real_time::now(), node.fsyncs());
+        let (started, fsyncs_before) = (real_time::now(), node.metrics().log.fsyncs);
         measurements.is_recording.store(true, Ordering::SeqCst);
         real_time::sleep(Duration::from_secs(args.seconds)).await;
         measurements.is_recording.store(false, Ordering::SeqCst);
-        let (seconds, fsyncs) = (started.elapsed().as_secs_f64(), node.fsyncs() - fsyncs_before);
+        let (seconds, fsyncs) =
+            (started.elapsed().as_secs_f64(), node.metrics().log.fsyncs - fsyncs_before);
         measurements.stop.store(true, Ordering::SeqCst);
         let reads = &measurements.read_latency;
         let (latency, saving) = (&measurements.latency, &measurements.latency_during_snapshot);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jraft_core::status::Role;
-use jraft_core::storage::DATA_LOSS_REMEDY;
 use jraft_core::{AppHandle, Configuration, Node, RaftGroupService, Runtime, Term};
+use jraft_spi::storage::DATA_LOSS_REMEDY;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -170,8 +170,10 @@ impl Cluster {
         let World { executor, observer, byte_net, nodes, .. } = &*self.world;
         let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
         let disk = Arc::new(nodes[pid.node].disk.current_handle());
-        let runtime = Runtime::builder().env(env).net(byte_net.for_process(pid)).disk(disk);
-        let runtime = runtime.build()?;
+        let runtime = Runtime::builder().env(env).transport(byte_net.for_process(pid)).disk(disk);
+        let mut options = node_options(self.world.plan(), pid.node)?.runtime;
+        options.wal_segment_bytes = self.world.plan().segment_bytes;
+        let runtime = runtime.options(options).build()?;
         let stored = runtime.stored_groups(DATA_DIR).await?;
         let (exit_sender, mut exits) = mpsc::channel(requests.len());
         for (group, requests) in requests.into_iter().enumerate() {
@@ -256,7 +258,6 @@ impl Cluster {
     ) -> Result<AppService<Ledger>, Error> {
         let (plan, peers) = (self.world.plan(), self.world.peers());
         let mut options = node_options(plan, pid.node)?;
-        options.raft.wal_segment_bytes = plan.segment_bytes;
         if group == QUIET_GROUP {
             (options.raft.snapshot_log_bytes, options.snapshot_interval_secs) = (1 << 20, 3600);
         }

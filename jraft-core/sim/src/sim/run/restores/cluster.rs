@@ -146,18 +146,19 @@ impl Cluster {
         let World { executor, observer, net, .. } = &*self.world;
         let disk = volume.disk.current_handle();
         let env = process_env(executor, pid, observer.timeline.logger(executor, pid.node));
+        let mut options = jraft_spi::RuntimeOptions::default();
+        options.wal_segment_bytes = SEGMENT_BYTES;
+        let runtime = Runtime::builder().options(options).rpc_factory(net.factory(pid, &env));
         let builder = RaftGroupService::builder(GROUP, self.peer(pid.node))
             .initial_conf(self.members.clone())
             .configure(|options| {
                 options.election_timeout_ms = ELECTION_TIMEOUT_MS;
                 options.raft.max_election_delay_ms = ELECTION_TIMEOUT_MS;
-                options.rpc.rpc_default_timeout = 1000;
+                options.rpc_default_timeout = 1000;
                 options.request_timeout_ms = 1000;
                 options.raft.log_retention_bytes = 0;
-                options.raft.wal_segment_bytes = SEGMENT_BYTES;
             })
-            .rpc(net.factory(pid, &env))
-            .runtime(&Runtime::builder().env(env).disk(Arc::new(disk)).build()?)
+            .runtime(&runtime.env(env).disk(Arc::new(disk)).build()?)
             .data_dir(DATA_DIR);
         let database = self.world.plan().on_disk.then(|| volume.database.connect(executor, pid));
         AppService::start(builder, Ledger::default(), database).await

@@ -98,7 +98,8 @@ impl Target {
 /// Serves requests until the end of stdin. Blocks the calling thread, which must not be a worker
 /// thread of tokio.
 pub(crate) async fn run(args: &WorkerArgs) -> Result<ExitCode> {
-    let runtime = Runtime::new()?;
+    let options = args.settings.apply_to(NodeOptions::default())?.runtime;
+    let runtime = Runtime::builder().options(options).build()?;
     let (mut services, mut targets) = (Vec::new(), Vec::new());
     if let (Some(me), Some(data)) = (&args.me, &args.data) {
         services = start_groups(args, &runtime, me, data).await?;

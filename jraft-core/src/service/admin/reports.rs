@@ -1,4 +1,4 @@
-//! Serves the admin RPC that lists the groups on a port, one page at a time.
+//! Serves the admin RPC that returns the reports of the nodes on a port, one page at a time.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,29 +9,35 @@ use jraft_spi::{GroupId, PeerId, Status};
 use serde::{Deserialize, Serialize};
 
 use super::codec::{MAX_BODY_BYTES, MAX_REQUEST_BYTES, decode, encode};
-use crate::group_summary::GroupSummary;
 use crate::node::Node;
+use crate::report::{NodeMetrics, NodeReport};
 use crate::sync::Mutex;
 
 /// The name of the RPC that takes a [`PageRequest`] and returns a [`Page`].
-pub(crate) const LIST_GROUPS_RPC: &str = "jraft.ListGroups";
+pub(crate) const REPORTS_RPC: &str = "jraft.Reports";
 /// The maximum number of nodes in a page. It limits how long one request occupies the event loop.
 const MAX_PAGE_NODES: usize = 256;
+/// The maximum length of a text in a report. An error can quote input of any length.
+const MAX_TEXT_BYTES: usize = 2000;
 
 /// Identifies a node, and defines the order of a listing.
 pub(crate) type NodeKey = (GroupId, PeerId);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PageRequest {
+    /// Selects the nodes of one group.
+    pub(crate) group: Option<GroupId>,
     /// The last node of the previous page.
     pub(crate) after: Option<NodeKey>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Page {
-    pub(crate) nodes: Vec<GroupSummary>,
+    /// The metrics are several times as large as a report, so they are included only if the
+    /// request selects a group, or if the port has a single node.
+    pub(crate) nodes: Vec<(NodeReport, Option<NodeMetrics>)>,
     pub(crate) has_more: bool,
-    /// The number of nodes on the port that no page lists, because they have `disable_cli`.
+    /// The number of selected nodes that no page lists, because they have `disable_cli`.
     pub(crate) hidden: usize,
 }
 
@@ -54,25 +60,29 @@ impl PortNodes {
     }
 
     fn respond(&self, body: &[u8]) -> Result<UserMessage, Status> {
-        let PageRequest { after } = decode(body)?;
-        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let all = self.0.lock();
+        let PageRequest { group, after } = decode(body)?;
+        let is_selected = |node: &&Node| group.as_ref().is_none_or(|group| node.group() == group);
         let is_listed = |node: &&Node| !node.options().disable_cli;
-        let hidden = all.values().filter(|node| !is_listed(node)).count();
-        // An empty list would mean that the process runs no groups.
-        if hidden == all.len() {
-            all.values().try_for_each(Node::check_cli_enabled)?;
+        let all = self.0.lock();
+        let selected = || all.values().filter(is_selected);
+        let hidden = selected().filter(|node| !is_listed(node)).count();
+        // An empty list would mean that the process runs none of the groups.
+        if hidden == selected().count() {
+            selected().try_for_each(Node::check_cli_enabled)?;
         }
-        let listed = all.range(range).map(|(_, node)| node).filter(is_listed);
+        let has_metrics = group.is_some() || all.len() == 1;
+        let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let listed = all.range(range).map(|(_, node)| node).filter(is_selected).filter(is_listed);
         let nodes: Vec<Node> = listed.take(MAX_PAGE_NODES + 1).cloned().collect();
         drop(all);
+        let read = |node: &Node| (shorten(node.report()), has_metrics.then(|| node.metrics()));
         let mut page = Page {
-            nodes: nodes.iter().take(MAX_PAGE_NODES).map(Node::summary).collect(),
+            nodes: nodes.iter().take(MAX_PAGE_NODES).map(read).collect(),
             has_more: nodes.len() > MAX_PAGE_NODES,
             hidden,
         };
         loop {
-            let response = encode(LIST_GROUPS_RPC, &page)?;
+            let response = encode(REPORTS_RPC, &page)?;
             if response.body.len() <= MAX_BODY_BYTES || page.nodes.len() == 1 {
                 return Ok(response);
             }
@@ -82,13 +92,34 @@ impl PortNodes {
     }
 }
 
+/// Truncates the texts that can quote input, so that one report cannot exceed a page.
+fn shorten(mut report: NodeReport) -> NodeReport {
+    let texts = report.warnings.iter_mut().chain(report.failed_checks.values_mut());
+    for text in texts.chain(&mut report.state_divergence) {
+        if text.len() > MAX_TEXT_BYTES {
+            *text = truncated(text);
+        }
+    }
+    let halt_reason = report.status.halted.as_mut().map(|halted| &mut halted.reason);
+    for status in halt_reason.into_iter().chain(&mut report.status.error) {
+        if status.message().len() > MAX_TEXT_BYTES {
+            *status = Status::from_wire(status.code(), truncated(status.message()));
+        }
+    }
+    report
+}
+
+fn truncated(text: &str) -> String {
+    format!("{}…", &text[..text.floor_char_boundary(MAX_TEXT_BYTES)])
+}
+
 fn key(node: &Node) -> NodeKey {
     (node.group().clone(), node.id().clone())
 }
 
 impl UserProcessor for PortNodes {
     fn request_name(&self) -> &str {
-        LIST_GROUPS_RPC
+        REPORTS_RPC
     }
 
     fn access(&self) -> Access {

@@ -1,0 +1,208 @@
+//! The commands that query or change the members or the leader of one group.
+
+use std::slice;
+use std::time::Duration;
+
+use jraft_core::{Configuration, GroupId, PeerId, RaftError, Status};
+use serde_json::json;
+
+use crate::admin::Admin;
+use crate::args::{GroupCommand, TransferTarget};
+use crate::output::{Failure, Output, confirm};
+
+/// How long a query waits for a leader.
+const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a command that changes the group waits for a leader. Longer than for a query, because
+/// the previous command may have triggered an election.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs commands against one group.
+pub(crate) struct Members<'a> {
+    pub(crate) admin: &'a Admin,
+    pub(crate) group: &'a GroupId,
+}
+
+impl Members<'_> {
+    pub(crate) async fn run(&self, command: &GroupCommand) -> Result<Output, Failure> {
+        use GroupCommand::{Leader, Learners, Peers};
+        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        if !matches!(command, Leader | Peers { .. } | Learners { .. }) {
+            self.prepare_change().await?;
+        }
+        let voters = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
+        let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
+        Ok(match command {
+            Leader => self.leader().await?,
+            Peers { alive } => Output::peers("peers", self.list(*alive).await?.peers()),
+            Learners { alive } => Output::peers("learners", self.list(*alive).await?.learners()),
+            GroupCommand::Add { peer } => voters(cli.add_peer(group, peers, peer).await?),
+            GroupCommand::Remove { peer } => voters(cli.remove_peer(group, peers, peer).await?),
+            GroupCommand::Change { voters: new, yes } => voters(self.change(new, *yes).await?),
+            GroupCommand::AddLearner { peer } => {
+                learners(cli.add_learners(group, peers, slice::from_ref(peer)).await?)
+            }
+            GroupCommand::RemoveLearner { peer } => learners(self.remove_learner(peer).await?),
+            GroupCommand::Promote { peer } => voters(self.promote(peer).await?),
+            GroupCommand::Transfer { to: TransferTarget(to) } => {
+                cli.transfer_leader(group, peers, to.as_ref()).await?;
+                self.leader().await?
+            }
+        })
+    }
+
+    /// Waits for a leader, and checks that the nodes in PEERS belong to one group. The operator can
+    /// remove a member that belongs to another group, by omitting it from PEERS.
+    async fn prepare_change(&self) -> Result<(), Failure> {
+        self.wait_for_leader(LEADER_TIMEOUT).await?;
+        let inventory = self.admin.try_inventory(&[]).await;
+        let Some(group) = inventory.groups.get(self.group) else { return Ok(()) };
+        let is_in_peers = |peer: &PeerId| self.admin.is_in_peers(peer.endpoint());
+        group.check_same_group_among(is_in_peers).map_err(Failure::rejected)
+    }
+
+    async fn list(&self, only_alive: bool) -> Result<Configuration, Failure> {
+        self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        if only_alive {
+            return Ok(self.admin.cli.alive_members(self.group, &self.admin.peers).await?);
+        }
+        self.members().await
+    }
+
+    async fn leader(&self) -> Result<Output, Failure> {
+        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        Ok(Output::new(leader.to_string(), json!({ "leader": leader })))
+    }
+
+    async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Failure> {
+        Ok(self.admin.cli.wait_for_leader(self.group, &self.admin.peers, timeout).await?)
+    }
+
+    async fn members(&self) -> Result<Configuration, Failure> {
+        Ok(self.admin.cli.members(self.group, &self.admin.peers).await?)
+    }
+
+    /// Replaces the voters with those of `new`. Asks for confirmation if the group would then
+    /// tolerate fewer failures.
+    async fn change(
+        &self,
+        new: &Configuration,
+        is_confirmed: bool,
+    ) -> Result<Vec<PeerId>, Failure> {
+        reject_learners(new)?;
+        let old = self.members().await?;
+        let tolerance = |conf: &Configuration| conf.peers().len() - conf.quorum();
+        if tolerance(new) < tolerance(&old) {
+            let prompt = format!(
+                "Changing {} from {} to {} voters lowers its failure tolerance from {} to {}.\n\
+                 To swap one voter for another, use `replace`. Type yes to continue:",
+                self.group,
+                old.peers().len(),
+                new.peers().len(),
+                tolerance(&old),
+                tolerance(new),
+            );
+            confirm(is_confirmed, &prompt)?;
+        }
+        let voters = self.admin.cli.change_peers(self.group, &self.admin.peers, new.peers()).await;
+        voters.map_err(Failure::from)
+    }
+
+    /// Replaces the voter `old` with `new`. Does nothing if `new` has already replaced `old`.
+    pub(crate) async fn replace(&self, old: &PeerId, new: &PeerId) -> Result<Output, Failure> {
+        self.prepare_change().await?;
+        Ok(Output::voters_after_change(&self.replace_voter(old, new).await?))
+    }
+
+    async fn replace_voter(&self, old: &PeerId, new: &PeerId) -> Result<Vec<PeerId>, Failure> {
+        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let members = self.members().await?;
+        // `contains` matches only voters, not learners.
+        if !members.contains(old) {
+            return if members.contains(new) {
+                self.check_change_committed().await.map(|()| members.peers().to_vec())
+            } else {
+                Err(Failure::invalid(format!("{old} is not a voter of {group}")))
+            };
+        }
+        if old != new && members.contains(new) {
+            let message = format!("{new} is already a voter, so the group would lose a member");
+            return Err(Failure::invalid(message).hint("If that is intended, use `remove`."));
+        }
+        if members.is_learner(new) {
+            self.check_learner_responds(new).await?;
+            let learner = slice::from_ref(new);
+            cli.remove_learners(group, peers, learner).await?;
+        }
+        let mut voters = members.peers().to_vec();
+        // If `old` equals `new`, the voter list is submitted unchanged. The leader excludes a voter
+        // from the quorum when that voter loses its data, and treats an unchanged list as a request
+        // to readmit it. The leader responds once the voter has caught up.
+        if old != new {
+            voters.retain(|voter| voter != old);
+            voters.push(new.clone());
+        }
+        let voters = cli.change_peers(group, peers, &voters).await;
+        let hint = format!("Retry `replace {old} {new}`.");
+        voters.map_err(|error| Failure::from(error).hint(hint))
+    }
+
+    /// Fails during a joint configuration, in which the leader already lists the new voters
+    /// although the change may still be reverted.
+    async fn check_change_committed(&self) -> Result<(), Failure> {
+        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
+        match self.admin.cli.node_report(self.group, &leader).await {
+            Ok(report) if report.status.old_conf.is_empty() => Ok(()),
+            Ok(_) => {
+                let message = "the membership change has not committed yet";
+                Err(Failure::unknown(Status::new(RaftError::EBUSY, message)))
+            }
+            // SOFAJRaft does not implement the status request.
+            Err(error) if error.status().is(RaftError::ENOENT) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn remove_learner(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
+        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let members = self.members().await?;
+        if members.contains(peer) {
+            return Err(Failure::invalid(format!("{peer} is a voter: use `remove`")));
+        }
+        if !members.is_learner(peer) {
+            return Err(Failure::invalid(format!("{peer} is not a learner of {group}")));
+        }
+        cli.remove_learners(group, peers, slice::from_ref(peer)).await.map_err(Failure::from)
+    }
+
+    /// Fails unless `learner` responds and knows a leader. This is checked before a promotion,
+    /// which takes two membership changes: the learner is removed, and then added as a voter. If
+    /// the learner were unreachable, only the removal would succeed.
+    async fn check_learner_responds(&self, learner: &PeerId) -> Result<(), Failure> {
+        self.admin.cli.leader_known_to(self.group, learner).await.map(drop).map_err(|error| {
+            Failure::from(error).hint("The learner must be running and following the leader.")
+        })
+    }
+
+    /// Promotes a learner to voter. Does nothing if `peer` is already a voter.
+    async fn promote(&self, peer: &PeerId) -> Result<Vec<PeerId>, Failure> {
+        let (Admin { cli, peers, .. }, group) = (self.admin, self.group);
+        let members = self.members().await?;
+        if members.contains(peer) {
+            return self.check_change_committed().await.map(|()| members.peers().to_vec());
+        }
+        if !members.is_learner(peer) {
+            return Err(Failure::invalid(format!("{peer} is not a learner of {group}: use `add`")));
+        }
+        self.check_learner_responds(peer).await?;
+        cli.learner_to_follower(group, peers, peer).await.map_err(|error| {
+            Failure::from(error).hint(format!("If it is no longer a learner, run `add {peer}`."))
+        })
+    }
+}
+
+pub(crate) fn reject_learners(voters: &Configuration) -> Result<(), Failure> {
+    if voters.learners().is_empty() {
+        return Ok(());
+    }
+    Err(Failure::invalid("the list of voters must not contain learners"))
+}

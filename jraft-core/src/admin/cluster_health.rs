@@ -1,0 +1,179 @@
+//! Combines the health of all groups of an inventory, by process and by cause.
+
+#![allow(missing_docs, reason = "hidden from the documentation")]
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{Endpoint, GroupId};
+use serde::Serialize;
+
+use super::group_health::{GroupHealth, Membership, Problem, describe_tolerance};
+use super::inventory::Inventory;
+
+#[derive(Clone, Debug, Serialize)]
+pub struct ClusterHealth {
+    /// One or two sentences that count the unhealthy groups and the reachable processes.
+    pub summary: String,
+    pub total_groups: usize,
+    pub unhealthy_groups: usize,
+    pub leaderless_groups: usize,
+    /// The sum over all groups since the previous assessment, if there is one.
+    pub commits_per_s: Option<f64>,
+    pub processes: Vec<ProcessHealth>,
+    /// Each cause once, the most severe first.
+    pub problems: Vec<SharedProblem>,
+    /// The worst groups first, then the busiest.
+    pub groups: Vec<GroupHealth>,
+    #[serde(skip)]
+    collected_at: MonoTime,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct ProcessHealth {
+    pub address: Endpoint,
+    /// Whether the process responded, possibly with an error.
+    pub reachable: bool,
+    /// The number of groups of which the process is a member.
+    pub groups: usize,
+    pub leaders: usize,
+    /// The number of groups in which the process is an unhealthy member.
+    pub unhealthy: usize,
+    /// The number of groups that the process still runs, although it was removed from them.
+    pub removed: usize,
+    pub warnings: Vec<String>,
+}
+
+/// A problem, and the groups that have it.
+#[derive(Clone, Debug, Serialize)]
+pub struct SharedProblem {
+    pub groups: usize,
+    /// The worst of these groups, to which `problem.detail` refers.
+    pub example: GroupId,
+    #[serde(flatten)]
+    pub problem: Problem,
+}
+
+impl ClusterHealth {
+    /// Assesses the cluster at the time `now`. Rates cover the time since `previous`.
+    pub fn new(inventory: &Inventory, now: MonoTime, previous: Option<&Self>) -> Self {
+        let previous = previous.filter(|previous| previous.collected_at < now);
+        let elapsed = now.since(previous.map_or(now, |previous| previous.collected_at));
+        let earlier = previous.iter().flat_map(|previous| &previous.groups);
+        let earlier: BTreeMap<_, _> = earlier.map(|health| (&health.group, health)).collect();
+        let mut groups = Vec::new();
+        for (id, group) in &inventory.groups {
+            let mut health = GroupHealth::new(inventory, group);
+            health.set_load(earlier.get(id).copied(), elapsed);
+            groups.push(health);
+        }
+        // The sort is stable, so equal groups stay sorted by name.
+        groups.sort_by_key(|group| {
+            let scope = group.problems.first().map(|problem| problem.scope);
+            let rate = group.load.commits_per_s.map(|rate| rate as u64);
+            (scope.is_none(), scope, scope.and(group.failure_tolerance), Reverse(rate))
+        });
+        let rates = groups.iter().filter_map(|group| group.load.commits_per_s);
+        let mut health = Self {
+            summary: String::new(),
+            total_groups: groups.len(),
+            unhealthy_groups: groups.iter().filter(|group| !group.problems.is_empty()).count(),
+            leaderless_groups: groups.iter().filter(|group| group.leader.is_none()).count(),
+            commits_per_s: previous.map(|_| rates.fold(0.0, |sum, rate| sum + rate)),
+            processes: assess_processes(inventory, &groups),
+            problems: shared_problems(&groups),
+            groups,
+            collected_at: now,
+        };
+        health.summary = health.summarize(inventory.selected.as_ref());
+        health
+    }
+
+    /// Returns whether there are groups, and all of them are healthy.
+    pub const fn is_healthy(&self) -> bool {
+        self.total_groups > 0 && self.unhealthy_groups == 0
+    }
+
+    fn summarize(&self, selected: Option<&GroupId>) -> String {
+        let (total, unhealthy) = (self.total_groups, self.unhealthy_groups);
+        let mut text = match (&self.groups[..], selected) {
+            ([], Some(group)) => {
+                return format!(
+                    "No node of group {group} found. Check its name and the addresses."
+                );
+            }
+            ([], None) => return "No groups found.".to_owned(),
+            ([only], _) => return format!("{}: {}", only.group, only.summary),
+            _ if unhealthy == 0 => format!("All {total} groups are healthy"),
+            _ if unhealthy == 1 => format!("1 of {total} groups is unhealthy"),
+            _ => format!("{unhealthy} of {total} groups are unhealthy"),
+        };
+        if self.leaderless_groups > 0 {
+            text += &format!(", {} without a leader", self.leaderless_groups);
+        }
+        // A process that is in no group, such as one that was replaced, is not counted.
+        let members = || self.processes.iter().filter(|process| process.groups > 0);
+        let reachable = members().filter(|process| process.reachable).count();
+        let tolerance = match self.groups.iter().map(|it| it.failure_tolerance).min().flatten() {
+            Some(0) if unhealthy > 0 => "; one more failure loses a quorum".to_owned(),
+            tolerance => describe_tolerance(tolerance),
+        };
+        format!("{text}. {reachable} of {} processes reachable{tolerance}.", members().count())
+    }
+}
+
+fn assess_processes(inventory: &Inventory, groups: &[GroupHealth]) -> Vec<ProcessHealth> {
+    let mut processes = BTreeMap::new();
+    for (address, listing) in &inventory.processes {
+        let process = ProcessHealth {
+            address: address.clone(),
+            reachable: listing.is_reachable(),
+            groups: 0,
+            leaders: 0,
+            unhealthy: 0,
+            removed: 0,
+            warnings: listing.error().map(|error| error.message().to_owned()).into_iter().collect(),
+        };
+        processes.insert(address, process);
+    }
+    for (peer, node) in inventory.groups.values().flat_map(|group| &group.nodes) {
+        if let Some(process) = processes.get_mut(peer.endpoint())
+            && process.warnings.is_empty()
+        {
+            process.warnings.extend(node.clock_warning());
+        }
+    }
+    for group in groups {
+        for member in &group.members {
+            let Some(process) = processes.get_mut(member.peer.endpoint()) else { continue };
+            let is_member = !matches!(member.kind, Membership::NonMember | Membership::Removed);
+            process.groups += usize::from(is_member);
+            process.leaders += usize::from(group.leader.as_ref() == Some(&member.peer));
+            process.unhealthy += usize::from(member.unhealthy);
+            process.removed += usize::from(member.kind == Membership::Removed);
+        }
+    }
+    for process in processes.values_mut().filter(|process| process.removed > 0) {
+        let advice = format!("{} removed: destroy these groups on this process", process.removed);
+        process.warnings.push(advice);
+    }
+    processes.into_values().collect()
+}
+
+fn shared_problems(groups: &[GroupHealth]) -> Vec<SharedProblem> {
+    let mut by_cause = BTreeMap::new();
+    for group in groups {
+        for problem in &group.problems {
+            let first = || SharedProblem {
+                groups: 0,
+                example: group.group.clone(),
+                problem: problem.clone(),
+            };
+            by_cause.entry(&problem.cause).or_insert_with(first).groups += 1;
+        }
+    }
+    let mut problems: Vec<SharedProblem> = by_cause.into_values().collect();
+    problems.sort_by_key(|shared| (shared.problem.scope, Reverse(shared.groups)));
+    problems
+}

@@ -1,0 +1,197 @@
+//! Collects an [`Inventory`]: asks some processes for their nodes, and then all members that those
+//! nodes know.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use jraft_spi::{Endpoint, GroupId, PeerId, RaftError, Status};
+
+use super::cli_service::{CliService, Members, REQUEST_TIMEOUT};
+use super::inventory::{Inventory, Listing, SOFAJRAFT};
+use crate::error::Rejection;
+use crate::node_status::{NodeStatus, Role};
+use crate::report::{Check, NodeReport};
+use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
+
+/// The most nodes that are accepted from one process, so that a faulty one cannot exhaust memory.
+const MAX_LISTED_NODES: usize = 100_000;
+
+impl CliService {
+    /// Returns the report of each node that uses the port `endpoint`, sorted by group.
+    ///
+    /// Needs no leader. A long list is fetched in pages, so it may omit groups that start
+    /// meanwhile. Nodes with the option `disable_cli` are omitted.
+    ///
+    /// # Errors
+    /// - `ENOENT`: the process runs SOFAJRaft.
+    /// - `EACCES`: the caller has no member or admin certificate, or all nodes have `disable_cli`.
+    /// - `EHOSTDOWN` or `ETIMEDOUT`: the process is unreachable.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(cli: jraft_core::admin::CliService)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// for node in cli.list_groups(&"a:8081".parse()?).await? {
+    ///     println!("{}: {}, ready: {}", node.status.group, node.status.role, node.is_ready());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn list_groups(&self, endpoint: &Endpoint) -> Result<Vec<NodeReport>, Rejection> {
+        let page = self.fetch_reports(endpoint, /* group */ None, REQUEST_TIMEOUT).await;
+        let page = page.map_err(Rejection::from_remote_status)?;
+        Ok(page.nodes.into_iter().map(|(report, _)| report).collect())
+    }
+
+    /// Returns the status and health of one node. Needs no leader.
+    ///
+    /// # Errors
+    /// Fails as [`list_groups`](Self::list_groups) does, and with `ENOENT` if there is no such
+    /// node.
+    pub async fn node_report(
+        &self,
+        group: &GroupId,
+        peer: &PeerId,
+    ) -> Result<NodeReport, Rejection> {
+        let page = self.fetch_reports(peer.endpoint(), Some(group), REQUEST_TIMEOUT).await;
+        let mut nodes = page.map_err(Rejection::from_remote_status)?.nodes.into_iter();
+        let Some((report, _)) = nodes.find(|(report, _)| report.status.id == *peer) else {
+            let message = format!("Fail to find node {peer} in group {group}");
+            return Err(Rejection::Failed(Status::new(RaftError::ENOENT, message)));
+        };
+        Ok(report)
+    }
+
+    /// Completes `inventory` with the processes of `seeds`, and with all that share a group with a
+    /// listed one. Skips the processes that it already has. `timeout` applies to each request.
+    #[doc(hidden)]
+    pub async fn discover(
+        &self,
+        mut inventory: Inventory,
+        seeds: &[PeerId],
+        timeout: Duration,
+    ) -> Inventory {
+        let selected = &inventory.selected.clone();
+        let mut queried: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
+        let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
+        let mut discovered: BTreeSet<PeerId> = nodes.flat_map(known_peers).cloned().collect();
+        discovered.extend(seeds.iter().cloned());
+        let mut requests = FuturesUnordered::new();
+        loop {
+            for peer in std::mem::take(&mut discovered) {
+                let address = peer.endpoint();
+                if !inventory.processes.contains_key(address) && queried.insert(address.clone()) {
+                    requests.push(async move {
+                        (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
+                    });
+                }
+            }
+            let Some((result, peer)) = requests.next().await else { return inventory };
+            let page = match result {
+                Ok(page) => page,
+                Err(failure) => {
+                    inventory.processes.entry(peer.endpoint().clone()).or_insert(failure);
+                    continue;
+                }
+            };
+            // A process is recorded under the address of its nodes, which may differ from the
+            // address that was queried.
+            let node = page.nodes.first().map_or(&peer, |(report, _)| &report.status.id);
+            let listing = Listing::Listed { hidden: page.hidden };
+            inventory.processes.insert(node.endpoint().clone(), listing);
+            for (report, metrics) in page.nodes {
+                discovered.extend(known_peers(&report).cloned());
+                inventory.add(report, metrics);
+            }
+        }
+    }
+
+    /// Lists the nodes in the process of `peer`: those of `group`, or else all.
+    async fn list_process(
+        &self,
+        peer: &PeerId,
+        group: Option<&GroupId>,
+        timeout: Duration,
+    ) -> Result<Page, Listing> {
+        match (self.fetch_reports(peer.endpoint(), group, timeout).await, group) {
+            // If the process does not run the group, the error of `GetLeader` names those it runs.
+            (Ok(page), Some(group)) if page.nodes.is_empty() => {
+                let leader = self.request_leader(group, peer, timeout).await;
+                leader.map(|_| page).map_err(Listing::Failed)
+            }
+            (Ok(page), _) => Ok(page),
+            (Err(error), Some(group)) if error.is(RaftError::ENOENT) => {
+                let report = self.query_sofajraft(group, peer, timeout).await;
+                let nodes = vec![(report.map_err(Listing::Failed)?, None)];
+                Ok(Page { nodes, ..Page::default() })
+            }
+            (Err(error), None) if error.is(RaftError::ENOENT) => Err(Listing::Unsupported(error)),
+            (Err(error), _) => Err(Listing::Failed(error)),
+        }
+    }
+
+    /// Fetches and merges all pages of a process's reports. `timeout` applies to each page.
+    async fn fetch_reports(
+        &self,
+        endpoint: &Endpoint,
+        group: Option<&GroupId>,
+        timeout: Duration,
+    ) -> Result<Page, Status> {
+        let mut all = Page::default();
+        loop {
+            let last = all.nodes.last().map(|(report, _)| &report.status);
+            let after = last.map(|status| (status.group.clone(), status.id.clone()));
+            let request = PageRequest { group: group.cloned(), after };
+            let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
+            let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
+            if page.has_more && (page.nodes.is_empty() || all.nodes.len() > MAX_LISTED_NODES) {
+                let message = format!("the list of groups from {endpoint} does not end");
+                return Err(Status::new(RaftError::EINVAL, message));
+            }
+            all.nodes.extend(page.nodes);
+            if !page.has_more {
+                return Ok(Page { hidden: page.hidden, ..all });
+            }
+        }
+    }
+
+    /// Derives a report from the requests that SOFAJRaft supports: `GetLeader` and `GetPeers`.
+    async fn query_sofajraft(
+        &self,
+        group: &GroupId,
+        peer: &PeerId,
+        timeout: Duration,
+    ) -> Result<NodeReport, Status> {
+        let mut report = NodeReport::new(NodeStatus::new(group.clone(), peer.clone()));
+        report.version = SOFAJRAFT.to_owned();
+        report.status.role = Role::Follower;
+        match self.request_leader(group, peer, timeout).await {
+            Ok(leader) => report.status.leader = Some(leader),
+            Err(error) if error.is(RaftError::EAGAIN) => {
+                report.failed_checks.insert(Check::Leader, "no known leader".to_owned());
+            }
+            Err(error) => return Err(error),
+        }
+        if report.status.is_leader() {
+            report.status.role = Role::Leader;
+            report.status.conf = self.request_members(group, peer, Members::All, timeout).await?;
+        }
+        Ok(report)
+    }
+}
+
+/// Returns the members and the leader that a node knows.
+fn known_peers(report: &NodeReport) -> impl Iterator<Item = &PeerId> {
+    report.status.members().chain(&report.status.leader)
+}
+
+/// Explains the response of a process that does not know the request.
+fn explain_listing_error(endpoint: &Endpoint, error: Status) -> Status {
+    if !error.is(RaftError::ENOENT) {
+        return error;
+    }
+    let message =
+        format!("{endpoint} cannot list its groups: it runs SOFAJRaft; name each group instead");
+    Status::new(RaftError::ENOENT, message)
+}

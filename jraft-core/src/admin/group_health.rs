@@ -1,0 +1,416 @@
+//! Assesses the health of one group of an inventory.
+//!
+//! `jraft-admin` and the status page both display a [`GroupHealth`], so they agree on what is
+//! unhealthy. It combines each member's readiness checks with the leader's view of that member, as
+//! the leader does for its failure tolerance (`raft::health::readiness`).
+
+#![allow(missing_docs, reason = "hidden from the documentation")]
+
+use std::fmt;
+use std::time::Duration;
+
+use jraft_spi::metrics::HistogramSnapshot;
+use jraft_spi::{Configuration, GroupId, LogId, LogIndex, PeerId, RaftError, Term};
+use serde::Serialize;
+
+use super::inventory::{Group, Inventory, Listing, SPLIT_BRAIN_ADVICE, are_in_different_groups};
+use crate::report::{Check, NodeMetrics, NodeReport, PeerReport, spare_voters};
+
+#[derive(Clone, Debug, Serialize)]
+pub struct GroupHealth {
+    pub group: GroupId,
+    /// One or two sentences that name the leader and state how many failures the group tolerates.
+    pub summary: String,
+    pub leader: Option<PeerId>,
+    pub term: Term,
+    pub conf: Configuration,
+    pub failure_tolerance: Option<u64>,
+    pub committed: LogIndex,
+    pub load: Load,
+    /// The most severe first. Empty if the group is healthy.
+    pub problems: Vec<Problem>,
+    /// The members in configuration order, then any other nodes with this group name.
+    pub members: Vec<MemberHealth>,
+    /// The node from which `load` was read, and its metrics.
+    #[serde(skip)]
+    pub metrics: Option<(PeerId, NodeMetrics)>,
+}
+
+/// One node of a group. A value is `None` if the report that contains it is unavailable.
+#[derive(Clone, Debug, Serialize)]
+pub struct MemberHealth {
+    pub peer: PeerId,
+    pub kind: Membership,
+    pub role: MemberRole,
+    /// Whether the node needs the operator's attention.
+    pub unhealthy: bool,
+    /// The leader known to this node.
+    pub leader: Option<PeerId>,
+    pub term: Option<Term>,
+    pub last_log: Option<LogId>,
+    pub applied: Option<LogIndex>,
+    /// The index at which the state machine halted.
+    pub halted_at: Option<LogIndex>,
+    /// The leader's view of this node.
+    pub replication: Option<PeerReport>,
+    pub fsync_p99_us: Option<u64>,
+    /// The p99 duration of applying one batch.
+    pub apply_p99_us: Option<u64>,
+    /// The version of this library.
+    pub version: Option<String>,
+    pub app_version: Option<u32>,
+    pub warnings: Vec<String>,
+}
+
+/// A node's place in the group's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Membership {
+    Voter,
+    Learner,
+    /// The node waits to be added, or its removal is not certain.
+    NonMember,
+    /// The node was removed, and can be destroyed.
+    Removed,
+    /// The node belongs to another group with the same name.
+    OtherGroup,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemberRole {
+    Leader,
+    Follower,
+    NoLeader,
+    /// The process responded, but did not report this node.
+    Unknown,
+    Unreachable,
+}
+
+impl fmt::Display for Membership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Voter => "voter",
+            Self::Learner => "learner",
+            Self::NonMember => "not a member",
+            Self::Removed => "removed",
+            Self::OtherGroup => "another group with the same name",
+        })
+    }
+}
+
+impl fmt::Display for MemberRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::NoLeader => "no leader",
+            Self::Unknown => "role unknown",
+            Self::Unreachable => "unreachable",
+        })
+    }
+}
+
+/// The leader's load since the previous assessment. Without one, the latencies cover the time since
+/// the leader started.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Load {
+    pub commits_per_s: Option<f64>,
+    pub proposal_p99_us: Option<u64>,
+    pub fsync_p99_us: Option<u64>,
+    /// The length of the proposal queue.
+    pub queued: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Problem {
+    /// A description that is the same for all groups with this problem.
+    pub cause: String,
+    /// The particulars for this group. May be empty.
+    pub detail: String,
+    #[serde(skip)]
+    pub(super) scope: Scope,
+}
+
+/// What a problem affects, from most to least severe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    Consistency,
+    Availability,
+    Member,
+}
+
+impl Problem {
+    fn new(scope: Scope, cause: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { cause: cause.into(), detail: detail.into(), scope }
+    }
+}
+
+/// A group, with what all parts of its assessment need.
+struct Subject<'a> {
+    inventory: &'a Inventory,
+    group: &'a Group,
+    view: &'a NodeReport,
+    leader: Option<&'a PeerId>,
+}
+
+impl GroupHealth {
+    pub(super) fn new(inventory: &Inventory, group: &Group) -> Self {
+        let view = group.view();
+        let status = &view.status;
+        // A follower may not have noticed yet that its leader has stepped down.
+        let may_lead = |peer: &&PeerId| group.nodes.get(peer).is_none_or(|n| n.status.is_leader());
+        let leader = status.leader.as_ref().filter(may_lead);
+        let subject = Subject { inventory, group, view, leader };
+        let mut problems = subject.group_problems();
+        // Operators destroy removed members, so the configuration must be beyond doubt.
+        let is_conf_certain = status.is_leader() && problems.is_empty();
+        let mut members = Vec::new();
+        for peer in status.members() {
+            let problem = subject.member_problem(peer);
+            members.push(subject.member(peer, subject.membership(peer), problem.as_ref()));
+            problems.extend(problem);
+        }
+        // The leader learns of a failure only after a delay.
+        let is_healthy = |voter: &PeerId| members.iter().any(|m| m.peer == *voter && !m.unhealthy);
+        let spare = spare_voters(&status.conf, is_healthy);
+        for (peer, node) in &group.nodes {
+            if status.members().all(|member| member != peer) {
+                let kind = match subject.membership(peer) {
+                    _ if is_conf_certain && is_removed(node, view) => Membership::Removed,
+                    kind => kind,
+                };
+                members.push(subject.member(peer, kind, /* problem */ None));
+            }
+        }
+        let mut health = Self {
+            group: status.group.clone(),
+            summary: String::new(),
+            leader: leader.cloned(),
+            term: status.term,
+            conf: status.conf.clone(),
+            failure_tolerance: view.failure_tolerance.map(|reported| reported.min(spare)),
+            committed: status.committed,
+            load: Load::default(),
+            problems,
+            members,
+            metrics: group.metrics.get(&status.id).map(|it| (status.id.clone(), it.clone())),
+        };
+        health.summary = health.summarize(view);
+        health
+    }
+
+    /// Returns the causes of all problems in one line.
+    pub fn causes(&self) -> String {
+        Vec::from_iter(self.problems.iter().map(|problem| &*problem.cause)).join("; ")
+    }
+
+    /// Sets the load since the assessment `previous`, which was made `elapsed` ago.
+    pub(super) fn set_load(&mut self, previous: Option<&Self>, elapsed: Duration) {
+        // A node reports the commit index 0 after a restart, until it has a leader.
+        let baseline = previous.filter(|it| it.leader.is_some() && it.committed.0 > 0);
+        let commits = baseline.map(|it| self.committed.0.saturating_sub(it.committed.0));
+        self.load.commits_per_s = commits.map(|commits| commits as f64 / elapsed.as_secs_f64());
+        let Some((node, metrics)) = &self.metrics else { return };
+        let earlier = previous.and_then(|previous| previous.metrics.as_ref());
+        let earlier = earlier.filter(|(id, it)| id == node && it.uptime_ms < metrics.uptime_ms);
+        let p99 = |histogram: fn(&NodeMetrics) -> &HistogramSnapshot| match earlier {
+            Some((_, earlier)) => p99_us(&histogram(metrics).since(histogram(earlier))),
+            None => p99_us(histogram(metrics)),
+        };
+        self.load.proposal_p99_us = p99(|metrics| &metrics.proposals.total);
+        self.load.fsync_p99_us = p99(|metrics| &metrics.log.fsync);
+        self.load.queued = Some(metrics.proposals.queued);
+    }
+
+    fn summarize(&self, view: &NodeReport) -> String {
+        let members = || self.members.iter().take(view.status.members().count());
+        let is_reachable = |member: &&MemberHealth| member.role != MemberRole::Unreachable;
+        let (reachable, total) = (members().filter(is_reachable).count(), members().count());
+        let leader = match &self.leader {
+            None => "No leader".to_owned(),
+            // The leader may be running, for example if this machine has a stale DNS entry.
+            Some(leader) if members().any(|it| it.peer == *leader && !is_reachable(&it)) => {
+                format!("{} follows {leader}, which is unreachable from here", view.status.id)
+            }
+            Some(leader) if view.is_sofajraft() => format!("Leader is {leader}"),
+            Some(leader) => {
+                let age = format_duration(Duration::from_millis(view.leader_age_ms));
+                format!("Leader is {leader} (term {}, for {age})", self.term)
+            }
+        };
+        let others = self.members.iter().filter(|it| it.kind == Membership::OtherGroup);
+        let others: Vec<String> = others.map(|it| it.peer.to_string()).collect();
+        if !others.is_empty() {
+            let others = others.join(", ");
+            return format!(
+                "{leader}. SPLIT BRAIN: a second group with this name includes {others}."
+            );
+        }
+        let tolerance = match self.failure_tolerance {
+            Some(0) if total > 1 => "; one more failure loses the quorum".to_owned(),
+            tolerance => describe_tolerance(tolerance),
+        };
+        format!("{leader}. {reachable} of {total} members reachable{tolerance}.")
+    }
+}
+
+impl Subject<'_> {
+    fn group_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        if let Err(error) = self.group.check_same_group() {
+            problems.push(Problem::new(Scope::Consistency, "split brain", error.message()));
+        }
+        if let Some(divergence) = &self.view.state_divergence {
+            problems.push(Problem::new(Scope::Consistency, "the states have diverged", divergence));
+        }
+        if self.leader.is_none() {
+            let detail = self.view.warnings.first().map_or("", String::as_str);
+            problems.push(Problem::new(Scope::Availability, "no leader", detail));
+        }
+        problems
+    }
+
+    fn member_problem(&self, member: &PeerId) -> Option<Problem> {
+        let address = member.endpoint();
+        let problem = |cause: &str, detail: &str| {
+            Some(Problem::new(Scope::Member, format!("{address} {cause}"), detail))
+        };
+        let progress = self.view.peers.get(member);
+        let observed = progress.and_then(|progress| progress.problem.as_deref());
+        let Some(node) = self.group.nodes.get(member) else {
+            return match self.inventory.processes.get(address) {
+                // Only the leader can assess a process that cannot list its groups.
+                Some(Listing::Unsupported(_)) if observed.is_some() => problem(observed?, ""),
+                Some(Listing::Unsupported(_)) => None,
+                Some(listing) if !listing.is_reachable() => problem("is unreachable", ""),
+                Some(Listing::Failed(error)) if !error.is(RaftError::ENOENT) => {
+                    problem("does not report its status", "")
+                }
+                _ => problem("does not run the group", ""),
+            };
+        };
+        if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
+            return problem("has no data", "");
+        }
+        let is_own_problem = |(check, _): &(&Check, &String)| match check {
+            // In a group without a leader, this check fails on all members.
+            Check::Leader => self.leader.is_some(),
+            // This check includes the leader's result, but only the leader knows the reason.
+            Check::Log => observed.is_none(),
+            _ => true,
+        };
+        match node.failed_checks.first_key_value().filter(is_own_problem) {
+            Some((check, reason)) => problem(&format!("fails the check `{check}`"), reason),
+            None => problem(observed?, ""),
+        }
+    }
+
+    fn membership(&self, peer: &PeerId) -> Membership {
+        let status = &self.view.status;
+        let is_other = |node: &NodeReport| are_in_different_groups(node, self.view);
+        if self.group.current_nodes().any(|node| node.status.id == *peer && is_other(node)) {
+            Membership::OtherGroup
+        } else if status.conf.contains(peer) || status.old_conf.contains(peer) {
+            Membership::Voter
+        } else if status.members().any(|member| member == peer) {
+            Membership::Learner
+        } else {
+            Membership::NonMember
+        }
+    }
+
+    fn member(&self, peer: &PeerId, kind: Membership, problem: Option<&Problem>) -> MemberHealth {
+        let (report, metrics) = (self.group.nodes.get(peer), self.group.metrics.get(peer));
+        let listing = self.inventory.processes.get(peer.endpoint());
+        let role = match report.map(|report| &report.status) {
+            Some(status) if status.is_leader() => MemberRole::Leader,
+            Some(status) if status.leader.is_some() => MemberRole::Follower,
+            Some(_) => MemberRole::NoLeader,
+            None if listing.is_none_or(Listing::is_reachable) => MemberRole::Unknown,
+            None => MemberRole::Unreachable,
+        };
+        let mut warnings = report.map(|report| report.warnings.clone()).unwrap_or_default();
+        let reason = match (listing.and_then(Listing::error), problem) {
+            (Some(error), _) => Some(error.message()),
+            (None, Some(Problem { cause, detail, .. })) if detail.is_empty() => Some(&cause[..]),
+            (None, problem) => problem.map(|problem| &problem.detail[..]),
+        };
+        if let Some(reason) = reason.filter(|reason| !warnings.iter().any(|it| it == reason)) {
+            warnings.push(reason.to_owned());
+        }
+        if kind == Membership::OtherGroup {
+            warnings.push(format!("its writes are missing from this group; {SPLIT_BRAIN_ADVICE}"));
+        }
+        // A wrong clock does not make the member unhealthy.
+        warnings.extend(report.and_then(NodeReport::clock_warning));
+        let status = report.filter(|report| !report.is_sofajraft()).map(|report| &report.status);
+        MemberHealth {
+            peer: peer.clone(),
+            kind,
+            role,
+            unhealthy: problem.is_some() || kind == Membership::OtherGroup,
+            leader: report.and_then(|report| report.status.leader.clone()),
+            term: status.map(|status| status.term),
+            last_log: status.map(|status| status.last_log),
+            applied: status.map(|status| status.applied),
+            halted_at: status.and_then(|status| Some(status.halted.as_ref()?.index)),
+            replication: self.view.peers.get(peer).cloned(),
+            fsync_p99_us: metrics.and_then(|metrics| p99_us(&metrics.log.fsync)),
+            apply_p99_us: metrics.and_then(|metrics| p99_us(&metrics.proposals.apply)),
+            version: report.map(|report| report.version.clone()),
+            app_version: report.map(|report| report.app_version).filter(|version| *version > 0),
+            warnings,
+        }
+    }
+}
+
+impl MemberHealth {
+    /// Returns the text of the lag column, or `None` if no leader replicates to this node.
+    pub fn describe_lag(&self, format: impl Fn(u64) -> String) -> Option<String> {
+        let lag = self.replication.as_ref()?.lag;
+        Some(lag.map_or_else(|| "unknown".to_owned(), format))
+    }
+
+    /// Returns the text of the role column: the role of a voter, and otherwise the membership.
+    pub fn label(&self) -> String {
+        match (self.kind, self.role) {
+            (Membership::Learner, MemberRole::Follower) => self.kind.to_string(),
+            (Membership::Voter | Membership::Learner, role) => role.to_string(),
+            (kind, _) => kind.to_string(),
+        }
+    }
+}
+
+/// A node that is being added is not a member either, but it has no log or follows the leader.
+fn is_removed(node: &NodeReport, leader: &NodeReport) -> bool {
+    let status = &node.status;
+    status.last_log.index.0 > 0 && (status.leader.is_none() || status.term != leader.status.term)
+}
+
+/// Returns a clause for the end of a summary, which is empty unless a failure is tolerated.
+pub(super) fn describe_tolerance(failures: Option<u64>) -> String {
+    match failures {
+        Some(1) => "; tolerates 1 failure".to_owned(),
+        Some(failures @ 2..) => format!("; tolerates {failures} failures"),
+        _ => String::new(),
+    }
+}
+
+fn p99_us(histogram: &HistogramSnapshot) -> Option<u64> {
+    histogram.quantile(0.99).map(|p99| u64::try_from(p99.as_micros()).unwrap_or(u64::MAX))
+}
+
+/// Formats a duration in a single unit: `350 µs`, `4.1 ms`, `41 ms`, `12 s`, `4 minutes`.
+pub fn format_duration(duration: Duration) -> String {
+    match (duration.as_secs(), duration.as_micros()) {
+        (_, 0) => "0 ms".to_owned(),
+        (_, micros @ ..1000) => format!("{micros} µs"),
+        (_, micros @ ..10_000) => format!("{:.1} ms", micros as f64 / 1000.0),
+        (..10, _) => format!("{} ms", duration.as_millis()),
+        (seconds @ ..120, _) => format!("{seconds} s"),
+        (seconds @ ..7200, _) => format!("{} minutes", seconds / 60),
+        (seconds @ ..172_800, _) => format!("{} hours", seconds / 3600),
+        (seconds, _) => format!("{} days", seconds / 86_400),
+    }
+}

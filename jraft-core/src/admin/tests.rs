@@ -1,0 +1,229 @@
+//! Tests of the health assessment, on inventories that are built by hand.
+
+use jraft_spi::env::MonoTime;
+use jraft_spi::{ClusterId, LogIndex, RaftError, Status};
+
+use super::health::{ClusterHealth, Group, GroupHealth, Inventory, Listing, Membership};
+use super::inventory::SOFAJRAFT;
+use crate::report::{Check, NodeReport, PeerReport};
+
+/// Returns the healthy groups `g0` to `g3` on `a:1,b:1,c:1`, all led by `a:1`.
+fn healthy_inventory() -> Inventory {
+    let mut inventory = Inventory::default();
+    for number in 0..4 {
+        for peer in ["a:1", "b:1", "c:1"] {
+            let mut node = NodeReport::for_test(peer);
+            let status = &mut node.status;
+            status.group = format!("g{number}").parse().unwrap();
+            status.leader = Some("a:1".parse().unwrap());
+            status.conf = "a:1,b:1,c:1".parse().unwrap();
+            (status.cluster_id, status.committed) = (ClusterId::new(1), LogIndex(1));
+            status.last_log.index = LogIndex(1);
+            node.failure_tolerance = node.status.is_leader().then_some(1);
+            inventory.add(node, /* metrics */ None);
+        }
+    }
+    inventory
+}
+
+fn group<'a>(inventory: &'a mut Inventory, name: &str) -> &'a mut Group {
+    inventory.groups.get_mut(&name.parse().unwrap()).unwrap()
+}
+
+fn node<'a>(inventory: &'a mut Inventory, name: &str, peer: &str) -> &'a mut NodeReport {
+    group(inventory, name).nodes.get_mut(&peer.parse().unwrap()).unwrap()
+}
+
+/// Returns the view that the leader of `g0` has of `peer`.
+fn progress<'a>(inventory: &'a mut Inventory, peer: &str) -> &'a mut PeerReport {
+    node(inventory, "g0", "a:1").peers.entry(peer.parse().unwrap()).or_default()
+}
+
+fn set_listing(inventory: &mut Inventory, peer: &str, listing: Listing) {
+    inventory.processes.insert(peer.parse().unwrap(), listing);
+    for group in inventory.groups.values_mut() {
+        group.nodes.remove(&peer.parse().unwrap());
+    }
+}
+
+fn failed(code: RaftError) -> Listing {
+    Listing::Failed(Status::new(code, "reason"))
+}
+
+fn assess(inventory: &Inventory) -> ClusterHealth {
+    ClusterHealth::new(inventory, MonoTime::ZERO, None)
+}
+
+fn assess_g0(inventory: &Inventory) -> GroupHealth {
+    assess(inventory).groups.into_iter().find(|health| health.group.as_str() == "g0").unwrap()
+}
+
+fn problems(inventory: &Inventory) -> Vec<String> {
+    let shared = assess(inventory).problems.into_iter();
+    shared.map(|shared| format!("{} x {}", shared.groups, shared.problem.cause)).collect()
+}
+
+#[test]
+fn reports_shared_cause_once_and_worst_groups_first() {
+    let mut inventory = healthy_inventory();
+    assert_eq!(
+        assess(&inventory).summary,
+        "All 4 groups are healthy. 3 of 3 processes reachable; tolerates 1 failure."
+    );
+    set_listing(&mut inventory, "c:1", failed(RaftError::ETIMEDOUT));
+    let summary = assess(&inventory).summary;
+    assert!(summary.ends_with("2 of 3 processes reachable; one more failure loses a quorum."));
+    for peer in ["a:1", "b:1"] {
+        node(&mut inventory, "g2", peer).status.leader = None;
+    }
+    node(&mut inventory, "g3", "b:1").status.cluster_id = ClusterId::new(2);
+    node(&mut inventory, "g1", "b:1").failed_checks.insert(Check::Disk, "full".into());
+    let expected = [
+        "1 x split brain",
+        "1 x no leader",
+        "4 x c:1 is unreachable",
+        "1 x b:1 fails the check `disk`",
+    ];
+    assert_eq!(problems(&inventory), expected);
+    let health = assess(&inventory);
+    assert!(health.groups.iter().map(|it| it.group.as_str()).eq(["g3", "g2", "g0", "g1"]));
+    let counts = health.processes.iter().map(|it| (it.groups, it.leaders, it.unhealthy));
+    assert!(counts.eq([(4, 3, 0), (4, 0, 2), (4, 0, 4)]));
+}
+
+#[test]
+fn member_without_report_is_unhealthy_unless_it_runs_sofajraft() {
+    let mut inventory = healthy_inventory();
+    set_listing(&mut inventory, "c:1", Listing::Unsupported(Status::new(RaftError::ENOENT, "")));
+    assert!(assess(&inventory).summary.starts_with("All 4 groups are healthy. 3 of 3 processes"));
+    progress(&mut inventory, "c:1").problem = Some("is slow".to_owned());
+    assert_eq!(problems(&inventory), ["1 x c:1 is slow"]);
+    set_listing(&mut inventory, "c:1", Listing::Listed { hidden: 0 });
+    assert_eq!(problems(&inventory), ["4 x c:1 does not run the group"]);
+    for code in [RaftError::EACCES, RaftError::EINVAL, RaftError::EBUSY] {
+        set_listing(&mut inventory, "c:1", failed(code));
+        assert_eq!(problems(&inventory), ["4 x c:1 does not report its status"]);
+        assert_eq!(assess_g0(&inventory).members[2].warnings, ["reason"]);
+    }
+}
+
+#[test]
+fn unreachable_node_is_unhealthy_only_if_it_is_a_member() {
+    let mut inventory = healthy_inventory();
+    set_listing(&mut inventory, "c:1", failed(RaftError::EHOSTDOWN));
+    let health = assess_g0(&inventory);
+    assert!(health.members[2].unhealthy);
+    assert!(health.summary.contains("one more failure loses the quorum"), "{}", health.summary);
+    node(&mut inventory, "g0", "a:1").status.conf = "a:1,b:1".parse().unwrap();
+    let health = assess_g0(&inventory);
+    assert_eq!((health.problems.len(), health.members.len()), (0, 2));
+}
+
+#[test]
+fn names_leaders_reason_and_members_without_data() {
+    let mut inventory = healthy_inventory();
+    progress(&mut inventory, "b:1").ready = false;
+    assert_eq!(problems(&inventory), [""; 0], "a new leader has not learned the readiness");
+    progress(&mut inventory, "b:1").problem = Some("is slow".to_owned());
+    node(&mut inventory, "g1", "c:1").status.last_log.index = LogIndex::ZERO;
+    assert_eq!(problems(&inventory), ["1 x b:1 is slow", "1 x c:1 has no data"]);
+    node(&mut inventory, "g0", "b:1").failed_checks.insert(Check::Log, "?".into());
+    let health = assess_g0(&inventory);
+    assert_eq!(health.members[1].warnings, ["b:1 is slow"]);
+    assert_eq!(health.failure_tolerance, Some(0));
+}
+
+#[test]
+fn counts_removed_members_but_not_joining_ones() {
+    let mut inventory = healthy_inventory();
+    for group in ["g0", "g1", "g2"] {
+        node(&mut inventory, group, "a:1").status.conf = "a:1,b:1".parse().unwrap();
+    }
+    for group in ["g0", "g1"] {
+        node(&mut inventory, group, "c:1").status.leader = None;
+    }
+    node(&mut inventory, "g1", "c:1").status.last_log.index = LogIndex::ZERO;
+    let process = &assess(&inventory).processes[2];
+    assert_eq!((process.groups, process.unhealthy, process.removed), (1, 0, 1));
+}
+
+#[test]
+fn stale_member_of_earlier_group_does_not_hide_live_group() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "a:1").status.conf = "a:1,b:1".parse().unwrap();
+    let stale = &mut node(&mut inventory, "g0", "c:1").status;
+    (stale.cluster_id, stale.term.0, stale.leader) = (ClusterId::new(2), 9, None);
+    assert_eq!(problems(&inventory), ["1 x split brain"]);
+    let health = assess_g0(&inventory);
+    assert_eq!(health.members[2].kind, Membership::OtherGroup);
+    assert!(health.summary.contains("SPLIT BRAIN"), "{}", health.summary);
+    node(&mut inventory, "g0", "c:1").removed = true;
+    assert_eq!(problems(&inventory), [""; 0]);
+    assert_eq!(assess(&inventory).processes[2].removed, 1);
+}
+
+#[test]
+fn only_a_different_known_cluster_id_is_another_group() {
+    for (cluster_id, is_same_group) in [(1, true), (0, true), (2, false)] {
+        let mut inventory = healthy_inventory();
+        let survivor = node(&mut inventory, "g0", "c:1");
+        (survivor.status.leader, survivor.status.cluster_id) = (None, ClusterId::new(cluster_id));
+        let survivor = survivor.clone();
+        let group = group(&mut inventory, "g0");
+        assert_eq!(group.check_same_group().is_ok(), is_same_group);
+        assert_eq!(group.leader_with_quorum(&survivor).is_some(), is_same_group);
+        group.nodes.remove(&"b:1".parse().unwrap());
+        assert!(group.leader_with_quorum(&survivor).is_none());
+    }
+}
+
+#[test]
+fn sofajraft_leaders_without_common_member_are_different_groups() {
+    for (conf, is_same_group) in [("b:1,c:1", true), ("c:1,d:1", false)] {
+        let mut inventory = healthy_inventory();
+        node(&mut inventory, "g0", "a:1").status.conf = "a:1,b:1".parse().unwrap();
+        let other = node(&mut inventory, "g0", "c:1");
+        other.version = SOFAJRAFT.to_owned();
+        other.status.leader = Some(other.status.id.clone());
+        other.status.conf = conf.parse().unwrap();
+        assert_eq!(group(&mut inventory, "g0").check_same_group().is_ok(), is_same_group);
+    }
+}
+
+#[test]
+fn leader_of_joint_configuration_also_needs_old_voters() {
+    let mut inventory = healthy_inventory();
+    node(&mut inventory, "g0", "a:1").status.old_conf = "a:1,d:1,e:1".parse().unwrap();
+    let group = group(&mut inventory, "g0");
+    assert!(group.leader_with_quorum(group.view()).is_none());
+}
+
+#[test]
+fn wrong_clock_is_only_a_warning() {
+    let mut inventory = healthy_inventory();
+    let report = node(&mut inventory, "g0", "b:1");
+    (report.group_time_ms, report.wall_ms) = (Some(1_000_000), 1_060_000);
+    assert_eq!(problems(&inventory), [""; 0]);
+    assert!(assess_g0(&inventory).members[1].warnings[0].contains("60 s ahead"));
+    assert!(assess(&inventory).processes[1].warnings[0].contains("60 s ahead"));
+}
+
+#[test]
+fn unknown_lag_is_shown_as_unknown() {
+    let mut inventory = healthy_inventory();
+    progress(&mut inventory, "b:1").lag = Some(7);
+    progress(&mut inventory, "c:1").lag = None;
+    let members = assess_g0(&inventory).members;
+    let lags = members.iter().map(|member| member.describe_lag(|lag| lag.to_string()));
+    assert!(lags.eq([None, Some("7".to_owned()), Some("unknown".to_owned())]));
+}
+
+#[test]
+fn busiest_healthy_group_comes_first() {
+    let mut inventory = healthy_inventory();
+    let previous = assess(&inventory);
+    node(&mut inventory, "g2", "a:1").status.committed = LogIndex(101);
+    let now = MonoTime::from_nanos(2_000_000_000);
+    let health = ClusterHealth::new(&inventory, now, Some(&previous));
+    assert_eq!((health.commits_per_s, health.groups[0].group.as_str()), (Some(50.0), "g2"));
+}
