@@ -2,6 +2,7 @@
 //! started, so that it can serve as a backup.
 
 use std::collections::BTreeMap;
+use std::slice;
 use std::time::Duration;
 
 use jraft_core::admin::health::Group;
@@ -26,7 +27,11 @@ impl Admin {
         let (inventory, processes) = (&self.inventory(on.peers()).await?, endpoints(on));
         for process in &processes {
             check_listed(inventory, process)?;
-            if !inventory.has_member_at(process) {
+            let is_member = inventory
+                .groups
+                .values()
+                .any(|group| choose_member(group, slice::from_ref(process)).is_some());
+            if !is_member && !inventory.has_member_at(process) {
                 return Err(Failure::rejected(inventory.not_a_member(process)));
             }
         }
@@ -59,6 +64,7 @@ impl Admin {
         };
         let NodeStatus { group: name, id: peer, .. } = &member.status;
         let leader = group.leader_with_quorum(member);
+        let leader = leader.filter(|leader| member.status.leader == leader.status.leader);
         let is_comparable = !member.is_sofajraft() && !leader.is_some_and(NodeReport::is_sofajraft);
         // The commit index of a new leader may not cover all acknowledged writes, but its log does.
         let required = leader.map(|leader| leader.status.last_log.index);
@@ -99,8 +105,9 @@ impl Admin {
 fn choose_member<'a>(group: &'a Group, processes: &[Endpoint]) -> Option<&'a NodeReport> {
     let candidates = group.nodes.values().filter(|node| {
         let process = node.status.id.endpoint();
-        (processes.is_empty() || processes.contains(process))
-            && group.member_at(process) == Some(&node.status.id)
+        // Without a leader, the members of a SOFAJRaft group are unknown.
+        let is_member = node.is_sofajraft() || group.member_at(process) == Some(&node.status.id);
+        is_member && (processes.is_empty() || processes.contains(process))
     });
     candidates.max_by_key(|node| (node.is_ready(), node.status.applied))
 }

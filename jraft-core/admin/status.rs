@@ -19,8 +19,8 @@ impl Admin {
         let health = self.assess(&inventory, /* previous */ None);
         let mut output = Output::new(format_processes(&health), json!(health));
         match (&health.groups[..], health.problems.first()) {
-            ([group], _) => output.text = format_members(group),
-            (_, Some(SharedProblem { example, .. })) => {
+            ([group], _) if !group.conf.is_empty() => output.text = format_members(group),
+            ([_, _, ..], Some(SharedProblem { example, .. })) => {
                 output.hint = Some(format!(
                     "For details, run `jraft-admin PEERS groups --unhealthy` or \
                      `jraft-admin PEERS status --group {example}`."

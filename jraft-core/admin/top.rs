@@ -45,8 +45,8 @@ impl Admin {
             Some(group) => server.watch(group.clone(), self.peers.clone()),
             None => server.watch_cluster(endpoints(&self.peers)),
         };
-        // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors, because
-        // the page can be served even if that pipe is closed.
+        // Flush, so that a script reading from a pipe gets the URL now. Ignore write errors,
+        // because the page can be served even if that pipe is closed.
         let mut out = io::stdout();
         let _ = writeln!(out, "{}\nPress Ctrl-C to exit.", server.url()).and_then(|()| out.flush());
         std::future::pending().await

@@ -190,9 +190,7 @@ impl Rejection {
     /// Classifies an error of the local node. Uses `node` to name the leader or the members.
     pub(crate) fn new(status: Status, node: &NodeStatus) -> Self {
         match status.error() {
-            RaftError::EPERM => {
-                Self::if_not_member(node).unwrap_or_else(|| Self::not_leader(status, node))
-            }
+            RaftError::EPERM => Self::without_leadership(status, node),
             _ => Self::from_code(status),
         }
     }
@@ -207,7 +205,7 @@ impl Rejection {
         }
     }
 
-    fn from_code(status: Status) -> Self {
+    pub(crate) fn from_code(status: Status) -> Self {
         match status.error() {
             RaftError::EBUSY => Self::Busy(status),
             RaftError::EINVAL => Self::Invalid(status),
@@ -217,7 +215,11 @@ impl Rejection {
         }
     }
 
-    fn not_leader(status: Status, node: &NodeStatus) -> Self {
+    /// Returns `NotMember` or `NotLeader`, according to the state of `node`.
+    pub(crate) fn without_leadership(status: Status, node: &NodeStatus) -> Self {
+        if let Some(not_member) = Self::if_not_member(node) {
+            return not_member;
+        }
         let local_id = &node.id;
         let leader = node.leader.clone();
         let message = match (&leader, node.error.as_ref().or(node.no_leader.as_ref())) {

@@ -187,10 +187,8 @@ async fn peak_installs(sends: usize, fetches: usize) -> usize {
 
 #[test]
 fn sends_and_fetches_few_snapshots_at_a_time() {
-    in_virtual_time(async {
-        assert_eq!(peak_installs(/* sends */ 1, /* fetches */ 100).await, 2);
-        assert_eq!(peak_installs(/* sends */ 100, /* fetches */ 3).await, 3);
-    });
+    assert_eq!(in_virtual_time(peak_installs(/* sends */ 1, /* fetches */ 100)), 2);
+    assert_eq!(in_virtual_time(peak_installs(/* sends */ 100, /* fetches */ 3)), 3);
 }
 
 #[test]

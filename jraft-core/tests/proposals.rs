@@ -281,7 +281,7 @@ fn busy_callers_do_not_starve_event_loop() {
     in_real_time(async {
         let mut options = test_options();
         options.raft.max_logs_in_memory_bytes = 1 << 20;
-        let service = start_single_voter(&runtime(), options).await;
+        let service = start_single_voter(&crate::support::in_memory_runtime(), options).await;
         let node = service.node();
         let stop = Arc::new(AtomicBool::new(false));
         let load_loop = |node: Node, stop: Arc<AtomicBool>| {

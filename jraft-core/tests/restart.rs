@@ -111,10 +111,12 @@ fn non_blocking_engine_outlives_first_runtime() {
     in_real_time(async {
         let (closed_tx, closed_rx) = mpsc::channel();
         let engine = SharedLogEngine::new(NotifiesOnClose(MemoryLogEngine::new(), closed_tx));
-        // The builder is given no runtime, so each service creates its own.
         let start = |group: &str, address: &str| {
             let builder = RaftGroupService::builder(group, address).initial_conf(address);
-            let builder = builder.in_memory().options(test_options());
+            let builder = builder
+                .runtime(&crate::support::in_memory_runtime())
+                .in_memory()
+                .options(test_options());
             builder.log_engine(&engine).start(Sum::default())
         };
         let first = start("g", "a:1").await.unwrap();

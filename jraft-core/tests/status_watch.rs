@@ -288,7 +288,8 @@ fn blocked_logger_stalls_neither_node_nor_shutdown() {
         let logger = slog::Logger::root(HangingDrain, slog::o!());
         let builder =
             RaftGroupService::builder("g", "a:1").initial_conf("a:1").options(test_options());
-        let builder = builder.logger(logger).in_memory();
+        let runtime = jraft_core::Runtime::builder().logger(logger).in_memory(&Default::default());
+        let builder = builder.runtime(&runtime.build().unwrap()).in_memory();
         let service = builder.start(Sum::default()).await.unwrap();
         service.node().watch().until(|status| status.role == Role::Leader).await.unwrap();
         assert_eq!(service.node().propose::<i64>(encode_number(1)).await.unwrap(), 1);

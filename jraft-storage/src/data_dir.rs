@@ -211,7 +211,7 @@ impl DataDir {
             })
         });
         let disk = Arc::clone(&self.disk);
-        FileSnapshotStorage::in_data_dir(disk, (&self.path, name, locate), logger)
+        FileSnapshotStorage::in_data_dir(disk, &self.path, name, locate, logger)
     }
 
     /// Returns the directory for the snapshots of `group`, which exists only after the first one.

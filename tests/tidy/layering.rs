@@ -110,8 +110,8 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     (
         "jraft_rpc",
         "jraft-core/src/",
-        // The HTTP status port uses the sockets of `jraft_rpc`.
-        &["jraft-core/src/service/", "jraft-core/src/monitor/http/"],
+        // The HTTP status port uses the sockets of `jraft_rpc`, and the root re-exports its traits.
+        &["jraft-core/src/lib.rs", "jraft-core/src/service/", "jraft-core/src/monitor/http/"],
     ),
     ("jraft_storage", "jraft-core/src/", &["jraft-core/src/service/"]),
     // Only the Raft core and the node that drives it may access the node state.
@@ -130,7 +130,7 @@ const OWNERS: &[(&str, &str, &[&str])] = &[
     (
         "LogStorage",
         "jraft-core/src/",
-        &["jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
+        &["jraft-core/src/lib.rs", "jraft-core/src/worker/log/writer.rs", "jraft-core/src/memory/"],
     ),
     // The protobuf types must not appear in `jraft-core`.
     ("prost", "jraft-core/src/", &[]),

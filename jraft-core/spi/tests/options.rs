@@ -222,7 +222,7 @@ fn set_accepts_every_name_style() {
         assert_eq!(options, expected, "{name}");
     }
     let mut options = NodeOptions::default();
-    options.set_pair(" rpcOptions.rpcDefaultTimeout = 9 ").unwrap();
+    options.set_pair(" rpcDefaultTimeout = 9 ").unwrap();
     options.set_pair("electionTimeoutMs=77").unwrap();
     assert_eq!((options.rpc_default_timeout, options.election_timeout_ms), (9, 77));
 }

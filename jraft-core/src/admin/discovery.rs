@@ -14,8 +14,10 @@ use crate::node_status::{NodeStatus, Role};
 use crate::report::{Check, NodeReport};
 use crate::service::admin::reports::{Page, PageRequest, REPORTS_RPC};
 
-/// The most nodes that are accepted from one process, so that a faulty one cannot exhaust memory.
-const MAX_LISTED_NODES: usize = 100_000;
+/// Limits on the pages of one process and on the requests of one discovery, so that a faulty
+/// process cannot exhaust memory. The pages hold over 100,000 groups.
+const MAX_PAGES: usize = 512;
+const MAX_QUERIED: usize = 10_000;
 
 impl CliService {
     /// Returns the report of each node that uses the port `endpoint`, sorted by group.
@@ -73,15 +75,27 @@ impl CliService {
         timeout: Duration,
     ) -> Inventory {
         let selected = &inventory.selected.clone();
-        let mut queried: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
+        let skipped: BTreeSet<Endpoint> = inventory.processes.keys().cloned().collect();
+        let mut queried = BTreeSet::new();
         let nodes = inventory.groups.values().flat_map(|group| group.nodes.values());
         let mut discovered: BTreeSet<PeerId> = nodes.flat_map(known_peers).cloned().collect();
         discovered.extend(seeds.iter().cloned());
         let mut requests = FuturesUnordered::new();
         loop {
             for peer in std::mem::take(&mut discovered) {
-                let address = peer.endpoint();
-                if !inventory.processes.contains_key(address) && queried.insert(address.clone()) {
+                // SOFAJRaft must be asked about each node, whose index is part of its ID.
+                let (key, is_known) = match selected {
+                    Some(group) => {
+                        let nodes = inventory.groups.get(group).map(|group| &group.nodes);
+                        (peer.clone(), nodes.is_some_and(|nodes| nodes.contains_key(&peer)))
+                    }
+                    None => {
+                        let address = peer.endpoint();
+                        (address.clone().into(), inventory.processes.contains_key(address))
+                    }
+                };
+                let is_wanted = !is_known && !skipped.contains(peer.endpoint());
+                if is_wanted && queried.len() < MAX_QUERIED && queried.insert(key) {
                     requests.push(async move {
                         (self.list_process(&peer, selected.as_ref(), timeout).await, peer)
                     });
@@ -139,21 +153,23 @@ impl CliService {
         timeout: Duration,
     ) -> Result<Page, Status> {
         let mut all = Page::default();
-        loop {
+        for _ in 0..MAX_PAGES {
             let last = all.nodes.last().map(|(report, _)| &report.status);
             let after = last.map(|status| (status.group.clone(), status.id.clone()));
             let request = PageRequest { group: group.cloned(), after };
             let page = self.query(REPORTS_RPC, endpoint, &request, timeout).await;
             let page: Page = page.map_err(|error| explain_listing_error(endpoint, error))?;
-            if page.has_more && (page.nodes.is_empty() || all.nodes.len() > MAX_LISTED_NODES) {
-                let message = format!("the list of groups from {endpoint} does not end");
-                return Err(Status::new(RaftError::EINVAL, message));
-            }
-            all.nodes.extend(page.nodes);
+            let is_selected =
+                |report: &NodeReport| group.is_none_or(|it| report.status.group == *it);
+            all.nodes.extend(page.nodes.into_iter().filter(|(report, _)| is_selected(report)));
             if !page.has_more {
                 return Ok(Page { hidden: page.hidden, ..all });
             }
         }
+        Err(Status::new(
+            RaftError::EINVAL,
+            format!("the list of groups from {endpoint} does not end"),
+        ))
     }
 
     /// Derives a report from the requests that SOFAJRaft supports: `GetLeader` and `GetPeers`.

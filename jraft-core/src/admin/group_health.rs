@@ -158,8 +158,12 @@ impl GroupHealth {
     pub(super) fn new(inventory: &Inventory, group: &Group) -> Self {
         let view = group.view();
         let status = &view.status;
-        // A follower may not have noticed yet that its leader has stepped down.
-        let may_lead = |peer: &&PeerId| group.nodes.get(peer).is_none_or(|n| n.status.is_leader());
+        let may_lead = |peer: &&PeerId| match group.nodes.get(peer) {
+            // A follower may not have noticed yet that its leader has stepped down.
+            Some(node) => node.status.is_leader(),
+            // A SOFAJRaft follower knows no members, so none would be reported as unreachable.
+            None => !view.is_sofajraft(),
+        };
         let leader = status.leader.as_ref().filter(may_lead);
         let subject = Subject { inventory, group, view, leader };
         let mut problems = subject.group_problems();
@@ -247,6 +251,9 @@ impl GroupHealth {
                 "{leader}. SPLIT BRAIN: a second group with this name includes {others}."
             );
         }
+        if total == 0 {
+            return format!("{leader}. The members are unknown.");
+        }
         let tolerance = match self.failure_tolerance {
             Some(0) if total > 1 => "; one more failure loses the quorum".to_owned(),
             tolerance => describe_tolerance(tolerance),
@@ -260,6 +267,9 @@ impl Subject<'_> {
         let mut problems = Vec::new();
         if let Err(error) = self.group.check_same_group() {
             problems.push(Problem::new(Scope::Consistency, "split brain", error.message()));
+        } else if let Some(other) = self.other_sofajraft_leader() {
+            let detail = format!("{other} considers itself the leader too; {SPLIT_BRAIN_ADVICE}");
+            problems.push(Problem::new(Scope::Consistency, "two leaders", detail));
         }
         if let Some(divergence) = &self.view.state_divergence {
             problems.push(Problem::new(Scope::Consistency, "the states have diverged", divergence));
@@ -269,6 +279,15 @@ impl Subject<'_> {
             problems.push(Problem::new(Scope::Availability, "no leader", detail));
         }
         problems
+    }
+
+    /// Returns a second leader, if no term shows which of the two is outdated.
+    fn other_sofajraft_leader(&self) -> Option<&PeerId> {
+        let leader = self.group.nodes.get(self.leader?)?;
+        let mut others = self.group.nodes.values().filter(|it| it.status.id != leader.status.id);
+        let other = others
+            .find(|it| it.status.is_leader() && (it.is_sofajraft() || leader.is_sofajraft()))?;
+        Some(&other.status.id)
     }
 
     fn member_problem(&self, member: &PeerId) -> Option<Problem> {
@@ -292,6 +311,12 @@ impl Subject<'_> {
         };
         if !node.may_have_log() && self.view.status.last_log.index.0 > 0 {
             return problem("has no data", "");
+        }
+        if node.is_sofajraft()
+            && let Some((own, leader)) = node.status.leader.as_ref().zip(self.leader)
+            && own != leader
+        {
+            return problem("follows another leader", &format!("it follows {own}, not {leader}"));
         }
         let is_own_problem = |(check, _): &(&Check, &String)| match check {
             // In a group without a leader, this check fails on all members.

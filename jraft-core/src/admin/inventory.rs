@@ -152,21 +152,14 @@ impl Group {
     /// Fails with `EINVAL` if two nodes belong to different groups with the same name. A request
     /// would then go to whichever leader responds first. Ignores removed members.
     pub fn check_same_group(&self) -> Result<(), Status> {
-        self.check_same_group_among(|_| true)
+        check_same_group(&Vec::from_iter(self.current_nodes()))
     }
 
-    /// Like [`check_same_group`](Self::check_same_group), for the nodes that are `included`.
+    /// Like [`check_same_group`](Self::check_same_group), for the nodes that are `included`, even
+    /// if they were removed.
     pub fn check_same_group_among(&self, included: impl Fn(&PeerId) -> bool) -> Result<(), Status> {
-        let nodes = || self.current_nodes().filter(|node| included(&node.status.id));
-        let mut pairs = nodes().flat_map(|a| nodes().map(move |b| (a, b)));
-        let Some((a, b)) = pairs.find(|(a, b)| are_in_different_groups(a, b)) else {
-            return Ok(());
-        };
-        let message = format!(
-            "{} and {} belong to different groups with the same name; {SPLIT_BRAIN_ADVICE}",
-            a.status.id, b.status.id
-        );
-        Err(Status::new(RaftError::EINVAL, message))
+        let nodes = self.nodes.values().filter(|node| included(&node.status.id));
+        check_same_group(&Vec::from_iter(nodes))
     }
 
     /// Returns the leader of the group of `member`, if a quorum of voters that have their data
@@ -186,6 +179,16 @@ impl Group {
                 && !are_in_different_groups(leader, member)
         })
     }
+}
+
+fn check_same_group(nodes: &[&NodeReport]) -> Result<(), Status> {
+    let mut pairs = nodes.iter().flat_map(|a| nodes.iter().map(move |b| (a, b)));
+    let Some((a, b)) = pairs.find(|(a, b)| are_in_different_groups(a, b)) else { return Ok(()) };
+    let message = format!(
+        "{} and {} belong to different groups with the same name; {SPLIT_BRAIN_ADVICE}",
+        a.status.id, b.status.id
+    );
+    Err(Status::new(RaftError::EINVAL, message))
 }
 
 pub(super) fn are_in_different_groups(a: &NodeReport, b: &NodeReport) -> bool {

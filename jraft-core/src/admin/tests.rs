@@ -191,6 +191,29 @@ fn sofajraft_leaders_without_common_member_are_different_groups() {
 }
 
 #[test]
+fn sofajraft_group_is_unhealthy_without_exactly_one_confirmed_leader() {
+    // The leaders that `a:1`, `b:1` and `c:1` name, and the first problem.
+    for (leaders, expected) in [
+        (["a:1", "a:1", "a:1"], None),
+        (["d:1", "d:1", "d:1"], Some("no leader")),
+        (["a:1", "b:1", "b:1"], Some("two leaders")),
+        (["a:1", "a:1", "d:1"], Some("c:1 follows another leader")),
+    ] {
+        let mut inventory = Inventory::default();
+        for (peer, leader) in ["a:1", "b:1", "c:1"].into_iter().zip(leaders) {
+            let mut node = NodeReport::for_test(peer);
+            (node.version, node.status.leader) = (SOFAJRAFT.to_owned(), leader.parse().ok());
+            if peer == leader {
+                node.status.conf = "a:1,b:1,c:1".parse().unwrap();
+            }
+            inventory.add(node, /* metrics */ None);
+        }
+        let health = assess(&inventory);
+        assert_eq!(health.problems.first().map(|it| &*it.problem.cause), expected, "{leaders:?}");
+    }
+}
+
+#[test]
 fn leader_of_joint_configuration_also_needs_old_voters() {
     let mut inventory = healthy_inventory();
     node(&mut inventory, "g0", "a:1").status.old_conf = "a:1,d:1,e:1".parse().unwrap();

@@ -27,7 +27,7 @@ use jraft_spi::{Endpoint, LogIndex, PeerId, RaftError, Status, sim_point};
 
 use super::batching::Batching;
 use super::limits::Charge;
-use super::metrics::node_metrics::ProposalTracker;
+use super::metrics::node_metrics::{ProposalTracker, ProposedBatch};
 use super::node_impl::NodeImpl;
 use super::snapshot::slots::{JobGuard, Reservation, ReservationRequest};
 use super::snapshot::transfer::Transfer;
@@ -297,7 +297,7 @@ impl NodeDriver {
             Effect::Accepted(tasks) => self.accept(tasks),
             Effect::Rejected { task, reason } => {
                 self.node.metrics.iteration.record_rejection(&reason);
-                let rejection = self.node.rejection(reason.status());
+                let rejection = self.node.rejection_for(&reason);
                 self.complete(task.done, task.context, Outcome::Rejected(rejection));
             }
             Effect::BatchAppended(batch) => self.accept_batch(batch),
@@ -359,21 +359,27 @@ impl NodeDriver {
     /// Adds tasks to `pending` after their entries were appended, and updates the metrics.
     fn accept(&mut self, tasks: Vec<AcceptedTask>) {
         if let Some(last) = tasks.last() {
-            let queued_and_appended_at = (self.batch_queued_at, self.last_step_at);
-            let metrics = &self.node.metrics.iteration;
-            self.proposal_tracker.record_appended(
-                last.id.index,
-                (tasks.len() as u64, tasks.len() as u64),
-                queued_and_appended_at,
-                metrics,
-            );
+            let batch = ProposedBatch {
+                last: last.id.index,
+                count: tasks.len() as u64,
+                local_count: tasks.len() as u64,
+                queued_at: self.batch_queued_at,
+                appended_at: self.last_step_at,
+            };
+            self.proposal_tracker.record_appended(batch, &self.node.metrics.iteration);
         }
         self.pending.extend(tasks);
     }
 
     fn accept_batch(&mut self, batch: AppendedBatch) {
-        let (times, metrics) = ((batch.queued_at, self.last_step_at), &self.node.metrics.iteration);
-        self.proposal_tracker.record_appended(batch.last.index, (batch.len, 0), times, metrics);
+        let proposed = ProposedBatch {
+            last: batch.last.index,
+            count: batch.len,
+            local_count: 0,
+            queued_at: batch.queued_at,
+            appended_at: self.last_step_at,
+        };
+        self.proposal_tracker.record_appended(proposed, &self.node.metrics.iteration);
         self.pending_batches.push_back(batch);
     }
 

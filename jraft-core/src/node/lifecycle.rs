@@ -8,11 +8,13 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jraft_spi::env::{Env, MonoTime, SpawnTarget};
+use jraft_spi::env::{Env, SpawnTarget};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::snapshot::SnapshotStorage;
 use jraft_spi::storage::{LogReader, RaftMeta, StorageError};
-use jraft_spi::{Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point};
+use jraft_spi::{
+    Cause, Configuration, LogIndex, NodeId, NodeOptions, RaftError, Status, sim_point,
+};
 use tokio::sync::oneshot;
 
 use super::driver::NodeDriver;
@@ -34,15 +36,17 @@ use crate::raft::setup::Setup;
 use crate::raft::snapshot::OpenedSnapshot;
 use crate::raft::snapshot::checkpoint::DatabaseState;
 use crate::state_machine::{HostedMachine, Positions};
-use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use crate::sync::thread::ThreadId;
-use crate::sync::{Mutex, thread};
+use crate::sync::atomic::Ordering;
+use crate::sync::thread;
 use crate::worker::fsm::queue::FsmCommand;
 use crate::worker::fsm::waiters::Limit;
 use crate::worker::fsm::{FsmHost, FsmWorker, shutdown_status};
 use crate::worker::log::reader::ReadThread;
 use crate::worker::log::{LogThread, OpenGroup, OpenedGroup};
 use crate::worker::snapshot::{Fetcher, SnapshotCommand, SnapshotThread};
+
+/// The maximum time that a leader waits for its leadership transfer when it shuts down.
+const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The inputs of [`NodeImpl::open`].
 pub(crate) struct NodeParts {
@@ -116,7 +120,7 @@ impl NodeImpl {
             Self::new(state, options, env, event_loop, client, storage, parts.extract_command);
         node.storage.log.attach(slot, Arc::clone(&node.inbox));
         node.attach_snapshot_worker();
-        node.start_fsm((machine.machine, positions), reader);
+        node.start_fsm(machine.machine, positions, reader);
         if let Some(command) = restore
             && let Err(status) = node.restore(command).await
         {
@@ -158,14 +162,15 @@ impl NodeImpl {
 
     fn start_fsm(
         self: &Arc<Self>,
-        machine: (Box<dyn HostedMachine>, Positions),
+        machine: Box<dyn HostedMachine>,
+        positions: Positions,
         reader: Arc<dyn LogReader>,
     ) {
         let host = Arc::clone(self) as Arc<dyn FsmHost>;
         let snapshots = self.storage.snapshots.clone();
         let inbox = Arc::clone(&self.inbox);
         let handle = Arc::clone(&self.fsm);
-        let worker = FsmWorker::new(machine, host, inbox, handle, reader, snapshots);
+        let worker = FsmWorker::new(machine, positions, host, inbox, handle, reader, snapshots);
         // `run` only creates the worker's future, which is spawned below.
         let mut worker_task = Box::pin(self.fsm.thread.run(worker));
         let fsm_thread = Arc::clone(&self.lifecycle.fsm_thread);
@@ -199,6 +204,37 @@ impl NodeImpl {
         let current = Some(thread::current().id());
         *self.lifecycle.loop_thread.lock() == current
             || *self.lifecycle.fsm_thread.lock() == current
+    }
+
+    /// Starts a graceful shutdown: saves a final checkpoint, transfers leadership, and
+    /// waits for the pending commands of a forwarding group.
+    ///
+    /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
+    /// Concurrent callers wait until the first call completes.
+    pub(crate) async fn prepare_shutdown(&self) {
+        let mut is_prepared = self.lifecycle.is_shutdown_prepared.lock().await;
+        if std::mem::replace(&mut *is_prepared, true) {
+            return;
+        }
+        self.save_final_checkpoint().await;
+        let status = self.view.status();
+        let has_other_voters = status.conf.peers().len() > 1;
+        let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);
+        if status.role == Role::Leader
+            && has_other_voters
+            && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
+        {
+            slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
+        }
+        let subscriber = self.lifecycle.drain_subscriber.lock().take();
+        let (guard, drained) = oneshot::channel();
+        if subscriber.is_some_and(|subscriber| subscriber.send(guard).is_ok()) {
+            tokio::select! {
+                biased;
+                _ = drained => {}
+                () = self.env.sleep(timeout) => {}
+            }
+        }
     }
 
     /// Shuts the node down and waits for completion. Concurrent calls wait for the same shutdown.
@@ -374,26 +410,4 @@ impl FsmHost for NodeImpl {
             self.recorder.add(now, LogEvent::SlowCall(method, now.since(since)));
         }
     }
-}
-
-/// Lifecycle flags shared between threads.
-#[derive(Default)]
-pub(super) struct Lifecycle {
-    /// Whether the node driver, the task that handles the node's events, has been started.
-    pub(super) driver_started: AtomicBool,
-    /// Whether `prepare_shutdown` has run, which saves a checkpoint and transfers leadership.
-    /// That method holds this lock for its whole duration.
-    pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
-    /// The task that completes the pending commands of a forwarding group before a shutdown.
-    pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
-    pub(super) is_stopping: AtomicBool,
-    /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
-    pub(super) shutdown_deadline_nanos: AtomicU64,
-    /// The thread of the node's event loop. A blocking call to the node would deadlock there.
-    pub(super) loop_thread: Mutex<Option<ThreadId>>,
-    /// The thread on which the FSM worker is running right now, which must not block either.
-    pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
-    /// The name of the state machine method that the FSM worker is running, and when the call
-    /// started.
-    pub(super) running_fsm_call: Mutex<Option<(&'static str, MonoTime)>>,
 }

@@ -7,14 +7,13 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use jraft_spi::env::Env;
+use jraft_spi::env::{Env, MonoTime};
 use jraft_spi::rpc::RaftClientService;
 use jraft_spi::storage::LogReader;
 use jraft_spi::{LogEntry, NodeId, NodeOptions, RaftError, Status};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::event_loop::EventLoop;
-use super::lifecycle::Lifecycle;
 use super::metrics::node_metrics::NodeCounters;
 use super::metrics::recorder::Recorder;
 use super::proposal_queue::{ProposalQueue, WhenFull};
@@ -23,12 +22,14 @@ use super::timers::NodeTimers;
 use super::view::ViewCell;
 use crate::completion::{DoneQueue, RejectedTask, Task};
 use crate::error::{NODE_SHUT_DOWN, Rejection};
-use crate::node_status::NodeStatus;
+use crate::node_status::{NodeStatus, Role};
 use crate::raft::effect::Responder;
 use crate::raft::event::Event;
 use crate::raft::node_state::NodeState;
-use crate::sync::RwLock;
-use crate::sync::atomic::AtomicUsize;
+use crate::raft::reason::Reason;
+use crate::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use crate::sync::thread::ThreadId;
+use crate::sync::{Mutex, RwLock};
 use crate::worker::Inbox;
 use crate::worker::fsm::queue::FsmThread;
 use crate::worker::log::LogThread;
@@ -88,7 +89,29 @@ pub(crate) struct NodeImpl {
     pub(super) state: RwLock<NodeState>,
     /// Number of times the driver has updated the state.
     #[cfg(feature = "sim")]
-    pub(super) iterations: crate::sync::atomic::AtomicU64,
+    pub(super) iterations: AtomicU64,
+}
+
+/// Lifecycle flags shared between threads.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// Whether the node driver, the task that handles the node's events, has been started.
+    pub(super) driver_started: AtomicBool,
+    /// Whether `prepare_shutdown` has run, which saves a checkpoint and transfers leadership.
+    /// That method holds this lock for its whole duration.
+    pub(super) is_shutdown_prepared: tokio::sync::Mutex<bool>,
+    /// The task that completes the pending commands of a forwarding group before a shutdown.
+    pub(super) drain_subscriber: Mutex<Option<oneshot::Sender<oneshot::Sender<()>>>>,
+    pub(super) is_stopping: AtomicBool,
+    /// Monotonic time in nanoseconds after which no more entries are applied. 0 until shutdown.
+    pub(super) shutdown_deadline_nanos: AtomicU64,
+    /// The thread of the node's event loop. A blocking call to the node would deadlock there.
+    pub(super) loop_thread: Mutex<Option<ThreadId>>,
+    /// The thread on which the FSM worker is running right now, which must not block either.
+    pub(super) fsm_thread: Arc<Mutex<Option<ThreadId>>>,
+    /// The name of the state machine method that the FSM worker is running, and when the call
+    /// started.
+    pub(super) running_fsm_call: Mutex<Option<(&'static str, MonoTime)>>,
 }
 
 impl NodeImpl {
@@ -137,7 +160,7 @@ impl NodeImpl {
             lifecycle: Lifecycle::default(),
             state: RwLock::new(state),
             #[cfg(feature = "sim")]
-            iterations: crate::sync::atomic::AtomicU64::new(0),
+            iterations: AtomicU64::new(0),
         })
     }
 
@@ -204,6 +227,27 @@ impl NodeImpl {
     /// hint for where to retry.
     pub(crate) fn rejection(&self, status: Status) -> Rejection {
         Rejection::new(status, &self.view.status())
+    }
+
+    /// Returns the rejection for a reason of the Raft state machine.
+    pub(crate) fn rejection_for(&self, reason: &Reason) -> Rejection {
+        let status = reason.status();
+        match reason {
+            Reason::NotLeader
+            | Reason::NoLeader(_)
+            | Reason::SteppedDown
+            | Reason::SteppedDownBecause(_)
+            | Reason::TermMismatch { .. } => {
+                Rejection::without_leadership(status, &self.view.status())
+            }
+            // SOFAJRaft's code for this is `EINVAL`, although another member may accept the
+            // request.
+            Reason::NotActive(_, Role::ShuttingDown | Role::Shutdown) => {
+                Rejection::ShuttingDown(status)
+            }
+            Reason::NotActive(..) => Rejection::Failed(status),
+            _ => Rejection::from_code(status),
+        }
     }
 
     /// Sends a request to the node driver and waits for its result.

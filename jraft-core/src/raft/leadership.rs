@@ -73,6 +73,25 @@ pub(crate) struct Leadership {
     pub(crate) checks_without_lease: u32,
 }
 
+/// Gives the functions that only a leader calls access to its state. The handler of an event checks
+/// the role once, so a call on another node is a bug, and stops that node.
+pub(in crate::raft) trait LeaderOnly {
+    fn required(&self) -> &Leadership;
+    fn required_mut(&mut self) -> &mut Leadership;
+}
+
+impl LeaderOnly for Option<Box<Leadership>> {
+    #[track_caller]
+    fn required(&self) -> &Leadership {
+        self.as_deref().expect("the node must be the leader")
+    }
+
+    #[track_caller]
+    fn required_mut(&mut self) -> &mut Leadership {
+        self.as_deref_mut().expect("the node must be the leader")
+    }
+}
+
 impl Leadership {
     /// Creates the state of a leader whose first entry will follow `last_index`.
     pub(crate) fn new(

@@ -357,7 +357,6 @@ impl RaftGroupBuilder {
         for change in self.option_changes {
             change(&mut options);
         }
-        options.validate()?;
         let runtime = match (self.runtime, &self.logger) {
             (Some(runtime), _) => runtime,
             (None, None) => Runtime::builder().options(options.runtime.clone()).build()?,

@@ -64,8 +64,10 @@ impl StartPlan {
     async fn take_engine(&mut self) -> Result<SharedLogEngine, StartError> {
         #[cfg(feature = "wal")]
         if let Some(dir) = self.data_dir.take() {
-            let node = (&self.id, &self.initial_conf, &self.options);
-            self.storages.fill_from_directory(dir, node, &self.runtime, &self.env).await?;
+            let (id, members, options) = (&self.id, &self.initial_conf, &self.options);
+            self.storages
+                .fill_from_directory(dir, id, members, options, &self.runtime, &self.env)
+                .await?;
         }
         let missing = StartError::Missing { missing: "log storage", call: "data_dir" };
         self.storages.engine.take().ok_or(missing)

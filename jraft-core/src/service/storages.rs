@@ -51,7 +51,9 @@ impl Storages {
     pub(super) async fn fill_from_directory(
         &mut self,
         DataDirPlan { path, recover_from }: DataDirPlan,
-        (id, members, options): (&NodeId, &Configuration, &NodeOptions),
+        id: &NodeId,
+        members: &Configuration,
+        options: &NodeOptions,
         runtime: &Runtime,
         env: &Env,
     ) -> Result<(), StartError> {
@@ -68,12 +70,12 @@ impl Storages {
             self.snapshots.get_or_insert_with(|| Box::new(snapshots));
             return Ok(());
         }
-        let engine = runtime.inner().directories.engine(&path, (id, options), env, runtime).await?;
+        let engine = runtime.inner().directories.engine(&path, id, options, env, runtime).await?;
         let dir = engine.data_dir().expect("the engine of a directory must have that directory");
         self.snapshots.get_or_insert_with(|| Box::new(dir.snapshots(&id.group, env.log.clone())));
         if let Some(backup) = recover_from {
             let (group, members) = (id.group.clone(), members.clone());
-            let recover = move || dir.recover((&group, &members), &backup);
+            let recover = move || dir.recover(&group, &members, &backup);
             if let Err(error) = run_blocking(env, "recover", recover).await {
                 engine.release().await;
                 return Err(error.into());
@@ -181,7 +183,7 @@ mod tests {
 
         let copy = old_dir.join("snapshot/snapshot_5");
         let mut engine = DataDirEngine::new(disk, &new_dir, Default::default(), log);
-        engine.dir().recover((&group, &members), &copy).unwrap();
+        engine.dir().recover(&group, &members, &copy).unwrap();
         let meta = engine.open(&group).unwrap().storage.load_meta().unwrap().unwrap();
         let meta = RaftMeta::decode(&meta).unwrap();
         assert_eq!(
@@ -194,7 +196,7 @@ mod tests {
         let nested_snapshot = copy.join("snapshot_9");
         std::fs::create_dir(&nested_snapshot).unwrap();
         std::fs::copy(copy.join(TABLE_NAME), nested_snapshot.join(TABLE_NAME)).unwrap();
-        let error = engine.dir().recover((&"h".parse().unwrap(), &members), &copy).unwrap_err();
+        let error = engine.dir().recover(&"h".parse().unwrap(), &members, &copy).unwrap_err();
         assert!(error.to_string().ends_with("snapshot_5/snapshot_9"), "{error}");
     }
 }

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use jraft_core::client::{Api, Client, Request};
 use jraft_core::{ApplyError, Entries, ForwardingStateMachine, StateMachine};
-use jraft_core::{Error, RaftError, RaftGroupService, Rejection, Runtime, StartError, Status};
+use jraft_core::{Error, RaftError, RaftGroupService, Rejection, StartError, Status};
 use jraft_spi::rpc::{RaftClientService, RpcError, UserMessage};
 use tokio::time::Instant;
 
 use super::fixture::{Command, Counter, Group, MAX_FRAME_BYTES, Query, add, total};
-use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time, network};
+use crate::support::{TEST_TIMEOUT, in_real_time, in_virtual_time};
 
 #[track_caller]
 fn assert_error(error: impl Into<Status>, code: RaftError, text: &str) {
@@ -115,7 +115,7 @@ fn call_of_wrong_type_is_rejected_without_retry() {
 fn large_call_is_decoded_outside_the_event_loop() {
     // Only a runtime with threads has a pool.
     in_real_time(async {
-        let runtime = Runtime::builder().in_memory(&network()).build().unwrap();
+        let runtime = crate::support::in_memory_runtime();
         let builder = RaftGroupService::builder("g", "a:1").initial_conf("a:1").runtime(&runtime);
         let service = builder.in_memory().start_app(Counter::default()).await.unwrap();
         let served = service.serve::<Counter>(

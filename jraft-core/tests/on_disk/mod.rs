@@ -54,6 +54,13 @@ impl Cluster {
         Self { group, checkpoint_interval_secs: 3600, dirs, net, databases, services }
     }
 
+    /// Returns a runtime whose state machines may block.
+    fn blocking_runtime(&self) -> jraft_core::Runtime {
+        let builder =
+            crate::support::runtime_builder().env(crate::support::blocking_runtime().env());
+        builder.transport(std::sync::Arc::new(self.net.clone())).build().unwrap()
+    }
+
     fn builder(&self, i: usize) -> RaftGroupBuilder {
         let builder =
             named_builder(self.group, &self.net, PEERS[i], &PEERS.join(","), &self.dir(i));

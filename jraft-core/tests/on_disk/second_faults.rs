@@ -5,7 +5,7 @@ use tokio::sync::oneshot;
 
 use super::startup::corrupt_checkpoint;
 use super::*;
-use crate::support::{FAIL, blocking_runtime, in_virtual_time};
+use crate::support::{FAIL, in_virtual_time};
 
 impl Cluster {
     /// Deletes the data directory and the database of member `i`.
@@ -129,7 +129,10 @@ fn member_that_waits_for_repair_of_database_keeps_persisting_entries() {
         let mut cluster = Cluster::with_count(2).await;
         cluster.checkpoint().await;
         cluster.stop(&[A]).await;
-        cluster.try_start(A, cluster.builder(A).runtime(&blocking_runtime())).await.unwrap();
+        cluster
+            .try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime()))
+            .await
+            .unwrap();
         cluster.make_leader(A).await;
         cluster.stop(&[B]).await;
         let rows = cluster.databases[B].rows();
@@ -159,7 +162,10 @@ fn only_voter_with_database_is_not_removed() {
         let mut cluster = Cluster::with_count(2).await;
         cluster.checkpoint().await;
         cluster.stop(&[A]).await;
-        cluster.try_start(A, cluster.builder(A).runtime(&blocking_runtime())).await.unwrap();
+        cluster
+            .try_start(A, cluster.builder(A).runtime(&cluster.blocking_runtime()))
+            .await
+            .unwrap();
         cluster.make_leader(A).await;
         let (_stall, end) = oneshot::channel();
         cluster.databases[A].lock().stall = Some(("save", end));

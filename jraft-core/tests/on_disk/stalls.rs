@@ -4,7 +4,7 @@ use jraft_core::{RaftError, Runtime};
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::support::{blocking_runtime, in_virtual_time, poll_once};
+use crate::support::{in_virtual_time, poll_once};
 
 impl Cluster {
     async fn start_c_on(&mut self, runtime: &Runtime) -> Result<(), String> {
@@ -15,7 +15,8 @@ impl Cluster {
 /// Blocks `call` on C, and shuts C down. Checks that nothing else can use C's database or data
 /// directory until the call has returned.
 async fn check_stalled_call(call: &'static str) {
-    let (mut cluster, runtime) = (Cluster::with_count(0).await, blocking_runtime());
+    let mut cluster = Cluster::with_count(0).await;
+    let runtime = cluster.blocking_runtime();
     cluster.checkpoint().await;
     cluster.add(A, 1).await;
     cluster.stop(&[C]).await;

@@ -89,9 +89,15 @@ pub(crate) fn network() -> Network {
     NETWORK.with_borrow(Network::clone)
 }
 
-/// Creates a runtime on the clock and the network of the current test. Log lines are discarded.
+/// Creates a runtime on the clock of the current test, which uses [`network`] on virtual time, and
+/// otherwise TCP. Log lines are discarded.
 pub(crate) fn runtime() -> Runtime {
     runtime_with_log(discard_logger())
+}
+
+/// Creates a [`runtime`] that uses [`network`] also on real time.
+pub(crate) fn in_memory_runtime() -> Runtime {
+    runtime_builder().in_memory(&network()).build().unwrap()
 }
 
 /// Creates a [`runtime`] that logs to `log`.
@@ -124,12 +130,13 @@ fn runtime_builder_with_log(log: slog::Logger) -> RuntimeBuilder {
                 // Give each runtime its own seed. Runtimes then generate different random numbers,
                 // as separate processes would.
                 let rng = Arc::new(SeededRng::new(seeds()));
-                Runtime::builder().env(Env::new(env.clock.clone(), rng, env.spawn.clone(), log))
+                let env = Env::new(env.clock.clone(), rng, env.spawn.clone(), log);
+                Runtime::builder().env(env).in_memory(&network())
             }
             TestClock::Real => Runtime::builder().logger(log),
         }
     });
-    builder.in_memory(&network()).options(runtime_options())
+    builder.options(runtime_options())
 }
 
 /// Creates a runtime on virtual time whose state machines and disks may simulate a blocking call

@@ -26,9 +26,9 @@ use jraft_core::{
 
 #[allow(unused_imports, reason = "the helpers in use depend on the features")]
 pub(crate) use harness::{
-    TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_real_time,
-    in_virtual_time, network, runtime, runtime_builder, runtime_options, runtime_with_log,
-    runtime_with_rpc, sleep_ms, wait_until,
+    TEST_TIMEOUT, block, blocking_runtime, blocking_runtime_with_log, in_memory_runtime,
+    in_real_time, in_virtual_time, network, runtime, runtime_builder, runtime_options,
+    runtime_with_log, runtime_with_rpc, sleep_ms, wait_until,
 };
 
 /// A state machine that sums the proposed numbers, and records its other callbacks in `events`.

@@ -47,7 +47,8 @@ impl Resolver {
     /// Cancel safe: the next call continues the lookup.
     pub(super) async fn refresh(
         &self,
-        (env, net): (&Env, &dyn Net),
+        env: &Env,
+        net: &dyn Net,
         to: &Endpoint,
         timeout: Duration,
     ) -> Result<(), String> {

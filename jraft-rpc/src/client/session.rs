@@ -94,7 +94,7 @@ impl Connection {
     async fn connect_by_name(&self) -> Result<(Box<dyn Stream>, Vec<SocketAddr>), Failure> {
         let Shared { env, net, .. } = &*self.shared;
         let timeout = self.connect_timeout();
-        let lookup = self.resolver.refresh((env, &**net), &self.to, timeout).await;
+        let lookup = self.resolver.refresh(env, &**net, &self.to, timeout).await;
         let addresses = self.resolver.addresses();
         if addresses.is_empty() {
             lookup?;

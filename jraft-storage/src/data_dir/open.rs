@@ -66,7 +66,7 @@ impl OpenDir {
         let id = read_id(&**disk, path)?;
         // This or an earlier process may have renamed `FORMAT` into place without an fsync.
         disk.sync_dir(path).context("fsync", path)?;
-        let mut wal = Wal::open(Arc::clone(disk), (path, id), options.clone(), logger.clone())?;
+        let mut wal = Wal::open(Arc::clone(disk), path, id, options.clone(), logger.clone())?;
         if let Some(env) = engine.worker_env.get() {
             wal.preallocate_on(env.clone());
         }
@@ -119,7 +119,7 @@ pub(super) fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, StorageError>
 pub(super) fn stored_options(disk: &Arc<dyn Disk>, path: &Path) -> WalOptions {
     // Opening the directory reports any error.
     let id = read_id(&**disk, path).ok();
-    let stored = id.and_then(|id| Wal::stored_segment_bytes(disk, (path, id)));
+    let stored = id.and_then(|id| Wal::stored_segment_bytes(disk, path, id));
     let segment_bytes = stored.unwrap_or_else(|| WalOptions::default().segment_bytes);
     WalOptions { segment_bytes, target_bytes: u64::MAX }
 }
@@ -146,7 +146,7 @@ fn create(Engine { disk, path, options, logger, .. }: &Engine) -> Result<(), Sto
     file.write_at(0, text.as_bytes()).context_or_disk_full("write", &temporary)?;
     file.sync_data().context_or_disk_full("fsync", &temporary)?;
     disk.sync_dir(path).context("fsync", path)?;
-    Wal::create(disk, (path, id), options, logger)?;
+    Wal::create(disk, path, id, options, logger)?;
     disk.rename(&temporary, &format).context_or_disk_full("rename", &temporary)
 }
 

@@ -39,7 +39,8 @@ impl DataDir {
     /// - [`StorageError::Io`] or [`StorageError::Full`] if a file operation fails.
     pub fn recover(
         &self,
-        (group, members): (&GroupId, &Configuration),
+        group: &GroupId,
+        members: &Configuration,
         backup_dir: &Path,
     ) -> Result<(), StorageError> {
         let Some(engine) = self.engine.upgrade() else {
@@ -68,7 +69,7 @@ impl DataDir {
         // This discards the remains of an earlier attempt.
         remove()?;
         // If the removal fails too, the group is left as after a crash.
-        self.restore(&dir, (group, members), (&source, backup_dir), logger)
+        self.restore(&dir, group, members, &source, backup_dir, logger)
             .inspect_err(|_| drop(remove()))
     }
 
@@ -96,8 +97,10 @@ impl DataDir {
     fn restore(
         &self,
         dir: &OpenDir,
-        (group, members): (&GroupId, &Configuration),
-        (source, backup_dir): (&FileSnapshot, &Path),
+        group: &GroupId,
+        members: &Configuration,
+        source: &FileSnapshot,
+        backup_dir: &Path,
         logger: &Logger,
     ) -> Result<(), StorageError> {
         let mut log = dir.wal.open_group(group, &meta_during_restore())?;

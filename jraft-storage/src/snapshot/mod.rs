@@ -101,7 +101,9 @@ impl FileSnapshotStorage {
     /// a new group needs no file and no fsync.
     pub(crate) fn in_data_dir(
         disk: Arc<dyn Disk>,
-        (data_dir, group, locate): (&Path, GroupId, Locate),
+        data_dir: &Path,
+        group: GroupId,
+        locate: Locate,
         log: Logger,
     ) -> Self {
         Self {

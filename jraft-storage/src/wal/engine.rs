@@ -72,7 +72,8 @@ impl Wal {
     /// interrupted call.
     pub(crate) fn create(
         disk: &Arc<dyn Disk>,
-        (dir, directory_id): (&Path, u64),
+        dir: &Path,
+        directory_id: u64,
         options: &WalOptions,
         log: &Logger,
     ) -> Result<(), StorageError> {
@@ -81,8 +82,15 @@ impl Wal {
         let files = Arc::new(FileCache::new(Arc::clone(disk)));
         let options = validate_options(options.clone())?;
         // The new files replace those of an earlier call, which have the same names.
-        let pool_dir = (log_dir, directory_id);
-        let pool = Pool::new(files, pool_dir, options, &VecDeque::new(), Vec::new(), log.clone());
+        let pool = Pool::new(
+            files,
+            log_dir,
+            directory_id,
+            options,
+            &VecDeque::new(),
+            Vec::new(),
+            log.clone(),
+        );
         let segment = pool.take_next_segment(/* min_bytes */ 0)?;
         let mut tail = Tail::new(Arc::clone(&segment), DATA_START, segment.checksum_seed);
         for (header, body) in Groups::new().checkpoint(/* previous_segment */ 0) {
@@ -116,7 +124,8 @@ impl Wal {
     /// configured size. Returns `None` if no segment can be read.
     pub(crate) fn stored_segment_bytes(
         disk: &Arc<dyn Disk>,
-        (dir, directory_id): (&Path, u64),
+        dir: &Path,
+        directory_id: u64,
     ) -> Option<u64> {
         let (dir, files) = (dir.join(LOG), Arc::new(FileCache::new(Arc::clone(disk))));
         (disk.list(&dir).ok()?.iter())
@@ -130,7 +139,8 @@ impl Wal {
     /// recovered state is durable. The caller must have locked the directory.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
-        (dir, directory_id): (&Path, u64),
+        dir: &Path,
+        directory_id: u64,
         options: WalOptions,
         log: Logger,
     ) -> Result<Self, StorageError> {
@@ -164,19 +174,26 @@ impl Wal {
         }
         groups.verify_all_if_any_is_suspect();
         groups.have_names_changed = names != Some(groups.names());
-        let pool_dir = (log_dir.clone(), directory_id);
-        let pool = Arc::new(Pool::new(files, pool_dir, options, &segments, spares, log.clone()));
+        let pool = Arc::new(Pool::new(
+            files,
+            log_dir.clone(),
+            directory_id,
+            options,
+            &segments,
+            spares,
+            log.clone(),
+        ));
         pool.record_write_progress(end.offset, /* new_bytes */ 0, &groups);
         let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
         let tail = Tail::new(segment, end.offset, chain);
         let shared =
             Arc::new(Shared::new(log_dir, State { groups, segments, tail, failure: None }));
-        let end = (end, Arc::clone(&end_file));
         let mut writer = Writer::new(
             Arc::clone(&pool),
             Arc::clone(&shared),
             listed_segments,
             end,
+            Arc::clone(&end_file),
             names_file,
             log.clone(),
         );

@@ -10,6 +10,15 @@ use std::ops::Range;
 use super::format::{BATCH_HEADER_BYTES, DATA_START, Position};
 use super::record::{Fields, Header, Kind, MALFORMED, RecordError, to_u32};
 
+/// A record of entries, and where it is stored.
+#[derive(Clone, Copy)]
+pub(super) struct StoredRecord<'a> {
+    pub(super) header: &'a Header,
+    pub(super) at: Position,
+    /// The size of the record.
+    pub(super) bytes: u64,
+}
+
 /// A record gets a mark if it starts at least this many bytes after the previous mark.
 pub(super) const MARK_DISTANCE: u64 = 16 << 10;
 
@@ -145,11 +154,8 @@ impl GroupIndex {
     /// Adds the entries of a record of `bytes` bytes. The caller must have checked
     /// [`Self::accepts`].
     #[inline]
-    pub(super) fn append(
-        &mut self,
-        (header, at, bytes): (&Header, Position, u64),
-        live: &mut LiveBytes,
-    ) {
+    pub(super) fn append(&mut self, record: StoredRecord<'_>, live: &mut LiveBytes) {
+        let header = record.header;
         if self.first == self.next {
             self.first = header.a;
         }
@@ -161,7 +167,7 @@ impl GroupIndex {
             self.configurations.push(header.a);
         }
         let needs_mark = std::mem::take(&mut self.needs_mark);
-        self.add_record(self.stretches.len(), (header, at, bytes), needs_mark, live);
+        self.add_record(self.stretches.len(), record, needs_mark, live);
     }
 
     /// Returns whether `indexes` are in the log, and none of them has a location.
@@ -172,8 +178,8 @@ impl GroupIndex {
 
     /// Moves the entries of a record of copies to that record. They must either be a prefix of one
     /// stretch, or have no location.
-    pub(super) fn relocate(&mut self, record: (&Header, Position, u64), live: &mut LiveBytes) {
-        let (first, next) = (record.0.a, record.0.a + u64::from(record.0.count));
+    pub(super) fn relocate(&mut self, record: StoredRecord<'_>, live: &mut LiveBytes) {
+        let (first, next) = (record.header.a, record.header.a + u64::from(record.header.count));
         let i = self.position(first);
         if self.stretches.get(i).is_some_and(|old| old.first < next) {
             self.trim(i, next..u64::MAX, live);
@@ -186,10 +192,11 @@ impl GroupIndex {
     fn add_record(
         &mut self,
         i: usize,
-        (header, at, bytes): (&Header, Position, u64),
+        record: StoredRecord<'_>,
         needs_mark: bool,
         live: &mut LiveBytes,
     ) {
+        let StoredRecord { header, at, bytes } = record;
         let (first, next) = (header.a, header.a + u64::from(header.count));
         let (segment, offset) = (at.segment, to_u32(at.offset));
         live.add(segment, bytes);

@@ -31,7 +31,8 @@ impl Listing {
     /// directory contains an unknown file.
     pub(super) fn read(
         files: &Arc<FileCache>,
-        (dir, directory_id): (&Path, u64),
+        dir: &Path,
+        directory_id: u64,
         options: &WalOptions,
     ) -> Result<Self, StorageError> {
         let disk = &*files.disk;

@@ -152,10 +152,10 @@ impl Maintenance {
         error: StorageError,
     ) -> bool {
         let is_open = self.shared.lock().groups.by_number[&reader.group].is_open;
-        let Some(corruption) = into_corruption(error).ok().filter(|_| !is_open) else {
+        let Some((index, reason)) = into_corruption(error).ok().filter(|_| !is_open) else {
             return false;
         };
-        let result = self.remove_corrupt_entry(writer, reader, corruption);
+        let result = self.remove_corrupt_entry(writer, reader, index, reason);
         if let Err(error) = &result {
             warn!(self.log, "cannot repair the log"; "group" => %reader.name, "error" => %error);
         }
@@ -234,7 +234,7 @@ impl Maintenance {
         let first_index = || self.shared.lock().groups.by_number[&reader.group].index.range().start;
         let mut next = first_index();
         while let Some((index, reason)) = find_corruption(reader, next)? {
-            self.remove_corrupt_entry(writer, reader, (index, reason))?;
+            self.remove_corrupt_entry(writer, reader, index, reason)?;
             next = index.max(first_index());
         }
         if self.shared.lock().groups.by_number[&reader.group].state.suspect_index == 0 {
@@ -249,7 +249,8 @@ impl Maintenance {
         &self,
         writer: &mut Writer,
         reader: &GroupReader,
-        (index, reason): (u64, String),
+        index: u64,
+        reason: String,
     ) -> Result<(), StorageError> {
         let (number, name) = (reader.group, &reader.name);
         let (range, has_lost_data) = {

@@ -100,7 +100,8 @@ impl Pool {
     /// Creates a pool from the segments and spares that recovery found.
     pub(super) fn new(
         file_cache: Arc<FileCache>,
-        (dir, directory_id): (PathBuf, u64),
+        dir: PathBuf,
+        directory_id: u64,
         options: WalOptions,
         segments: &VecDeque<Arc<Segment>>,
         spares: Vec<PathBuf>,

@@ -112,7 +112,7 @@ impl GroupReader {
             0 => (dir.clone(), "the segment with this entry or its index is missing or corrupt"),
             segment => (dir.join(Segment::file_name(segment)), "the file is missing or unreadable"),
         };
-        record_error(&path, /* offset */ 0, (self.name.as_str(), index), reason.into())
+        record_error(&path, /* offset */ 0, self.name.as_str(), index, reason.into())
     }
 
     /// Reads the entries that `location` covers.
@@ -127,7 +127,7 @@ impl GroupReader {
         let mut offset = location.mark.offset;
         while output.next < location.end_index && !output.is_complete {
             let (name, index) = (self.name.as_str(), output.next);
-            let to_error = |at, error| record_error(&segment.path, at, (name, index), error);
+            let to_error = |at, error| record_error(&segment.path, at, name, index, error);
             let Some(record) = window.find_record(offset, location.mark.offset + MARK_DISTANCE)?
             else {
                 let reason = "the entry's record is missing or has a corrupt header";

@@ -53,7 +53,7 @@ pub(super) fn recover(
     names: Option<&Names>,
     log: &Logger,
 ) -> Result<Recovery, StorageError> {
-    let listing = Listing::read(files, (dir, directory_id), options)?;
+    let listing = Listing::read(files, dir, directory_id, options)?;
     let path = end.path().display();
     let (recorded, end_loss) = match end_state {
         EndState::Valid(record) => (record, None),

@@ -9,7 +9,7 @@ use jraft_spi::storage::StorageError;
 
 use super::format::{ALIGN, DATA_START, Position};
 use super::groups::{GroupState, Groups, UNKNOWN_GROUP};
-use super::index::{GroupIndex, Stretch};
+use super::index::{GroupIndex, StoredRecord, Stretch};
 use super::record::{
     CORRUPT_BODY, EncodedEntry, Fields, Header, Kind, MALFORMED, Record, RecordError,
 };
@@ -94,7 +94,7 @@ impl Replay {
             result.map_err(|error| {
                 let group = self.groups.by_number.get(&record.header.group);
                 let name = group.map_or("", |group| group.state.name.as_str());
-                record_error(&self.segment.path, record.offset, (name, /* index */ 0), error)
+                record_error(&self.segment.path, record.offset, name, /* index */ 0, error)
             })?;
         }
         self.offset = batch.header.end();
@@ -176,7 +176,7 @@ impl Replay {
         let Groups { by_number, live, .. } = &mut self.groups;
         let index = &mut by_number.get_mut(&header.group).ok_or(UNKNOWN_GROUP)?.index;
         let at = Position::new(self.segment.sequence(), record.offset);
-        let location = (header, at, record.length as u64);
+        let location = StoredRecord { header, at, bytes: record.length as u64 };
         match header.kind {
             Kind::Copy if index.is_unlocated(&(header.a..next)) => index.relocate(location, live),
             Kind::Append | Kind::Configuration if index.accepts(header.a) => {
@@ -248,7 +248,7 @@ pub(super) fn read_index(
         let Some(mut fields) = body.map(Fields) else { return Ok(None) };
         for _ in 0..count {
             let stretch = Stretch::decode(segment.sequence() - 1, &mut fields);
-            let to_error = |error| record_error(&segment.path, record.offset, ("", 0), error);
+            let to_error = |error| record_error(&segment.path, record.offset, "", 0, error);
             stretches.push((group, stretch.map_err(to_error)?));
         }
     }

@@ -101,7 +101,7 @@ impl SegmentReader {
             Err(RecordError::Corrupt(reason)) => Ok(Err(reason)),
             // Fail instead of discarding the batch as a torn write: the record is intact, and may
             // have been acknowledged.
-            Err(unsupported) => Err(record_error(&segment.path, offset, ("", 0), unsupported)),
+            Err(unsupported) => Err(record_error(&segment.path, offset, "", 0, unsupported)),
         }
     }
 

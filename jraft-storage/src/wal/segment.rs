@@ -209,7 +209,8 @@ impl Segment {
 pub(super) fn record_error(
     path: &Path,
     offset: u64,
-    (group, index): (&str, u64),
+    group: &str,
+    index: u64,
     error: RecordError,
 ) -> StorageError {
     match error {

@@ -10,6 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::format::{ALIGN, BATCH_HEADER_BYTES, BatchHeader, Position, extend_chain};
 use super::groups::Groups;
+use super::index::StoredRecord;
 use super::record::{self, Header, Kind, RECORD_HEADER_BYTES, to_u32};
 use super::segment::Segment;
 
@@ -117,7 +118,7 @@ impl State {
                     record::encode_entry(out, entry);
                 }
             });
-            let record = (&header, at, self.tail.end() - at.offset);
+            let record = StoredRecord { header: &header, at, bytes: self.tail.end() - at.offset };
             if kind == Kind::Copy {
                 index.relocate(record, live);
             } else {

@@ -60,7 +60,8 @@ impl Writer {
         pool: Arc<Pool>,
         shared: Arc<Shared>,
         listed_segments: BTreeSet<u64>,
-        (end, end_file): (Position, Arc<EndFile>),
+        end: Position,
+        end_file: Arc<EndFile>,
         names_file: NamesFile,
         log: Logger,
     ) -> Self {

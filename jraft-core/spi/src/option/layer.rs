@@ -40,8 +40,8 @@ impl NodeOptions {
     /// Overrides options from a file in a self-describing serde format, such as TOML or JSON, and
     /// returns warnings for those that have no effect.
     ///
-    /// Names may be in `camelCase` or `snake_case`. Raft and runtime options may be at the top level,
-    /// or nested under `raft` (or `raftOptions`) and `runtime`.
+    /// Names may be in `camelCase` or `snake_case`. Raft and runtime options may be at the top
+    /// level, or nested under `raft` (or `raftOptions`) and `runtime`.
     ///
     /// # Errors
     ///

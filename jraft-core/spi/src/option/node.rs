@@ -12,7 +12,8 @@ use super::{
 // Each option is written as `name: type = default, valid values`. A `because` clause gives the
 // reason for the valid range, and `parts` lists the nested sections.
 options! {
-    /// All options of a node, including the [`raft`](Self::raft) and [`runtime`](Self::runtime) sections.
+    /// All options of a node, including the [`raft`](Self::raft) and [`runtime`](Self::runtime)
+    /// sections.
     ///
     /// ```
     /// # use jraft_spi::NodeOptions;
@@ -90,8 +91,8 @@ options! {
         parts {
             /// Replication, log and snapshot options.
             raft: RaftOptions,
-            /// The options of the runtime that the service creates if it is given none. With a shared
-            /// runtime, they must be at their defaults, or equal to those of that runtime.
+            /// The options of the runtime that the service creates if it is given none. With a
+            /// shared runtime, they must be at their defaults, or equal to those of that runtime.
             runtime: RuntimeOptions,
         }
     }

@@ -215,7 +215,7 @@ fn rejects_invalid_command_without_retry() {
 fn rejects_unsent_commands_on_shutdown() {
     // Uses real time, so that dropping the runtime stops an event loop thread.
     in_real_time(async {
-        let host = TestHost::new();
+        let host = TestHost { runtime: crate::harness::in_memory_runtime() };
         let builder = host.follower_builder("b:1", "a:1,b:1");
         let builder = builder.configure(|options| options.request_timeout_ms = 600_000);
         let service = builder.start_app(Counter::default()).await.unwrap();

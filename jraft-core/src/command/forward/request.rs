@@ -28,7 +28,8 @@ pub(super) enum Route {
 /// future is first polled. `queued_at` is when the first command was queued.
 pub(super) fn prepare(
     member: &Member,
-    (leader, route): (&PeerId, Route),
+    leader: &PeerId,
+    route: Route,
     header: BatchHeader,
     commands: &[BatchCommand<'_>],
     queued_at: MonoTime,

@@ -85,7 +85,8 @@ impl Stream {
             .collect();
         let sent = Sent::Batch(unsent[0].number..=unsent[len - 1].number);
         let (header, queued_at) = (self.header.clone(), unsent[0].queued_at);
-        let request = request::prepare(member, self.target(), header, &commands, queued_at);
+        let request =
+            request::prepare(member, &self.leader, self.route, header, &commands, queued_at);
         // The commands must be tracked before the FSM worker can apply them.
         member.forwarding.tracker.add(unsent.drain(..len));
         self.responses.push(request.map(|response| (sent, response)).boxed());
@@ -95,7 +96,7 @@ impl Stream {
     /// Sends a fence that starts `epoch`.
     pub(super) fn send_fence(&mut self, member: &Member, epoch: u64, now: MonoTime) {
         let header = BatchHeader { epoch, sequence: 0, ..self.header.clone() };
-        let response = request::prepare(member, self.target(), header, &[], now);
+        let response = request::prepare(member, &self.leader, self.route, header, &[], now);
         self.responses.push(response.map(|response| (Sent::Fence, response)).boxed());
         self.is_fence_in_flight = true;
     }
@@ -108,10 +109,6 @@ impl Stream {
             Poll::Ready(Some(response)) => Poll::Ready(response),
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
-    }
-
-    const fn target(&self) -> (&PeerId, Route) {
-        (&self.leader, self.route)
     }
 
     /// Returns how many commands go into the next batch.

@@ -27,8 +27,9 @@ pub(super) struct Groups {
     watched: Mutex<BTreeMap<GroupId, Configuration>>,
     /// Processes whose groups are shown even if they share no group with this one.
     seeds: Mutex<Vec<Endpoint>>,
-    /// The latest health of all groups (`None`) and of single groups, and when its collection ended.
-    health: tokio::sync::Mutex<BTreeMap<Option<GroupId>, (MonoTime, Arc<ClusterHealth>)>>,
+    /// The latest health of all groups (`None`) and of single groups, and when its collection
+    /// ended.
+    health: tokio::sync::Mutex<BTreeMap<Option<GroupId>, CachedHealth>>,
     /// The members of the groups that were found when all groups were last assessed.
     discovered: Mutex<BTreeMap<GroupId, Configuration>>,
     /// The groups whose details were requested recently, with the time of the last request.
@@ -37,6 +38,8 @@ pub(super) struct Groups {
     /// The latest diagnoses of each group, and when they were refreshed.
     diagnoses: Mutex<BTreeMap<GroupId, (MonoTime, Vec<Diagnosis>)>>,
 }
+
+type CachedHealth = (MonoTime, Arc<ClusterHealth>);
 
 /// The subject of a page.
 pub(super) enum Selection {

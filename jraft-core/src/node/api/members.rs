@@ -212,6 +212,6 @@ impl Node {
     }
 
     fn rejection(&self, reason: &Reason) -> Rejection {
-        self.inner().rejection(reason.status())
+        self.inner().rejection_for(reason)
     }
 }

@@ -12,9 +12,6 @@ use crate::node::node_impl::NodeImpl;
 use crate::node_status::{NodeStatus, Role};
 use crate::raft::event::Event;
 
-/// The maximum time that a leader waits for its leadership transfer when it shuts down.
-const MAX_SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
 impl NodeImpl {
     /// Runs `work` on the event loop, because `work` needs timers that the caller's executor may
     /// lack. Dropping the returned future cancels `work`.
@@ -38,7 +35,7 @@ impl NodeImpl {
     }
 
     /// Implements `Node::transfer_leadership`.
-    pub(super) async fn transfer_leadership(
+    pub(in crate::node) async fn transfer_leadership(
         &self,
         target: Option<PeerId>,
         timeout: Duration,
@@ -84,38 +81,7 @@ impl NodeImpl {
         }
     }
 
-    /// Starts a graceful shutdown: saves a final checkpoint, transfers leadership, and
-    /// waits for the pending commands of a forwarding group.
-    ///
-    /// The node stays active meanwhile, so it can vote for its successor and redirect clients.
-    /// Concurrent callers wait until the first call completes.
-    pub(crate) async fn prepare_shutdown(&self) {
-        let mut is_prepared = self.lifecycle.is_shutdown_prepared.lock().await;
-        if std::mem::replace(&mut *is_prepared, true) {
-            return;
-        }
-        self.save_final_checkpoint().await;
-        let status = self.view.status();
-        let has_other_voters = status.conf.peers().len() > 1;
-        let timeout = self.election_timeout().min(MAX_SHUTDOWN_TRANSFER_TIMEOUT);
-        if status.role == Role::Leader
-            && has_other_voters
-            && let Err(reason) = self.transfer_leadership(None, timeout, Cause::ShutDown).await
-        {
-            slog::info!(self.env.log, "leadership transfer before shutdown failed"; "error" => %reason);
-        }
-        let subscriber = self.lifecycle.drain_subscriber.lock().take();
-        let (guard, drained) = oneshot::channel();
-        if subscriber.is_some_and(|subscriber| subscriber.send(guard).is_ok()) {
-            tokio::select! {
-                biased;
-                _ = drained => {}
-                () = self.env.sleep(timeout) => {}
-            }
-        }
-    }
-
-    fn election_timeout(&self) -> Duration {
+    pub(in crate::node) fn election_timeout(&self) -> Duration {
         Duration::from_millis(self.options.election_timeout_ms)
     }
 }

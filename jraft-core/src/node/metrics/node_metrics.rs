@@ -103,28 +103,26 @@ pub(in crate::node) struct ProposalTracker {
     batches: VecDeque<ProposedBatch>,
 }
 
-struct ProposedBatch {
-    last: LogIndex,
-    count: u64,
-    /// The number of commands to count as proposed on this node.
-    local_count: u64,
-    queued_at: MonoTime,
-    appended_at: MonoTime,
+/// Commands that were appended together, up to the index `last`.
+pub(in crate::node) struct ProposedBatch {
+    pub(in crate::node) last: LogIndex,
+    pub(in crate::node) count: u64,
+    /// The number of commands to count as proposed on this node. It is 0 in a forwarding group,
+    /// whose members count their own commands.
+    pub(in crate::node) local_count: u64,
+    /// When the first command was proposed.
+    pub(in crate::node) queued_at: MonoTime,
+    pub(in crate::node) appended_at: MonoTime,
 }
 
 impl ProposalTracker {
-    /// Records that `count` commands were appended at `appended_at`, up to index `last`. The first
-    /// of them was proposed at `queued_at`. `local_count` is 0 in a forwarding group, whose members
-    /// count their own commands.
     pub(in crate::node) fn record_appended(
         &mut self,
-        last: LogIndex,
-        (count, local_count): (u64, u64),
-        (queued_at, appended_at): (MonoTime, MonoTime),
+        batch: ProposedBatch,
         metrics: &IterationMetrics,
     ) {
-        metrics.queue_latency.record(appended_at.since(queued_at), count);
-        self.batches.push_back(ProposedBatch { last, count, local_count, queued_at, appended_at });
+        metrics.queue_latency.record(batch.appended_at.since(batch.queued_at), batch.count);
+        self.batches.push_back(batch);
     }
 
     /// Records that all entries up to `last_index` are committed and have been queued for the state
@@ -349,8 +347,26 @@ mod tests {
     fn times_each_stage_once_per_batch() {
         let metrics = NodeCounters::new(at_ms(0));
         let mut tracker = ProposalTracker::default();
-        tracker.record_appended(LogIndex(10), (10, 10), (at_ms(1), at_ms(2)), &metrics.iteration);
-        tracker.record_appended(LogIndex(12), (2, 2), (at_ms(3), at_ms(5)), &metrics.iteration);
+        tracker.record_appended(
+            ProposedBatch {
+                last: LogIndex(10),
+                count: 10,
+                local_count: 10,
+                queued_at: at_ms(1),
+                appended_at: at_ms(2),
+            },
+            &metrics.iteration,
+        );
+        tracker.record_appended(
+            ProposedBatch {
+                last: LogIndex(12),
+                count: 2,
+                local_count: 2,
+                queued_at: at_ms(3),
+                appended_at: at_ms(5),
+            },
+            &metrics.iteration,
+        );
         tracker.record_committed(LogIndex(11), at_ms(10), &metrics);
         metrics.fsm.record_call_start_or_end(Some(ON_APPLY), None, at_ms(14));
         metrics.fsm.record_call_start_or_end(None, Some((ON_APPLY, at_ms(14))), at_ms(16));

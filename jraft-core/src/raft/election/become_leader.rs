@@ -10,7 +10,7 @@ use jraft_spi::message::EntryBatch;
 use super::no_leader::NoLeader;
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, FsmNotice, Step, TimerAction, TimerKind};
-use crate::raft::leadership::Leadership;
+use crate::raft::leadership::{LeaderOnly, Leadership};
 use crate::raft::log::EntrySlice;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
@@ -54,7 +54,7 @@ impl NodeState {
         let last = slice.last();
         self.log.append(slice);
         self.activate_latest_conf(step);
-        let leadership = self.leadership.as_mut().expect("only a leader can append new entries");
+        let leadership = self.leadership.required_mut();
         leadership.ballot_box.append_pending(last, &self.conf);
     }
 

@@ -22,7 +22,7 @@ use jraft_spi::{Cause, PeerId};
 
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, FsmNotice, Responder, SentRequest, Step};
-use crate::raft::leadership::{Transfer, TransferStage};
+use crate::raft::leadership::{LeaderOnly, Leadership, Transfer, TransferStage};
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
 use crate::raft::replication::replicator::Replicator;
@@ -79,7 +79,7 @@ impl NodeState {
         responder: Option<Responder>,
         step: &mut Step,
     ) {
-        let leadership = self.leadership.as_mut().expect("only a leader can transfer leadership");
+        let leadership = self.leadership.required_mut();
         let started = step.now;
         let deadline = step.now + timeout;
         let stage = TransferStage::CatchingUp;
@@ -90,17 +90,14 @@ impl NodeState {
 
     /// Moves the transfer to its next stage if possible, or aborts it at its deadline.
     pub(in crate::raft) fn advance_transfer(&mut self, step: &mut Step) {
-        let Some((transfer, is_lagging, is_drain_incomplete)) = self.transfer_progress(step.now)
-        else {
-            return;
-        };
+        let Some(leadership) = &self.leadership else { return };
+        let Some(transfer) = &leadership.transfer else { return };
         let target = transfer.target.clone();
         let cause = transfer.cause;
         let timeout_now_sent = transfer.stage == TransferStage::TimeoutNowSent;
         if step.now >= transfer.deadline {
             let elapsed = step.now.since(transfer.started);
-            let successor =
-                self.leadership.as_ref().and_then(|leadership| leadership.replicators.get(&target));
+            let successor = leadership.replicators.get(&target);
             let error =
                 successor.and_then(|replicator: &Replicator| replicator.contact.last_error());
             return self.abort_transfer(
@@ -109,7 +106,7 @@ impl NodeState {
             );
         }
         match transfer.stage {
-            TransferStage::CatchingUp if !is_lagging => {
+            TransferStage::CatchingUp if self.can_stop_serving(leadership, transfer) => {
                 let drain_deadline = step.now + self.timing().election_timeout;
                 let transfer = self.transfer_mut();
                 transfer.stage = TransferStage::Draining;
@@ -117,12 +114,10 @@ impl NodeState {
                 let reason = Reason::TransferringTo(target, cause);
                 self.change_role(Role::Transferring, self.term, reason.clone(), step);
                 step.notify_fsm(FsmNotice::LeaderStop(reason));
-                if let Some(leadership) = &mut self.leadership {
-                    leadership.release_lease(&self.log, step);
-                }
+                self.leadership.required_mut().release_lease(&self.log, step);
                 self.advance_transfer(step);
             }
-            TransferStage::Draining if !is_drain_incomplete => {
+            TransferStage::Draining if self.is_drained(leadership, &target, step.now) => {
                 self.transfer_mut().stage = TransferStage::TimeoutNowSent;
                 self.send_timeout_now(target, cause, step);
             }
@@ -130,31 +125,27 @@ impl NodeState {
         }
     }
 
-    /// Returns `(transfer, is_lagging, is_drain_incomplete)`, or `None` if no transfer is in
-    /// progress.
-    ///
-    /// - `is_lagging`: the leader must keep serving, because the successor is too far behind or the
-    ///   leader's first entry is not committed yet.
-    /// - `is_drain_incomplete`: TimeoutNow must wait, because some entries are uncommitted or
-    ///   missing on the successor, or voters have not confirmed the release of the lease.
-    fn transfer_progress(&self, now: MonoTime) -> Option<(&Transfer, bool, bool)> {
-        let leadership = self.leadership.as_ref()?;
-        let transfer = leadership.transfer.as_ref()?;
-        let last = self.log.last().index;
-        let successor = leadership.replicators.get(&transfer.target);
-        let is_caught_up = |replicator: &Replicator| {
-            replicator.matched() >= transfer.catch_up_index && replicator.has_been_sent_up_to(last)
+    /// Returns whether the successor is close enough, and the leader's first entry is committed.
+    fn can_stop_serving(&self, leadership: &Leadership, transfer: &Transfer) -> bool {
+        let is_caught_up = |successor: &Replicator| {
+            successor.matched() >= transfer.catch_up_index
+                && successor.has_been_sent_up_to(self.log.last().index)
         };
-        let is_lagging =
-            !successor.is_some_and(is_caught_up) || !leadership.is_first_entry_committed();
-        let is_drain_incomplete = successor.is_none_or(|replicator| replicator.matched() < last)
-            || self.committed() < last
-            || !leadership.is_lease_released(&transfer.target, &self.conf, now);
-        Some((transfer, is_lagging, is_drain_incomplete))
+        leadership.replicators.get(&transfer.target).is_some_and(is_caught_up)
+            && leadership.is_first_entry_committed()
+    }
+
+    /// Returns whether TimeoutNow may be sent: all entries are committed and on the successor, and
+    /// the voters have confirmed the release of the lease.
+    fn is_drained(&self, leadership: &Leadership, successor: &PeerId, now: MonoTime) -> bool {
+        let last = self.log.last().index;
+        leadership.replicators.get(successor).is_some_and(|successor| successor.matched() >= last)
+            && self.committed() >= last
+            && leadership.is_lease_released(successor, &self.conf, now)
     }
 
     fn transfer_mut(&mut self) -> &mut Transfer {
-        let transfer = self.leadership.as_mut().and_then(|leadership| leadership.transfer.as_mut());
+        let transfer = self.leadership.required_mut().transfer.as_mut();
         transfer.expect("a transfer must be in progress")
     }
 
@@ -168,12 +159,10 @@ impl NodeState {
         if self.role == Role::Transferring {
             self.change_role(Role::Leader, self.term, reason.clone(), step);
             step.notify_fsm(FsmNotice::LeaderStart(self.term));
-            if let Some(leadership) = &mut self.leadership {
-                // Wait one election timeout before requesting a new lease. The successor may still
-                // campaign, and a lease would stop the voters from voting for it.
-                leadership.earliest_lease_request_at =
-                    step.now + self.setup.timing.election_timeout;
-            }
+            // Wait one election timeout before requesting a new lease. The successor may still
+            // campaign, and a lease would stop the voters from voting for it.
+            self.leadership.required_mut().earliest_lease_request_at =
+                step.now + self.setup.timing.election_timeout;
         }
         if let Some(responder) = transfer.and_then(|transfer| transfer.responder) {
             step.push(Effect::Respond { responder, result: Err(reason) });
@@ -205,7 +194,8 @@ impl NodeState {
         result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
-        let Some((transfer, ..)) = self.transfer_progress(step.now) else { return };
+        let Some(leadership) = &self.leadership else { return };
+        let Some(transfer) = &leadership.transfer else { return };
         if sent.term != self.term
             || transfer.target != sent.peer
             || transfer.stage != TransferStage::TimeoutNowSent

@@ -23,7 +23,7 @@ use jraft_spi::{
 };
 
 use crate::raft::effect::{ChangeError, ChangeResponder, Effect, Step};
-use crate::raft::leadership::{Change, ChangeStage, Leadership};
+use crate::raft::leadership::{Change, ChangeStage, LeaderOnly, Leadership};
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
 use crate::raft::replication::replicator::Replicator;
@@ -82,7 +82,7 @@ impl NodeState {
         };
         let last = self.log.last().index;
         let (is_forced, apply_target) = (change.is_forced(), self.committed());
-        let leadership = self.leadership.as_mut().expect("only a leader can plan a change");
+        let leadership = self.leadership.required_mut();
         // `Configuration` equality ignores election priorities, so compare the string forms too. A
         // change that alters nothing succeeds as soon as all voters that lost their data are
         // readmitted.
@@ -247,7 +247,7 @@ impl NodeState {
 
     /// Aborts a change that is not in the log yet.
     fn abort_change(&mut self, reason: Reason, step: &mut Step) {
-        let Some(leadership) = &mut self.leadership else { return };
+        let leadership = self.leadership.required_mut();
         let change = leadership.change.take();
         leadership.drop_replicators_of_non_members(&self.conf);
         if let Some(change) = change {
@@ -303,7 +303,7 @@ impl NodeState {
             return self.append_conf(conf, Configuration::default(), step);
         }
         self.finish_readmissions(step);
-        let Some(leadership) = &mut self.leadership else { return };
+        let leadership = self.leadership.required_mut();
         if let Some(change) =
             leadership.change.take_if(|change| change.stage == ChangeStage::Logged)
         {

@@ -33,6 +33,7 @@ use jraft_spi::message::ApplyProgress;
 use jraft_spi::{Configuration, ConfigurationEntry, LogId, LogIndex, PeerId};
 
 use crate::raft::effect::{RequestKind, SentRequest, Step};
+use crate::raft::leadership::LeaderOnly;
 use crate::raft::log_event::LogEvent;
 use crate::raft::membership::change::respond_to_change;
 use crate::raft::node_state::NodeState;
@@ -98,7 +99,7 @@ impl NodeState {
         result: &AppendResult,
         step: &mut Step,
     ) -> Option<bool> {
-        let leadership = self.leadership.as_mut()?;
+        let leadership = self.leadership.required_mut();
         let replicator = leadership.replicators.get(&sent.peer)?;
         let (RequestKind::Heartbeat { version } | RequestKind::Append { version, .. }) = sent.kind
         else {
@@ -142,7 +143,7 @@ impl NodeState {
     /// The module documentation explains why this is safe.
     pub(in crate::raft) fn readmit_voter(&mut self, step: &mut Step) {
         let Some(peer) = self.voter_to_readmit(step.now) else { return };
-        let Some(leadership) = &mut self.leadership else { return };
+        let leadership = self.leadership.required_mut();
         let replicator = leadership
             .replicators
             .get_mut(&peer)
@@ -209,7 +210,7 @@ impl NodeState {
     /// Completes the readmissions in the configuration that has just committed.
     pub(in crate::raft) fn finish_readmissions(&mut self, step: &mut Step) {
         self.membership.data_losses.retain(|peer| self.conf.contains(peer));
-        let Some(leadership) = &mut self.leadership else { return };
+        let leadership = self.leadership.required_mut();
         let replicators = &leadership.replicators;
         leadership.awaiting_readmission.retain(|peer| {
             replicators.get(peer).is_some_and(|replicator| replicator.pending_incarnation() != 0)
@@ -225,7 +226,7 @@ impl NodeState {
     pub(in crate::raft) fn record_incarnations(&self, entry: &mut ConfigurationEntry) {
         entry.inherit_incarnations(&self.conf);
         entry.record_incarnation(self.me(), self.membership.incarnation);
-        let Some(leadership) = &self.leadership else { return };
+        let leadership = self.leadership.required();
         entry.cluster_id = leadership.outbound.cluster_id;
         for peer in entry.list_peers() {
             // An unknown incarnation becomes 0, which `record_incarnation` ignores.

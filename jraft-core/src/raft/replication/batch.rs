@@ -13,6 +13,7 @@ use jraft_spi::{ClusterId, LogEntry, LogId, PeerId, Status, Term};
 
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, Step};
+use crate::raft::leadership::LeaderOnly;
 use crate::raft::log::BatchSizer;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
@@ -139,8 +140,7 @@ impl NodeState {
         if let Err(reason) = self.admit_batch(&header, step) {
             return step.push(Effect::BatchRejected { responder, reason });
         }
-        let limit =
-            self.leadership.as_ref().expect("a leader must have leader state").batch_limit();
+        let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::with_capacity(payloads.len());
@@ -169,7 +169,7 @@ impl NodeState {
         if header.sender != *self.setup.me() {
             self.check_batch_sender(header).map_err(Reason::Batch)?;
         }
-        let leadership = self.leadership.as_mut().expect("a leader must have leader state");
+        let leadership = self.leadership.required_mut();
         let is_in_order = leadership.batch_order.try_accept(header, step.now);
         if is_in_order { Ok(()) } else { Err(Reason::Batch(BatchError::OutOfOrder)) }
     }
@@ -177,7 +177,7 @@ impl NodeState {
     /// Rejects a sender that would not apply the new entries soon. Its callers then get a rejection
     /// and can retry on another member, instead of an unknown outcome.
     fn check_batch_sender(&self, header: &BatchHeader) -> Result<(), BatchError> {
-        let leadership = self.leadership.as_ref().expect("a leader must have leader state");
+        let leadership = self.leadership.required();
         let is_same_group = !header.cluster_id.conflicts_with(leadership.outbound.cluster_id);
         match leadership.replicators.get(&header.sender).filter(|_| is_same_group) {
             None => Err(BatchError::NotMember(header.sender.clone())),

@@ -5,6 +5,7 @@ use jraft_spi::{LogEntry, LogId};
 use crate::completion::{AcceptedTask, Task};
 use crate::node_status::Role;
 use crate::raft::effect::{Effect, Step};
+use crate::raft::leadership::LeaderOnly;
 use crate::raft::log::BatchSizer;
 use crate::raft::node_state::NodeState;
 use crate::raft::reason::Reason;
@@ -20,8 +21,7 @@ impl NodeState {
         }
         // Split the entries into batches that each fit into one AppendEntries request, so that the
         // same batch can be written to disk and sent to every peer without copying.
-        let limit =
-            self.leadership.as_ref().expect("a leader must have leader state").batch_limit();
+        let limit = self.leadership.required().batch_limit();
         let mut sizer = BatchSizer::new(limit);
         let mut id = LogId::new(self.log.last().index, self.term);
         let mut entries = Vec::new();

@@ -15,7 +15,7 @@ use super::replicator::Replicator;
 use crate::raft::effect::{RequestKind, SentRequest, Step};
 use crate::raft::election::no_leader::VoteResult;
 use crate::raft::ids::Version;
-use crate::raft::leadership::Leadership;
+use crate::raft::leadership::{LeaderOnly, Leadership};
 use crate::raft::log::{BatchSizer, Log};
 use crate::raft::log_event::LogEvent;
 use crate::raft::node_state::NodeState;
@@ -221,7 +221,7 @@ impl NodeState {
                 self.on_vote_response(sent, result, step);
             }
             (RequestKind::Snapshot { version, last }, result) => {
-                self.on_snapshot_response(sent, (version, last), result, step);
+                self.on_snapshot_response(sent, version, last, result, step);
             }
             (RequestKind::ReadIndex { number }, result) => {
                 self.on_read_index_response(number, result, step);
@@ -349,7 +349,7 @@ impl NodeState {
     /// Records that `peer` has persisted the log up to `last`, and commits what has reached a
     /// quorum.
     fn acknowledge(&mut self, last: LogIndex, peer: &PeerId, step: &mut Step) {
-        let Some(leadership) = &mut self.leadership else { return };
+        let leadership = self.leadership.required_mut();
         if last > self.log.durable() && self.conf.contains(peer) {
             self.health.disk.record_peer_ahead_of_own_disk(step.now);
         }

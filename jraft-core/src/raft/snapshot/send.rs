@@ -89,7 +89,8 @@ impl Leadership {
     fn on_snapshot_response(
         &mut self,
         sent: &SentRequest,
-        (version, last): (Version, LogIndex),
+        version: Version,
+        last: LogIndex,
         result: Result<InstallSnapshotResponse, Option<RpcError>>,
         step: &mut Step,
     ) {
@@ -196,7 +197,8 @@ impl NodeState {
     pub(in crate::raft) fn on_snapshot_response(
         &mut self,
         sent: &SentRequest,
-        install: (Version, LogIndex),
+        version: Version,
+        last: LogIndex,
         result: Result<RaftResponse, RpcError>,
         step: &mut Step,
     ) {
@@ -213,6 +215,6 @@ impl NodeState {
             let reason = Reason::HigherTermResponse(sent.peer.clone());
             return self.step_down(response.term, reason, step);
         }
-        leadership.on_snapshot_response(sent, install, result, step);
+        leadership.on_snapshot_response(sent, version, last, result, step);
     }
 }

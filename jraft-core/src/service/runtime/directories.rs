@@ -79,7 +79,8 @@ impl Directories {
     pub(in crate::service) async fn engine(
         &self,
         path: &DirPath,
-        (id, options): (&NodeId, &NodeOptions),
+        id: &NodeId,
+        options: &NodeOptions,
         env: &Env,
         loop_owner: &(impl Clone + Send + 'static),
     ) -> Result<SharedLogEngine, StartError> {

@@ -153,7 +153,8 @@ impl Worker for FsmWorker {
 
 impl FsmWorker {
     pub(crate) fn new(
-        (machine, positions): (Box<dyn HostedMachine>, Positions),
+        machine: Box<dyn HostedMachine>,
+        positions: Positions,
         host: Arc<dyn FsmHost>,
         inbox: Arc<Inbox>,
         handle: Arc<FsmThread>,

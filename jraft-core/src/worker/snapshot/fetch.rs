@@ -49,7 +49,8 @@ impl Fetcher {
         &self,
         snapshot_thread: &SnapshotThread,
         job_id: JobId,
-        (last, source): (ConfigurationEntry, SnapshotUri),
+        last: ConfigurationEntry,
+        source: SnapshotUri,
         storage: &mut dyn SnapshotStorage,
     ) -> Result<Draft, Status> {
         let download = Download {
@@ -179,7 +180,7 @@ impl Download<'_> {
         let mut window = 1;
         let clock = &self.fetcher.env.clock;
         while !eof {
-            self.fill_window(name, (received_bytes, size), window, &mut in_flight);
+            self.fill_window(name, received_bytes, size, window, &mut in_flight);
             let InFlight { sent_at, position, chunk: first_attempt } =
                 in_flight.pop_front().expect("the window must have at least one request");
             let chunk = self
@@ -232,7 +233,8 @@ impl Download<'_> {
     fn fill_window(
         &self,
         name: &str,
-        (received_bytes, size): (u64, Option<u64>),
+        received_bytes: u64,
+        size: Option<u64>,
         window: u64,
         in_flight: &mut VecDeque<InFlight>,
     ) {

@@ -382,7 +382,7 @@ impl SnapshotWorker {
         self.begin_job();
         let (_, fetcher) =
             self.attached.as_ref().expect("the node must be attached before the first download");
-        let result = fetcher.fetch(&self.handle, job_id, (last, uri), &mut *self.storage).await;
+        let result = fetcher.fetch(&self.handle, job_id, last, uri, &mut *self.storage).await;
         if result.as_ref().is_err_and(|status| status.is(RaftError::EIO)) {
             // The disk is full or faulty, so free the space of the partial download instead of
             // keeping it for a later resume. Creating a new draft deletes it.

@@ -46,7 +46,8 @@ impl FsmHost for NoopMachine {
 fn worker(queue: &Arc<FsmThread>) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
     FsmWorker::new(
-        (hosted(NoopMachine), Positions::default()),
+        hosted(NoopMachine),
+        Positions::default(),
         Arc::new(NoopMachine),
         /* inbox */ Arc::default(),
         Arc::clone(queue),

@@ -92,13 +92,21 @@ impl Fixture {
     fn new(on_apply: OnApply) -> Self {
         let calls = Calls::default();
         let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
-        let (machine, host) = (
-            (hosted(Machine(calls.clone(), on_apply)), Positions::default()),
-            Arc::new(calls.clone()),
-        );
+        let (machine, host) = (hosted(Machine(calls.clone(), on_apply)), Arc::new(calls.clone()));
         let handle = Arc::new(FsmThread::new(/* max_completions */ 1));
         let (inbox, snapshots) = (Arc::default(), None);
-        Self { worker: FsmWorker::new(machine, host, inbox, handle, reader, snapshots), calls }
+        Self {
+            worker: FsmWorker::new(
+                machine,
+                Positions::default(),
+                host,
+                inbox,
+                handle,
+                reader,
+                snapshots,
+            ),
+            calls,
+        }
     }
 
     fn run(&mut self, command: FsmCommand) {

@@ -77,11 +77,10 @@ impl FsmHost for Recorder {
 
 fn fsm_worker(recorder: &Recorder) -> FsmWorker {
     let reader = MemoryLogEngine::new().open(&"g".parse().unwrap()).unwrap().reader;
-    let (machine, host) =
-        ((hosted(recorder.clone()), Positions::default()), Arc::new(recorder.clone()));
     FsmWorker::new(
-        machine,
-        host,
+        hosted(recorder.clone()),
+        Positions::default(),
+        Arc::new(recorder.clone()),
         /* inbox */ Arc::default(),
         Arc::new(FsmThread::new(/* max_completions */ 1)),
         reader,
