@@ -107,7 +107,10 @@ impl Admin {
                 Listing::Unsupported(error) | Listing::Failed(error) if is_current() => {
                     let has_failed = matches!(listing, Listing::Failed(_));
                     output = output.fail_if(has_failed && !lost.contains(address));
-                    format!("any group that only {address} hosts ({})", error.message())
+                    let is_stale = has_failed && !inventory.has_member_at(address);
+                    let advice =
+                        if is_stale { "; if it was replaced, remove it from PEERS" } else { "" };
+                    format!("any group that only {address} hosts ({}){advice}", error.message())
                 }
                 _ => continue,
             };

@@ -24,7 +24,8 @@ pub(crate) struct Args {
     pub(crate) peers: Configuration,
     #[command(subcommand)]
     pub(crate) command: Command,
-    /// Apply the command to this group [default: all groups, unless it changes members]
+    /// Apply the command to this group. Required from `leader` to `transfer`; `replace` and
+    /// `reset-peers` need this or --all [default: all groups]
     #[arg(long, short, global = true, value_name = "NAME")]
     pub(crate) group: Option<GroupId>,
     /// Apply `replace` or `reset-peers` to all groups
@@ -62,7 +63,9 @@ impl Args {
         let args = Self::parse();
         let problem = match (&args.command, &args.group) {
             (_, Some(_)) if args.all => "write either `--group NAME` or `--all`",
-            (Command::OneGroup(_), None) => "this command applies to one group: add `--group NAME`",
+            (Command::OneGroup(_), None) => {
+                "this command applies to one group: add `--group NAME`; `groups` lists the names"
+            }
             (Command::Replace { .. } | Command::ResetPeers { .. }, None) if !args.all => {
                 "this command changes members: add `--group NAME` or `--all`"
             }

@@ -136,7 +136,8 @@ fn group_with_conflicting_cluster_ids_fails_instead_of_being_skipped() {
     let assert_fails = |command: &str| {
         assert_prints(&format!("{all} {command}"), 1, "belong to different groups");
     };
-    ["status", "rebalance", "check-hash"].into_iter().for_each(assert_fails);
+    ["rebalance", "check-hash"].into_iter().for_each(assert_fails);
+    assert_prints(&format!("{all} status"), 1, "SPLIT BRAIN");
     assert_prints(&format!("{all} why"), 1, "belongs to another group");
     for old in [&a, &b] {
         assert_fails(&format!("replace {old} {new}"));

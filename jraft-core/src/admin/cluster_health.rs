@@ -114,6 +114,9 @@ impl ClusterHealth {
         }
         // A process that is in no group, such as one that was replaced, is not counted.
         let members = || self.processes.iter().filter(|process| process.groups > 0);
+        if members().next().is_none() {
+            return format!("{text}. The members are unknown.");
+        }
         let reachable = members().filter(|process| process.reachable).count();
         let tolerance = match self.groups.iter().map(|it| it.failure_tolerance).min().flatten() {
             Some(0) if unhealthy > 0 => "; one more failure loses a quorum".to_owned(),

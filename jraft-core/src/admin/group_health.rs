@@ -275,7 +275,9 @@ impl Subject<'_> {
             problems.push(Problem::new(Scope::Consistency, "the states have diverged", divergence));
         }
         if self.leader.is_none() {
-            let detail = self.view.warnings.first().map_or("", String::as_str);
+            let reason =
+                self.view.warnings.first().or_else(|| self.view.failed_checks.get(&Check::Member));
+            let detail = reason.map_or("", String::as_str);
             problems.push(Problem::new(Scope::Availability, "no leader", detail));
         }
         problems
@@ -359,7 +361,11 @@ impl Subject<'_> {
         let reason = match (listing.and_then(Listing::error), problem) {
             (Some(error), _) => Some(error.message()),
             (None, Some(Problem { cause, detail, .. })) if detail.is_empty() => Some(&cause[..]),
-            (None, problem) => problem.map(|problem| &problem.detail[..]),
+            (None, Some(problem)) => Some(&problem.detail[..]),
+            // A node outside the group states whether it was removed or waits to be added.
+            (None, None) => {
+                report.and_then(|it| it.failed_checks.get(&Check::Member)).map(|it| &**it)
+            }
         };
         if let Some(reason) = reason.filter(|reason| !warnings.iter().any(|it| it == reason)) {
             warnings.push(reason.to_owned());

@@ -222,6 +222,17 @@ fn leader_of_joint_configuration_also_needs_old_voters() {
 }
 
 #[test]
+fn node_that_waits_to_be_added_says_so() {
+    let mut node = NodeReport::for_test("a:1");
+    node.failed_checks.insert(Check::Member, "waiting".to_owned());
+    let mut inventory = Inventory::default();
+    inventory.add(node, /* metrics */ None);
+    let health = assess(&inventory);
+    assert_eq!(health.problems[0].problem.detail, "waiting");
+    assert_eq!(health.groups[0].members[0].warnings, ["waiting"]);
+}
+
+#[test]
 fn wrong_clock_is_only_a_warning() {
     let mut inventory = healthy_inventory();
     let report = node(&mut inventory, "g0", "b:1");

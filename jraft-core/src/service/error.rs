@@ -26,6 +26,7 @@ pub enum StartError {
     #[error(transparent)]
     Listen(#[from] RpcError),
     /// A node with the same ID, or a processor with the same request name, is already registered.
+    /// The groups on a port share its request names, so include the group's name in them.
     #[error("{0} is already registered")]
     Duplicate(String),
     /// An earlier instance of the node was still starting or stopping on this runtime after 10 s.

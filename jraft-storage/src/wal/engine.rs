@@ -67,6 +67,24 @@ struct PersistingReader {
     writer: Weak<Mutex<Writer>>,
 }
 
+/// Removes the snapshots of removed groups, and marks the groups that may have lost data.
+fn reconcile(
+    groups: &mut Groups,
+    snapshots: &SnapshotDirs,
+    data_loss: Option<&str>,
+    log: &Logger,
+) -> Result<(), StorageError> {
+    let name_of = |number| groups.by_number.get(&number).map(|group| &group.state.name);
+    // After a loss, a group may be unknown although it was never removed.
+    let removed_below = if data_loss.is_some() { 0 } else { groups.next_number };
+    snapshots.remove_unknown(name_of, removed_below, log)?;
+    if let Some(reason) = data_loss {
+        groups.mark_all_lost(reason);
+    }
+    groups.verify_all_if_any_is_suspect();
+    Ok(())
+}
+
 impl Wal {
     /// Creates a log without groups in the data directory `dir`. Removes the files of an earlier,
     /// interrupted call.
@@ -165,16 +183,9 @@ impl Wal {
         end_file.try_write_both_slots();
         let Replay { mut groups, listed_segments, segment, chain, salvaged_removals, .. } = replay;
         let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
-        let name_of = |number| groups.by_number.get(&number).map(|group| &group.state.name);
-        // After a loss, a group may be unknown although it was never removed.
-        let removed_below = if data_loss.is_some() { 0 } else { groups.next_number };
-        snapshots.remove_unknown(name_of, removed_below, &log)?;
-        if let Some(reason) = &data_loss {
-            groups.mark_all_lost(reason);
-        }
-        groups.verify_all_if_any_is_suspect();
+        reconcile(&mut groups, &snapshots, data_loss.as_deref(), &log)?;
         groups.have_names_changed = names != Some(groups.names());
-        let pool = Arc::new(Pool::new(
+        let pool = Pool::new(
             files,
             log_dir.clone(),
             directory_id,
@@ -182,12 +193,13 @@ impl Wal {
             &segments,
             spares,
             log.clone(),
-        ));
+        );
+        let pool = Arc::new(pool);
         pool.record_write_progress(end.offset, /* new_bytes */ 0, &groups);
         let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
         let tail = Tail::new(segment, end.offset, chain);
-        let shared =
-            Arc::new(Shared::new(log_dir, State { groups, segments, tail, failure: None }));
+        let state = State { groups, segments, tail, failure: None };
+        let shared = Arc::new(Shared::new(log_dir, state));
         let mut writer = Writer::new(
             Arc::clone(&pool),
             Arc::clone(&shared),

@@ -47,7 +47,13 @@ impl<R: Send + 'static> Future for Proposal<R> {
 }
 
 fn missing_reply_error<R>(index: LogIndex) -> Error {
-    let message = format!("without a reply of type {}", std::any::type_name::<R>());
+    let message = match std::any::type_name::<R>() {
+        // The compiler infers this type if the caller discards the reply.
+        "!" => {
+            "the type of its reply was not stated: write `propose::<()>` to ignore it".to_owned()
+        }
+        name => format!("without a reply of type {name}"),
+    };
     Error::ReplyUnavailable { index, reason: Status::new(RaftError::EINTERNAL, message) }
 }
 
