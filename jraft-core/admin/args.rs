@@ -339,7 +339,8 @@ const RESET_PEERS: &str = "\
 Force new configurations after permanent quorum loss. Unsafe: committed writes may be lost
 
 A group without a quorum cannot commit entries, including membership changes. This command sets its
-voters without consensus, removes its learners, and waits for a leader. All SURVIVORS must be running.
+voters without consensus, removes its learners, and waits for a leader. All SURVIVORS must be running,
+and all other voters must be stopped.
 
 With --group, the voters become exactly SURVIVORS. The command is rejected if a quorum still follows
 a leader; use `change` then.

@@ -3,6 +3,7 @@
 use std::slice;
 use std::time::Duration;
 
+use jraft_core::status::NodeReport;
 use jraft_core::{Configuration, GroupId, PeerId, RaftError, Status};
 use serde_json::json;
 
@@ -15,6 +16,7 @@ const QUERY_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command that changes the group waits for a leader. Longer than for a query, because
 /// the previous command may have triggered an election.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs commands against one group.
 pub(crate) struct Members<'a> {
@@ -32,7 +34,7 @@ impl Members<'_> {
         let voters = |voters: Vec<PeerId>| Output::voters_after_change(&voters);
         let learners = |learners: Vec<PeerId>| Output::peers("learners", &learners);
         Ok(match command {
-            Leader => self.leader().await?,
+            Leader => leader_output(&self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?),
             Peers { alive } => Output::peers("peers", self.list(*alive).await?.peers()),
             Learners { alive } => Output::peers("learners", self.list(*alive).await?.learners()),
             GroupCommand::Add { peer } => voters(cli.add_peer(group, peers, peer).await?),
@@ -43,10 +45,7 @@ impl Members<'_> {
             }
             GroupCommand::RemoveLearner { peer } => learners(self.remove_learner(peer).await?),
             GroupCommand::Promote { peer } => voters(self.promote(peer).await?),
-            GroupCommand::Transfer { to: TransferTarget(to) } => {
-                cli.transfer_leader(group, peers, to.as_ref()).await?;
-                self.leader().await?
-            }
+            GroupCommand::Transfer { to: TransferTarget(to) } => self.transfer(to.as_ref()).await?,
         })
     }
 
@@ -68,9 +67,24 @@ impl Members<'_> {
         self.members().await
     }
 
-    async fn leader(&self) -> Result<Output, Failure> {
-        let leader = self.wait_for_leader(QUERY_LEADER_TIMEOUT).await?;
-        Ok(Output::new(leader.to_string(), json!({ "leader": leader })))
+    /// Transfers leadership and waits for the new leader, because SOFAJRaft responds as soon as the
+    /// transfer starts.
+    async fn transfer(&self, to: Option<&PeerId>) -> Result<Output, Failure> {
+        let (Admin { cli, peers, runtime, .. }, group) = (self.admin, self.group);
+        let old = self.wait_for_leader(LEADER_TIMEOUT).await?;
+        cli.transfer_leader(group, peers, to).await?;
+        let env = runtime.env();
+        let deadline = env.clock.now() + LEADER_TIMEOUT;
+        while env.clock.now() < deadline {
+            if let Ok(leader) = cli.get_leader(group, peers).await
+                && to.map_or(leader != old, |to| leader == *to)
+            {
+                return Ok(leader_output(&leader));
+            }
+            env.sleep(LEADER_POLL_INTERVAL).await;
+        }
+        let message = "the transfer started, but its target has not become the leader";
+        Err(Failure::unknown(Status::new(RaftError::ETIMEDOUT, message)))
     }
 
     async fn wait_for_leader(&self, timeout: Duration) -> Result<PeerId, Failure> {
@@ -139,7 +153,7 @@ impl Members<'_> {
         // to readmit it. The leader responds once the voter has caught up.
         if old != new {
             voters.retain(|voter| voter != old);
-            voters.push(new.clone());
+            voters.push(inherit_priority(new, cli.node_report(group, new).await.ok().as_ref()));
         }
         let voters = cli.change_peers(group, peers, &voters).await;
         let hint = format!("Retry `replace {old} {new}`.");
@@ -198,6 +212,16 @@ impl Members<'_> {
             Failure::from(error).hint(format!("If it is no longer a learner, run `add {peer}`."))
         })
     }
+}
+
+fn leader_output(leader: &PeerId) -> Output {
+    Output::new(leader.to_string(), json!({ "leader": leader }))
+}
+
+/// Returns `peer`, with the priority that its `node` was started with unless it specifies one.
+pub(crate) fn inherit_priority(peer: &PeerId, node: Option<&NodeReport>) -> PeerId {
+    let node = node.filter(|node| peer.priority() < 0 && node.status.id == *peer);
+    node.map_or(peer, |node| &node.status.id).clone()
 }
 
 pub(crate) fn reject_learners(voters: &Configuration) -> Result<(), Failure> {

@@ -1,7 +1,5 @@
 //! The `reset-peers` command, which forces configurations after permanent quorum loss.
 
-use std::time::Duration;
-
 use jraft_core::admin::GroupResults;
 use jraft_core::admin::health::{Group, Inventory, Listing};
 use jraft_core::members::Endpoint;
@@ -9,12 +7,11 @@ use jraft_core::status::NodeReport;
 use jraft_core::{Configuration, Error, GroupId, PeerId, RaftError, Rejection, Status};
 
 use crate::admin::{Admin, check_listed, endpoints};
-use crate::members::reject_learners;
+use crate::members::{LEADER_POLL_INTERVAL, inherit_priority, reject_learners};
 use crate::output::{Failure, Output, confirm, count_groups, rejection, summarize};
 
 /// The maximum number of groups whose configuration is forced at a time.
 const CONCURRENT_RESETS: usize = 64;
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What to do with one group.
 enum Plan<'a> {
@@ -74,7 +71,7 @@ impl Admin {
         } else if results.is_empty() {
             output.text = "every group has a leader: nothing changed".to_owned();
         } else if results.values().any(Result::is_ok) {
-            let hint = "These groups have lost their other voters and their learners: add members.";
+            let hint = "Learners and unlisted voters were removed: add members as needed.";
             output.hint = Some(hint.to_owned());
         }
         let lost = inventory.processes.keys().filter(|address| !processes.contains(address));
@@ -111,10 +108,8 @@ impl Admin {
         let mut pending: Vec<&GroupId> = before.groups.keys().collect();
         pending.retain(|group| results.get(*group).is_none_or(Result::is_ok));
         let has_leader = |group: &Group| {
-            let mut nodes = group.nodes.values();
-            let is_survivor = |node: &NodeReport| survivors.contains(&node.status.id);
             // Another group with this name may run at the addresses of lost members.
-            let survivor = nodes.find(|node| is_survivor(node) && node.may_have_log());
+            let survivor = best_of(group, survivors.peers());
             group.leader_with_quorum(survivor.unwrap_or_else(|| group.view())).is_some()
         };
         loop {
@@ -143,9 +138,8 @@ impl Admin {
 
 /// Plans to make `voters` the only members, whether or not they are members now.
 fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Plan<'a>, Failure> {
-    let survivors = || group.nodes.values().filter(|node| voters.contains(&node.status.id));
     // Another group with this name may run at the addresses of lost members. Its leader is ignored.
-    let best = survivors().max_by_key(|node| node.status.last_log);
+    let best = best_of(group, voters.peers());
     if let Some(leader) = best.and_then(|best| group.leader_with_quorum(best)) {
         if leader.status.conf.diff(voters) == (Vec::new(), Vec::new()) {
             return Ok(Plan::Keep);
@@ -154,8 +148,10 @@ fn plan_exact_voters<'a>(group: &'a Group, voters: &Configuration) -> Result<Pla
         return Err(Failure::invalid(message));
     }
     group.check_same_group_among(|peer| voters.contains(peer)).map_err(Failure::rejected)?;
-    let nodes = survivors().filter(|node| node.may_have_log()).map(|node| &node.status.id);
-    Ok(check_plan(group, voters.peers().to_vec(), nodes.collect()))
+    let nodes = group.nodes.values().filter(|node| node.may_have_log()).map(|node| &node.status.id);
+    let nodes = nodes.filter(|node| voters.contains(node)).collect();
+    let with_priority = |voter| inherit_priority(voter, group.nodes.get(voter));
+    Ok(check_plan(group, voters.peers().iter().map(with_priority).collect(), nodes))
 }
 
 /// Plans to keep the voters on `survivors`, unless those with data form a quorum. Fails if they do
@@ -203,9 +199,39 @@ fn check_plan<'a>(group: &Group, voters: Vec<PeerId>, nodes: Vec<&'a PeerId>) ->
         let message = format!("{peer} does not run this group: start it there first");
         return Plan::Fail(rejection(RaftError::ENOENT, message));
     }
+    if let Some(peer) = omitted_voter(group, &voters) {
+        let message = format!(
+            "{peer} is running and may have acknowledged writes: include it in SURVIVORS, with \
+             `--group` if its address has changed, or stop it"
+        );
+        return Plan::Fail(rejection(RaftError::EINVAL, message));
+    }
     if nodes.is_empty() {
         let message = "no surviving voter has data; `status` shows each last index";
         return Plan::Fail(rejection(RaftError::EINVAL, message.to_owned()));
     }
     Plan::Force { voters, nodes }
+}
+
+/// Returns a running node outside `voters` that could elect another leader, or has a longer log.
+fn omitted_voter<'a>(group: &'a Group, voters: &[PeerId]) -> Option<&'a PeerId> {
+    let best = best_of(group, voters).map(|best| &best.status);
+    let mut omitted = group.nodes.values().filter(|node| {
+        let id = &node.status.id;
+        let may_vote = node.may_have_log() && !node.removed && !node.status.conf.is_learner(id);
+        may_vote && !voters.contains(id)
+    });
+    let node = omitted.find(|node| {
+        let (id, Some(best)) = (&node.status.id, best) else { return true };
+        let is_voter = best.conf.contains(id) || best.old_conf.contains(id);
+        !best.cluster_id.conflicts_with(node.status.cluster_id)
+            && (is_voter || node.is_sofajraft() || node.status.last_log > best.last_log)
+    });
+    node.map(|node| &node.status.id)
+}
+
+/// Returns the node among `peers` with the most recent log, if any of them has a log.
+fn best_of<'a>(group: &'a Group, peers: &[PeerId]) -> Option<&'a NodeReport> {
+    let nodes = peers.iter().filter_map(|peer| group.nodes.get(peer));
+    nodes.filter(|node| node.may_have_log()).max_by_key(|node| node.status.last_log)
 }

@@ -11,8 +11,8 @@
 //! ```
 //!
 //! The client adds 5, and then reads the value. Requests and responses are 8-byte big-endian
-//! integers, in place of Java's Hessian objects. A copy of this program needs the crate `anyhow`, and
-//! tokio's feature `signal`.
+//! integers, in place of Java's Hessian objects. A copy of this program needs the crate `anyhow`,
+//! and tokio's feature `signal`.
 #![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::sync::Arc;

@@ -307,7 +307,7 @@ fn rejects_invalid_group_and_peer_ids() {
 }
 
 #[test]
-fn server_exception_means_missing_processor_only_if_empty() {
+fn server_exception_means_missing_processor_only_if_empty_or_stated() {
     let error_code = |status, class: &'static [u8], content: &'static [u8]| {
         let (class, content) = (Bytes::from_static(class), Bytes::from_static(content));
         let frame = ResponseFrame { id: 1, codec: 1, status, class, header: Bytes::new(), content };
@@ -319,7 +319,7 @@ fn server_exception_means_missing_processor_only_if_empty() {
     assert_eq!(error_code(ResponseStatus::SERVER_EXCEPTION, b"", b""), RaftError::ENOENT);
     assert_eq!(error_code(ResponseStatus::NO_PROCESSOR, b"", b""), RaftError::ENOENT);
     // A SOFAJRaft server attaches a Java exception both if the processor is missing and if it
-    // throws, so such a response does not prove that the processor is missing.
+    // throws.
     let java_exception = b"com.alipay.remoting.rpc.exception.RpcServerException";
     assert_eq!(
         error_code(ResponseStatus::SERVER_EXCEPTION, java_exception, b"O"),

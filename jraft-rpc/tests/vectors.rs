@@ -11,8 +11,8 @@ use jraft_rpc::bolt::{
     Accepts, BoltCodec, Class, Frame, FrameError, RequestFrame, ResponseFrame, ResponseStatus,
 };
 use jraft_rpc::convert::{
-    DecodeError, Expected, ResponseError, decode_request, decode_response, encode_error,
-    encode_request, encode_response,
+    DecodeError, Expected, ResponseError, decode_request, decode_response, decode_user_response,
+    encode_error, encode_request, encode_response,
 };
 use jraft_spi::message::{
     AppendEntriesRequest, AppendKind, CliCommand, CliRequest, CliResponse, RaftRequest,
@@ -215,6 +215,12 @@ fn responses_decode_and_encode_as_recorded() {
             }
             Err(ResponseError::Remote(status)) => {
                 assert_eq!(status.error(), RaftError::EINTERNAL, "{}", file.name);
+                let Err(ResponseError::Remote(status)) = decode_user_response(&frame) else {
+                    panic!("{} must be an error", file.name)
+                };
+                let has_no_processor = file.name.contains("odd.unknown_class")
+                    || file.name.contains("odd.empty_class");
+                assert_eq!(status.is(RaftError::ENOENT), has_no_processor, "{}", file.name);
                 bolt_failures += 1;
                 continue;
             }

@@ -229,6 +229,38 @@ fn reset_that_elects_no_leader_fails() {
     survivors.into_iter().for_each(Process::stop);
 }
 
+#[test]
+#[ignore = "builds jraft-admin"]
+fn reset_omits_no_running_voter_and_keeps_priorities() {
+    let world = World::with_tcp();
+    let [a, b, c, d, moved] = world.addresses();
+    let (preferred, peers) = (format!("{a}::7"), format!("{a}::7,{b},{c},{d}"));
+    let [first, second, third, fourth] =
+        [&preferred, &b, &c, &d].map(|me| Process::start(&world, me, &peers, &["g1"]));
+    wait_until_healthy(&world, &a);
+    block_on(first.runtime.shutdown()).unwrap();
+    // The first member misses the entry of a later leader.
+    world.until("leadership moves", || admin(&format!("{b} -g g1 transfer best")).0 == 0);
+    let has_entry = || second.services[0].node().status().last_log.term.0 > 1;
+    world.until("the second member has a later entry", has_entry);
+    [third, fourth].into_iter().for_each(Process::stop);
+    let restart = |old: Process, me: &str| {
+        block_on(old.runtime.shutdown()).unwrap();
+        let mut process = Process::without_groups(&world, old.dir);
+        process.add(&world, "g1", me, "", &cluster::options(1000));
+        process
+    };
+    let second = restart(second, &b);
+    let first = restart(first, &preferred);
+    assert_prints(&format!("{a} -g g1 reset-peers {a} --yes"), 1, &format!("{b} is running"));
+    let second = restart(second, &moved);
+    let reset = format!("reset-peers {a},{moved} --yes");
+    assert_prints(&format!("{a} --all {reset}"), 1, &format!("{moved} is running"));
+    assert_prints(&format!("{a} -g g1 {reset}"), 0, "of 1 group");
+    assert_prints(&format!("{a} -g g1 peers"), 0, &preferred);
+    [first, second].into_iter().for_each(Process::stop);
+}
+
 /// Starts `g0` to `g7`. Group `n` is on all processes except number `n % 4`.
 fn start_eight_groups_on_four(world: &World) -> ([String; 4], [Process; 4]) {
     let addresses: [String; 4] = world.addresses();

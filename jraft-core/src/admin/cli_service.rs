@@ -434,6 +434,8 @@ impl CliService {
 
     /// Transfers leadership to `target`, or to the most up-to-date follower if `target` is `None`.
     ///
+    /// Resolves once the target leads. A SOFAJRaft leader responds when the transfer starts.
+    ///
     /// # Errors
     /// Returns [`Error::Rejected`] if there is no leader or the transfer did not take place.
     /// Returns [`Error::Unknown`] if leadership may have moved.

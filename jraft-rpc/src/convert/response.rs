@@ -402,13 +402,18 @@ pub fn decode_user_response(frame: &ResponseFrame) -> Result<UserMessage, Respon
 /// Returns whether the server has no processor for the request, and so certainly did not handle it.
 ///
 /// A server of this library sends an empty `SERVER_EXCEPTION` only if it has no processor. A
-/// SOFAJRaft server sends that status with a Java exception attached, both when the processor is
-/// missing and when the processor throws, so a non-empty response is inconclusive.
+/// SOFAJRaft server also sends that status when a processor throws, so the message of the attached
+/// Java exception decides.
 fn is_no_processor(frame: &ResponseFrame) -> bool {
+    const JAVA_MESSAGE: &[u8] = b"No user processor found for request";
     let is_empty = frame.class.is_empty() && frame.content.is_empty();
+    // The message precedes the stack trace and any cause, which may have the same message.
+    let start = &frame.content[..frame.content.len().min(160)];
     match frame.status {
         ResponseStatus::NO_PROCESSOR => true,
-        ResponseStatus::SERVER_EXCEPTION => is_empty,
+        ResponseStatus::SERVER_EXCEPTION => {
+            is_empty || start.windows(JAVA_MESSAGE.len()).any(|text| text == JAVA_MESSAGE)
+        }
         _ => false,
     }
 }

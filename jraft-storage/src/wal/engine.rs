@@ -185,15 +185,8 @@ impl Wal {
         let snapshots = SnapshotDirs::new(Arc::clone(&disk), dir);
         reconcile(&mut groups, &snapshots, data_loss.as_deref(), &log)?;
         groups.have_names_changed = names != Some(groups.names());
-        let pool = Pool::new(
-            files,
-            log_dir.clone(),
-            directory_id,
-            options,
-            &segments,
-            spares,
-            log.clone(),
-        );
+        let path = log_dir.clone();
+        let pool = Pool::new(files, path, directory_id, options, &segments, spares, log.clone());
         let pool = Arc::new(pool);
         pool.record_write_progress(end.offset, /* new_bytes */ 0, &groups);
         let segments = segments.into_iter().map(|segment| (segment.sequence(), segment)).collect();
