@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use jraft_tests::env_setting;
-use jraft_tests::sim::script::{rewrite, run_script};
+use jraft_tests::script::{rewrite, run_script};
 
 fn scripts_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/scripts")

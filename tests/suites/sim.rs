@@ -372,7 +372,6 @@ fn invalid_input_exits_with_status_2() {
     for (arguments, expected) in [
         (vec!["run".to_owned(), "--seeds".to_owned(), "9..3".to_owned()], "9..3"),
         (vec!["replay".to_owned(), "nothing.plan".to_owned()], "nothing.plan"),
-        (["run", "--seed", "1", "--trace", "nowhere/x"].map(str::to_owned).to_vec(), "nowhere/x"),
         (vec!["replay".to_owned(), path(&invalid)], "line 2"),
         (vec!["replay".to_owned(), path(&unknown)], "no_such_option"),
         (vec!["shrink".to_owned(), path(&clean)], "clean.plan"),

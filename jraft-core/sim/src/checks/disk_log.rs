@@ -4,7 +4,7 @@ use std::fmt;
 
 use jraft_core::LogIndex;
 
-use super::record::{DurableChange, Fingerprint};
+use super::record::Fingerprint;
 
 /// The entries of a log, starting at index `first`. Earlier entries are in a snapshot. Each entry
 /// is represented by its fingerprint: its ID and a hash of its contents.
@@ -124,49 +124,6 @@ impl Change {
             }
         }
     }
-
-    /// Reports the effect of this change to `listener`. `log` is the durable log before the change.
-    pub(super) fn notify(&self, log: &DiskLog, listener: &mut dyn FnMut(DurableChange<'_>)) {
-        let log = log.as_slice();
-        match self {
-            Self::Append(fingerprints) => listener(DurableChange::LogAdded(fingerprints)),
-            Self::TruncateAfter(last_kept) if *last_kept < log.last() => {
-                listener(DurableChange::LogTruncated(*last_kept));
-            }
-            Self::CompactBefore(first_kept) if *first_kept > log.first => {
-                listener(DurableChange::LogCompacted(*first_kept));
-            }
-            Self::TruncateAfter(_) | Self::CompactBefore(_) => {}
-            Self::Reset(next) => listener(DurableChange::LogReset(*next)),
-            Self::Recovered(recovered) => notify_recovered(log, recovered.as_slice(), listener),
-        }
-    }
-}
-
-/// Reports to `listener` the changes that turn `log` into `recovered`.
-fn notify_recovered(
-    log: LogSlice<'_>,
-    recovered: LogSlice<'_>,
-    listener: &mut dyn FnMut(DurableChange<'_>),
-) {
-    let last_common = log.last_common_index(recovered);
-    let is_contiguous = recovered.first >= log.first && recovered.first <= log.last().next();
-    if !is_contiguous {
-        listener(DurableChange::LogReset(recovered.first));
-    } else if recovered.first > log.first {
-        listener(DurableChange::LogCompacted(recovered.first));
-    }
-    if is_contiguous && last_common < log.last() {
-        listener(DurableChange::LogTruncated(last_common));
-    }
-    let added = if is_contiguous {
-        recovered.range(last_common.next(), recovered.last())
-    } else {
-        recovered
-    };
-    if !added.fingerprints.is_empty() {
-        listener(DurableChange::LogAdded(added.fingerprints));
-    }
 }
 
 impl fmt::Display for Change {
@@ -224,25 +181,6 @@ mod tests {
             change.apply(&mut after);
             assert_eq!(terms(after.as_slice()), expected, "{change}");
             assert_eq!(after.as_slice().get(index(3)), None);
-        }
-    }
-
-    #[test]
-    fn replaying_notifications_reproduces_log() {
-        let logs = [log(1, &[1, 1, 2]), log(3, &[2, 2]), log(3, &[3]), log(2, &[]), log(9, &[4])];
-        for (before, recovered) in logs.iter().flat_map(|a| logs.iter().map(move |b| (a, b))) {
-            let mut replayed = before.clone();
-            Change::Recovered(recovered.clone()).notify(before, &mut |change| {
-                let change = match change {
-                    DurableChange::LogAdded(fingerprints) => Change::Append(fingerprints.to_vec()),
-                    DurableChange::LogTruncated(last_kept) => Change::TruncateAfter(last_kept),
-                    DurableChange::LogCompacted(first_kept) => Change::CompactBefore(first_kept),
-                    DurableChange::LogReset(next) => Change::Reset(next),
-                    other => panic!("{other:?}"),
-                };
-                change.apply(&mut replayed);
-            });
-            assert_eq!(replayed, *recovered, "from {before:?}");
         }
     }
 }

@@ -66,25 +66,6 @@ impl Durability for SimDisk {
     }
 }
 
-/// A disk change that has become durable.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum DurableChange<'a> {
-    /// These entries were appended.
-    LogAdded(&'a [Fingerprint]),
-    /// The entries after this index were truncated.
-    LogTruncated(LogIndex),
-    /// The entries before this index were compacted.
-    LogCompacted(LogIndex),
-    /// The log was emptied. The next entry has this index.
-    LogReset(LogIndex),
-    /// The term and vote were saved.
-    Meta(&'a RaftMeta),
-    /// A snapshot up to this entry was published.
-    Snapshot(LogId),
-}
-
-type Listener = Box<dyn FnMut(DurableChange<'_>) + Send>;
-
 /// A change that is not known to be durable yet, and the number of the last disk operation that the
 /// change needs. The number is `None` until the storage reports that the change is complete.
 type Pending<T> = (T, Option<u64>);
@@ -150,8 +131,6 @@ pub struct DurabilityTracker {
     /// Whether a write or fsync error has been returned to the current process.
     has_received_disk_error: bool,
     violation: Option<String>,
-    /// Notified of each change when it becomes durable.
-    listener: Option<Listener>,
 }
 
 impl DurabilityTracker {
@@ -174,20 +153,6 @@ impl DurabilityTracker {
             has_write_failed: false,
             has_received_disk_error: false,
             violation: None,
-            listener: None,
-        }
-    }
-
-    /// Notifies `listener` of each future change, in order, as soon as it is durable.
-    pub fn listen(&mut self, listener: impl FnMut(DurableChange<'_>) + Send + 'static) {
-        self.listener = Some(Box::new(listener));
-    }
-
-    /// If there is a listener, advances the durable state now, which notifies the listener. Without
-    /// one, the durable state advances only when it is queried.
-    fn notify_listener(&mut self) {
-        if self.listener.is_some() {
-            self.advance_durable();
         }
     }
 
@@ -316,7 +281,6 @@ impl DurabilityTracker {
         let log = self.log_pending.iter_mut().map(|(_, completed_by)| completed_by);
         let meta = self.meta_pending.iter_mut().map(|(_, completed_by)| completed_by);
         log.chain(meta).for_each(|completed_by| *completed_by = completed_by.or(Some(op)));
-        self.notify_listener();
     }
 
     /// Records the recovered log, and checks that a crash could have produced it from the recorded
@@ -341,7 +305,6 @@ impl DurabilityTracker {
         }
         self.log_pending.clear();
         self.log_pending.push_back((Change::Recovered(recovered.clone()), Some(op)));
-        self.notify_listener();
     }
 
     /// Records the log that remains after the storage has reported data loss. A crash alone must
@@ -354,7 +317,6 @@ impl DurabilityTracker {
             });
         }
         self.log_pending = [(Change::Recovered(recovered.clone()), Some(op))].into();
-        self.notify_listener();
     }
 
     /// Records whether a file is corrupt.
@@ -425,7 +387,6 @@ impl DurabilityTracker {
         if let Some(recovered) = recovered {
             self.meta_pending.push_back((recovered.clone(), Some(op)));
         }
-        self.notify_listener();
     }
 
     /// Returns the term that the node recovered at its last start.
@@ -439,9 +400,6 @@ impl DurabilityTracker {
             if !self.assumes_no_power_loss && !self.disk.is_durable(&log_dir(), *op) {
                 break;
             }
-            if let Some(listener) = &mut self.listener {
-                change.notify(&self.durable_entries, listener);
-            }
             change.apply(&mut self.durable_entries);
             self.log_pending.pop_front();
         }
@@ -451,9 +409,6 @@ impl DurabilityTracker {
                 break;
             }
             if self.meta.as_ref() != Some(meta) {
-                if let Some(listener) = &mut self.listener {
-                    listener(DurableChange::Meta(meta));
-                }
                 self.meta_history.push(meta.clone());
             }
             self.meta = Some(meta.clone());
@@ -491,7 +446,6 @@ impl DurabilityTracker {
         if let Some((_, completed_by)) = self.snapshots_pending.back_mut() {
             *completed_by = Some(op);
         }
-        self.notify_listener();
     }
 
     /// Records that the simulator corrupted the disk, so recovery may find an older snapshot.
@@ -517,7 +471,6 @@ impl DurabilityTracker {
         }
         self.snapshots_pending.clear();
         self.snapshots_pending.push_back((recovered, Some(op)));
-        self.notify_listener();
     }
 
     fn advance_durable_snapshots(&mut self) {
@@ -528,9 +481,6 @@ impl DurabilityTracker {
         let (last, _) = self.snapshots_pending[newest];
         // Earlier snapshots were either incomplete or are superseded.
         self.snapshots_pending.drain(..=newest);
-        if let Some(listener) = self.listener.as_mut().filter(|_| last != self.snapshot) {
-            listener(DurableChange::Snapshot(last));
-        }
         self.snapshot = last;
     }
 

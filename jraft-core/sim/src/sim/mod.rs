@@ -9,13 +9,10 @@
 //! | [`executor`], [`net`], [`storage`], [`rng`] | The simulated environment |
 //! | [`workload`] | Clients and the state machine |
 //! | [`fault`] | Fault injection |
-//! | [`observer`], [`trace`] | Passing events to the checks, the timeline and external tools |
+//! | [`observer`] | Passing events to the checks and the timeline |
 //! | [`app`] | Testing the state machine of an application |
-//! | [`script`] | Scenarios written step by step |
-//! | [`causes`] | Testing the diagnosis of leader changes |
 
 pub mod app;
-pub mod causes;
 pub mod executor;
 pub mod fault;
 pub mod net;
@@ -23,8 +20,6 @@ pub mod observer;
 pub mod plan;
 pub mod rng;
 pub mod run;
-pub mod script;
 pub mod storage;
-pub mod trace;
 pub mod workload;
 pub mod world;

@@ -27,10 +27,7 @@ seed. Plans can be edited, and removing a line leaves the rest of the run as sim
 only a quorum is healthy.
 
 A VIOLATION is a failed invariant check, reported with its name, such as `election_safety`. It is
-always a bug, in the library or in the simulator. tests/sim/INVARIANTS.md lists them.
-
-A TRACE has one JSON line per event: state changes, messages, durable writes and applied entries. An
-external tool, such as a TLA+ model of Raft, can validate it. tests/sim/TRACE.md has the format.";
+always a bug, in the library or in the simulator. tests/sim/INVARIANTS.md lists them.";
 
 const HELP_AFTER_FAILURE: &str = "\
 After a violation:
@@ -45,7 +42,6 @@ After a violation:
 Examples (`sim` is `cargo run --release -p jraft-tests --bin sim --`):
   sim run                              seeds 1 to 100
   sim run --seed 17                    one seed
-  sim run --seed 17 --trace 17.ndjson  one seed, with a trace
   sim run --seeds 1..5000 --json       a range; the last line is a JSON object
   sim run --hours 10                   from seed 1, for ten simulated hours
   sim run --groups                     several groups per node
@@ -62,7 +58,7 @@ or a file cannot be written.";
     name = "sim",
     about = "Runs Raft groups in a deterministic simulation and checks their invariants",
     long_about = LONG_ABOUT,
-    after_help = "Use `--help` for an explanation of seeds, plans, violations and traces, and how to \
+    after_help = "Use `--help` for an explanation of seeds, plans and violations, and how to \
      debug a violation.",
     after_long_help = HELP_AFTER_FAILURE
 )]
@@ -132,9 +128,6 @@ pub(crate) struct RunArgs {
     /// Run seeds from 1 until this many hours have been simulated
     #[arg(long, group = "selection", value_name = "H", value_parser = parse_hours)]
     pub(crate) hours: Option<f64>,
-    /// With --seed: write a JSON trace to this file (see tests/sim/TRACE.md)
-    #[arg(long, value_name = "FILE", requires = "seed", conflicts_with_all = ["seeds", "hours"])]
-    pub(crate) trace: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) common: CommonArgs,
 }
@@ -179,9 +172,6 @@ pub(crate) struct ReplayArgs {
     /// Number of timeline lines to show [default: 60 after a violation, otherwise none]
     #[arg(long, value_name = "LINES")]
     pub(crate) timeline: Option<usize>,
-    /// Write a JSON trace to this file (see tests/sim/TRACE.md)
-    #[arg(long, value_name = "FILE")]
-    pub(crate) trace: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -259,8 +249,6 @@ mod tests {
             "sim run --hours 0",
             "sim run --hours nan",
             "sim run --threads 0",
-            "sim run --trace x",
-            "sim run --seeds 1..3 --trace x",
             "sim show",
             "sim",
         ] {

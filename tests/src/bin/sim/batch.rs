@@ -10,8 +10,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use jraft_tests::sim::plan::Plan;
-use jraft_tests::sim::run::{Report, run_traced};
-use jraft_tests::sim::trace::Trace;
+use jraft_tests::sim::run::{Report, run};
 
 use crate::args::PlanVariant;
 use crate::progress::Progress;
@@ -39,8 +38,6 @@ pub(crate) struct Batch {
     pub(crate) threads: usize,
     /// Stop after the first violation.
     pub(crate) fail_fast: bool,
-    /// Where to write the trace. Tracing is supported only if the batch has a single seed.
-    pub(crate) trace: Trace,
 }
 
 /// The result of one seed.
@@ -95,7 +92,7 @@ impl Batch {
             }
             let cpu_start = thread_cpu_time();
             let with_timeline = false;
-            let outcome = run_plan(&self.variant.plan(seed), with_timeline, &self.trace);
+            let outcome = run_plan(&self.variant.plan(seed), with_timeline);
             let outcome = outcome.map_err(|error| error.to_string());
             let cpu_time = thread_cpu_time().saturating_sub(cpu_start);
             if results.send(RunResult { seed, outcome, cpu_time }).is_err() {
@@ -174,12 +171,8 @@ impl fmt::Display for RunError {
 }
 
 /// Runs a plan, and catches panics of the simulator.
-pub(crate) fn run_plan(
-    plan: &Plan,
-    with_timeline: bool,
-    trace: &Trace,
-) -> Result<Report, RunError> {
-    let result = catch_unwind(AssertUnwindSafe(|| run_traced(plan, with_timeline, trace)));
+pub(crate) fn run_plan(plan: &Plan, with_timeline: bool) -> Result<Report, RunError> {
+    let result = catch_unwind(AssertUnwindSafe(|| run(plan, with_timeline)));
     result.map_err(|panic| RunError::Panic(panic_message(&*panic)))?.map_err(RunError::Plan)
 }
 

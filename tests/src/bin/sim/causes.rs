@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 
-use jraft_tests::sim::causes::{CauseResult, Fault, run_seed};
-
 use crate::args::CausesArgs;
+use crate::depose::{CauseResult, Fault, run_seed};
 
 /// The results for one kind of fault.
 #[derive(Default)]

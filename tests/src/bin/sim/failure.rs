@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sim::plan::shrink::invariant_name;
 use jraft_tests::sim::run::Report;
-use jraft_tests::sim::trace::Trace;
 
 use crate::batch::run_plan;
 
@@ -56,7 +55,7 @@ pub(crate) fn rerun_with_timeline(
     lines: usize,
 ) -> String {
     let with_timeline = true;
-    match run_plan(plan, with_timeline, &Trace::off()) {
+    match run_plan(plan, with_timeline) {
         Err(error) => error.to_string(),
         Ok(report) => {
             let timeline = report.timeline.show(lines);

@@ -15,6 +15,7 @@ macro_rules! outln {
 mod args;
 mod batch;
 mod causes;
+mod depose;
 mod failure;
 mod output;
 mod progress;
@@ -31,7 +32,6 @@ use std::time::Duration;
 use clap::Parser;
 use jraft_tests::sim::plan::Plan;
 use jraft_tests::sim::plan::shrink::{Violation, invariant_name, shrink};
-use jraft_tests::sim::trace::Trace;
 
 use args::{Arguments, Command, CommonArgs, ReplayArgs, RunArgs, Seeds, ShrinkArgs, SoakArgs};
 use batch::{Batch, RunError, RunResult, Until, run_plan};
@@ -75,19 +75,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Creates the trace file, if one was requested. A trace has one JSON line per simulated event.
-fn create_trace(path: Option<&Path>) -> Result<Trace, String> {
-    let Some(path) = path else { return Ok(Trace::off()) };
-    Trace::create(path)
-        .map_err(|error| format!("cannot create the trace {}: {error}", path.display()))
-}
-
-fn finish_trace(trace: &Trace) -> Result<(), String> {
-    trace.finish().map_err(|error| format!("the trace is incomplete: {error}"))
-}
-
 fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
-    let RunArgs { seed, seeds, hours, common, trace } = args;
+    let RunArgs { seed, seeds, hours, common } = args;
     let single_seed = seed.map(|seed| Seeds { first: seed, end: seed.saturating_add(1) });
     let seeds = single_seed.or(*seeds).unwrap_or(Seeds { first: 1, end: 101 });
     let nanos_per_hour = 3600e9;
@@ -97,9 +86,8 @@ fn batch_from_args(args: &RunArgs) -> Result<Batch, String> {
     };
     let max_runs = if hours.is_some() { u64::MAX } else { seeds.end - seeds.first };
     let threads = threads(common).min(usize::try_from(max_runs).unwrap_or(usize::MAX));
-    let trace = create_trace(trace.as_deref())?;
     let CommonArgs { variant, fail_fast, .. } = *common;
-    Ok(Batch { variant, first_seed, until, threads, fail_fast, trace })
+    Ok(Batch { variant, first_seed, until, threads, fail_fast })
 }
 
 fn threads(common: &CommonArgs) -> usize {
@@ -116,9 +104,8 @@ fn soak(args: &SoakArgs) -> Result<bool, String> {
     eprintln!("starting at seed {first_seed}");
     let until = Until::RealTime(Duration::from_secs(args.minutes * 60));
     let (threads, fail_fast) = (threads(&args.common), args.common.fail_fast);
-    let trace = Trace::off();
     run_batch(
-        &Batch { variant: args.common.variant, first_seed, until, threads, fail_fast, trace },
+        &Batch { variant: args.common.variant, first_seed, until, threads, fail_fast },
         &args.common,
     )
 }
@@ -139,7 +126,6 @@ fn run_batch(batch: &Batch, common: &CommonArgs) -> Result<bool, String> {
         }
     });
     progress.clear();
-    finish_trace(&batch.trace)?;
     out!("{}", summary.table());
     if common.json {
         outln!("{}", summary.json());
@@ -169,9 +155,8 @@ fn read_plan(path: &Path) -> Result<Plan, String> {
 
 fn replay(args: &ReplayArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
-    let trace = create_trace(args.trace.as_deref())?;
     let with_timeline = true;
-    let report = match run_plan(&plan, with_timeline, &trace) {
+    let report = match run_plan(&plan, with_timeline) {
         Ok(report) => report,
         Err(RunError::Plan(reason)) => return Err(format!("{}: {reason}", args.plan.display())),
         Err(panic) => {
@@ -179,7 +164,6 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
             return Ok(true);
         }
     };
-    finish_trace(&trace)?;
     let timeline_lines =
         args.timeline.or_else(|| report.violation.as_ref().map(|_| DEFAULT_TIMELINE_LINES));
     if let Some(timeline_lines) = timeline_lines {
@@ -206,7 +190,7 @@ fn replay(args: &ReplayArgs) -> Result<bool, String> {
 fn shrink_plan(args: &ShrinkArgs) -> Result<bool, String> {
     let plan = read_plan(&args.plan)?;
     let with_timeline = false;
-    let mut run = |plan: &Plan| match run_plan(plan, with_timeline, &Trace::off()) {
+    let mut run = |plan: &Plan| match run_plan(plan, with_timeline) {
         Ok(report) => report.violation.map(|text| Violation { text, at: report.time }),
         Err(panic @ RunError::Panic(_)) => {
             Some(Violation { text: panic.to_string(), at: u64::MAX })

@@ -1,4 +1,4 @@
-//! Passes each event to the invariant checks, the timeline and the trace.
+//! Passes each event to the invariant checks and the timeline.
 
 pub mod columns;
 pub mod timeline;
@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use super::app::checker::AppChecker;
 use super::executor::{Executor, ProcessId};
 use super::observer::timeline::Timeline;
-use super::trace::Trace;
 use super::workload::machine::MachineState;
 use super::workload::requests::RequestTracker;
 use crate::checks::{Checker, Observation};
@@ -26,8 +25,7 @@ pub struct Observer {
     pub checker: Mutex<Checker>,
     /// The log of events for humans to read.
     pub timeline: Timeline,
-    /// The log of events for tools to read.
-    pub trace: Trace,
+
     /// Tracks the client requests. Present only if the nodes forward proposals to their leader.
     pub request_tracker: Option<RequestTracker>,
     /// The checker of the application under test, if there is one.
@@ -53,7 +51,6 @@ impl Observer {
         executor: Arc<Executor>,
         checker: Checker,
         timeline: Timeline,
-        trace: Trace,
         request_tracker: Option<RequestTracker>,
     ) -> Arc<Self> {
         let nodes = Mutex::new(checker.facts.nodes.iter().map(|_| None).collect());
@@ -61,7 +58,6 @@ impl Observer {
             executor,
             checker: Mutex::new(checker),
             timeline,
-            trace,
             request_tracker,
             app_checker: OnceLock::new(),
             nodes,
@@ -115,9 +111,8 @@ impl Observer {
         is_alive.then(|| entry.machine_state.lock().clone())
     }
 
-    /// Passes an event to the trace and the checks. A violation ends the run.
+    /// Passes an event to the checks. A violation ends the run.
     pub fn observe(&self, observation: &Observation<'_>) {
-        self.trace.observe(self.executor.now(), observation);
         let mut checker = self.checker.lock();
         checker.facts.now = self.executor.now();
         if let Err(error) = checker.observe(observation) {

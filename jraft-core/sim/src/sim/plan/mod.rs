@@ -13,7 +13,7 @@ pub mod options;
 pub(crate) mod rare_faults;
 pub mod shrink;
 pub mod swarm;
-pub(crate) mod text;
+pub mod text;
 mod wall_clocks;
 
 use crate::checks::facts::MAX_ACCURATE_DRIFT;

@@ -112,7 +112,7 @@ fn fmt_flags(f: &mut fmt::Formatter<'_>, flags: &[(bool, &str)]) -> fmt::Result 
 }
 
 /// Parses `word`, which must be one of two keywords, as a boolean.
-pub(crate) fn parse_flag(word: &str, if_true: &str, if_false: &str) -> Result<bool, String> {
+pub fn parse_flag(word: &str, if_true: &str, if_false: &str) -> Result<bool, String> {
     if word == if_true || word == if_false {
         Ok(word == if_true)
     } else {
@@ -449,7 +449,7 @@ impl Plan {
     }
 
     /// Validates the plan.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), String> {
         if !(1..=7).contains(&self.nodes) {
             return Err(format!("invalid node count {}: expected 1 to 7", self.nodes));
         }

@@ -25,7 +25,6 @@ use super::fault::{corruption, membership, transfer};
 use super::observer::columns::LineKind;
 use super::observer::timeline::Timeline;
 use super::plan::Plan;
-use super::trace::Trace;
 use super::workload::history::OperationCounts;
 use super::workload::requests::RequestTracker;
 use super::workload::{client, id_abuse, pipeline, remote};
@@ -72,16 +71,7 @@ pub struct Report {
 /// # Errors
 /// Returns an error if the plan is invalid, for example because it sets an unknown option.
 pub fn run(plan: &Plan, with_timeline: bool) -> Result<Report, String> {
-    run_traced(plan, with_timeline, &Trace::off())
-}
-
-/// Runs a plan and writes a trace. Call [`Trace::finish`] afterwards to flush it and check for
-/// write errors.
-///
-/// # Errors
-/// Returns an error if the plan is invalid, for example because it sets an unknown option.
-pub fn run_traced(plan: &Plan, with_timeline: bool, trace: &Trace) -> Result<Report, String> {
-    run_phases(World::new(plan, with_timeline, trace.clone())?, plan)
+    run_phases(World::new(plan, with_timeline)?, plan)
 }
 
 /// Runs a plan with an application under test.
@@ -93,7 +83,7 @@ pub fn run_app(plan: &Plan, with_timeline: bool, spec: &Arc<AppSpec>) -> Result<
         return Err("the line `on-disk` belongs in the plans of `Sim::on_disk` only".to_owned());
     }
     let app_checker = AppChecker::new(spec)?;
-    let world = World::new(plan, with_timeline, Trace::off())?;
+    let world = World::new(plan, with_timeline)?;
     world.observer.app_checker.get_or_init(|| app_checker);
     run_phases(world, plan)
 }
@@ -108,7 +98,7 @@ fn run_phases(world: Arc<World>, plan: &Plan) -> Result<Report, String> {
     };
     HookGuard::report_panic(&world);
     let report = report(&world, operations);
-    world.observer.trace.write_footer(report.time, report.violation.clone());
+
     world.tear_down();
     Ok(report)
 }
@@ -177,17 +167,17 @@ fn report(world: &World, operations: OperationCounts) -> Report {
 
 /// While this guard exists, crash points on this thread call into the simulator, and blocking on a
 /// lock panics. Blocking would deadlock, because the simulation is single-threaded.
-pub(crate) struct HookGuard;
+pub struct HookGuard;
 
 impl HookGuard {
     /// Reports a panic of the code under test as a violation.
-    pub(crate) fn report_panic(world: &World) {
+    pub fn report_panic(world: &World) {
         if let Some(panic) = panics::take() {
             world.executor.fail(format!("panic: {panic}"));
         }
     }
 
-    pub(crate) fn install(world: &Arc<World>) -> Self {
+    pub fn install(world: &Arc<World>) -> Self {
         panics::install_hook();
         panics::take();
         let world = Arc::downgrade(world);
@@ -281,7 +271,7 @@ fn recovery_phase(world: &Arc<World>) {
 }
 
 /// Runs the final checks on a converged group, and shuts it down.
-pub(crate) fn run_final_checks(world: &Arc<World>) {
+pub fn run_final_checks(world: &Arc<World>) {
     let convergence = check_converged(&world.observer.checker.lock().facts);
     if let Err(error) = convergence.and_then(|()| check_same_state(world)) {
         return world.executor.fail(error);
@@ -321,7 +311,7 @@ pub(crate) fn restart_down_nodes(world: &Arc<World>) {
 
 /// Runs until the group has converged. Returns `false` after a violation, or if `timeout`
 /// nanoseconds elapse without any node applying an entry.
-pub(crate) fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
+pub fn await_convergence(world: &Arc<World>, timeout: u64) -> bool {
     let applied_sum = |world: &World| {
         let nodes = (0..world.nodes.len()).filter_map(|node| world.observer.node(node));
         nodes.map(|node| node.status().applied.0).sum::<u64>()
@@ -396,7 +386,7 @@ fn nodes_with_intact_disks(world: &World) -> impl Iterator<Item = usize> + '_ {
 }
 
 /// Returns whether there is one leader, and all nodes have committed and applied the same log.
-pub(crate) fn is_converged(world: &World) -> bool {
+pub fn is_converged(world: &World) -> bool {
     let mut leaders = 0;
     let mut last_log_id = None;
     for node in nodes_with_intact_disks(world) {
@@ -416,7 +406,7 @@ pub(crate) fn is_converged(world: &World) -> bool {
 }
 
 /// Describes the state of all nodes and clients, for a violation message.
-pub(crate) fn describe_world(world: &World) -> String {
+pub fn describe_world(world: &World) -> String {
     let describe_node = |node: usize| match world.observer.node(node) {
         None => format!("node {node} is down"),
         Some(handle) => {

@@ -258,10 +258,6 @@ impl LogEngine for SimLogEngine {
         }
         durability.on_meta_loaded(meta.as_ref(), recovered.data_loss.is_some(), op);
         drop(durability);
-        let (trace, now, node) =
-            (&context.observer.trace, context.executor.now(), context.pid.node);
-        trace.write_recovered_log(now, node, recovered_log.as_slice());
-        trace.write_recovered_vote(now, node, meta.as_ref());
         // If the log is empty, its last term is known only if it was never compacted.
         let last_term = recovered.terms.last().map(|&(_, term)| term);
         let last_term =

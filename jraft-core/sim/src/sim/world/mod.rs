@@ -32,7 +32,6 @@ use super::plan::{CrashMode, Plan};
 use super::rng::KeyedRng;
 use super::storage::database::SimDatabase;
 use super::storage::log::DiskLatency;
-use super::trace::Trace;
 use super::workload::history::History;
 use super::workload::machine::MachineState;
 use super::workload::requests::RequestTracker;
@@ -185,7 +184,7 @@ impl World {
     ///
     /// # Errors
     /// Returns an error if the plan has an unknown or invalid option or priority.
-    pub fn new(plan: &Plan, with_timeline: bool, trace: Trace) -> Result<Arc<Self>, String> {
+    pub fn new(plan: &Plan, with_timeline: bool) -> Result<Arc<Self>, String> {
         let options = options_for_checks(plan)?;
         let peers = peer_ids(plan)?;
         let executor = Executor::new(plan.seed, plan.nodes, plan.policy.clone());
@@ -206,10 +205,10 @@ impl World {
         facts.is_on_disk = plan.on_disk;
         facts.confs = Confs::new(initial_conf(plan, &peers));
         let timeline = if with_timeline { Timeline::new(&peers) } else { Timeline::off() };
-        trace.write_header(plan, &peers);
+
         let requests = plan.forwarding.then(RequestTracker::default);
         let observer =
-            Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, trace, requests);
+            Observer::new(Arc::clone(&executor), Checker::new(facts), timeline, requests);
         let links = Arc::new(Mutex::new(Links::new(plan.seed, plan.nodes, plan.net)));
         let net = MessageNet::new(&executor, peers.clone(), links);
         let byte_net = ByteNet::new(&executor, peers.clone(), &net);
@@ -238,8 +237,7 @@ impl World {
         Ok(world)
     }
 
-    /// Installs the fault injection hooks on each disk, and subscribes the trace to each disk's
-    /// durable changes.
+    /// Installs the fault injection hooks on each disk.
     fn install_disk_hooks(self: &Arc<Self>) {
         for (node, sim_node) in self.nodes.iter().enumerate() {
             let listener = DiskListener { world: Arc::downgrade(self), node };
@@ -252,7 +250,6 @@ impl World {
                 must_fail.then(|| durability.lock().mark_corrupt());
                 must_fail.then_some(ErrorKind::Other)
             })));
-            self.observer.trace.subscribe_to_disk(&sim_node.durability, node, &self.executor);
         }
     }
 
@@ -303,7 +300,7 @@ impl World {
     }
 
     /// Returns the plan.
-    pub(crate) const fn plan(&self) -> &Plan {
+    pub const fn plan(&self) -> &Plan {
         &self.plan
     }
 

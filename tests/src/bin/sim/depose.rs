@@ -6,17 +6,16 @@ use std::sync::Arc;
 
 use jraft_core::admin::{Cause, Diagnosis, Record, explain, explain_no_leader};
 
-use super::net::links::NetProfile;
-use super::plan::{Action, CrashMode, Plan, Workload};
-use super::rng::{KeyedRng, SimRng};
-use super::run::HookGuard;
-use super::trace::Trace;
-use super::workload::client;
-use super::world::World;
+use jraft_tests::sim::net::links::NetProfile;
+use jraft_tests::sim::plan::{Action, CrashMode, Plan, Workload};
+use jraft_tests::sim::rng::{KeyedRng, SimRng};
+use jraft_tests::sim::run::HookGuard;
+use jraft_tests::sim::workload::client;
+use jraft_tests::sim::world::World;
 
 /// A fault that deposes the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// A write or fsync on the leader fails.
     FailDisk,
     /// The leader's state machine fails.
@@ -52,7 +51,7 @@ pub enum Fault {
 }
 
 /// Every fault, with the cause that must be reported for it.
-pub const FAULTS: [(Fault, Cause); 16] = [
+pub(crate) const FAULTS: [(Fault, Cause); 16] = [
     (Fault::FailDisk, Cause::StorageFailed),
     (Fault::FailMachine, Cause::StateMachineFailed),
     (Fault::FillDisk, Cause::DiskFull),
@@ -73,29 +72,29 @@ pub const FAULTS: [(Fault, Cause); 16] = [
 
 /// The result of one seed.
 #[derive(Debug)]
-pub struct CauseResult {
+pub(crate) struct CauseResult {
     /// The injected fault.
-    pub fault: Fault,
+    pub(crate) fault: Fault,
     /// The cause that should be reported.
-    pub expected: Cause,
+    pub(crate) expected: Cause,
     /// The reported diagnosis, or `None` if the leader did not change.
-    pub reported: Option<Diagnosis>,
+    pub(crate) reported: Option<Diagnosis>,
     /// Why the group has no leader during the fault: first the expected cause, then the reported
     /// one. `None` means that the group has a leader.
-    pub no_leader_causes: [Option<Cause>; 2],
+    pub(crate) no_leader_causes: [Option<Cause>; 2],
 }
 
 impl CauseResult {
     /// Returns whether an incorrect cause was reported. Reporting [`Cause::Unknown`] for the leader
     /// change does not count as incorrect.
-    pub fn is_misdiagnosed(&self) -> bool {
+    pub(crate) fn is_misdiagnosed(&self) -> bool {
         let reported = self.reported.as_ref().map_or(self.expected, |diagnosis| diagnosis.code);
         let [expected, reported_no_leader] = self.no_leader_causes;
         reported != self.expected && reported != Cause::Unknown || reported_no_leader != expected
     }
 
     /// Returns whether the cause was reported as unknown.
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.reported.as_ref().is_some_and(|diagnosis| diagnosis.code == Cause::Unknown)
     }
 }
@@ -107,12 +106,12 @@ const SECOND: u64 = 1_000_000_000;
 ///
 /// # Errors
 /// Returns a message if no leader is elected before the fault, or an invariant is violated.
-pub fn run_seed(seed: u64) -> Result<CauseResult, String> {
+pub(crate) fn run_seed(seed: u64) -> Result<CauseResult, String> {
     let (fault, expected) = FAULTS[seed as usize % FAULTS.len()];
     let mut rng = SimRng::new(seed, "causes");
     let plan = generate_plan(seed, fault, &mut rng);
     let with_timeline = false;
-    let world = World::new(&plan, with_timeline, Trace::off())?;
+    let world = World::new(&plan, with_timeline)?;
     // Connect the crash points in the code under test to this simulation.
     let hooks = HookGuard::install(&world);
     let diagnoses = depose_leader(&world, fault, &mut rng);
@@ -185,7 +184,7 @@ fn depose_leader(world: &Arc<World>, fault: Fault, rng: &mut SimRng) -> Result<D
     let fault_at = world.executor.now() + 3 * timeout_ns + rng.within(0, SECOND);
     world.run_until(fault_at, |_| false);
     let old_leader = current_leader(world).ok_or_else(|| {
-        format!("no leader before the fault: {}", super::run::describe_world(world))
+        format!("no leader before the fault: {}", jraft_tests::sim::run::describe_world(world))
     })?;
     let fault_at_ms = global_time_ms(world);
     for action in fault_actions(fault, old_leader, world, rng) {

@@ -11,7 +11,6 @@ use crate::sim::net::links::NetStats;
 use crate::sim::plan::{Plan, Workload};
 use crate::sim::rng::SimRng;
 use crate::sim::run::HookGuard;
-use crate::sim::trace::Trace;
 use crate::sim::world::World;
 
 /// The output of a command. An error ends the script.
@@ -107,7 +106,7 @@ impl Interpreter {
             }
         }
         plan.check()?;
-        let world = World::new(&plan, self.with_timeline, Trace::off())?;
+        let world = World::new(&plan, self.with_timeline)?;
         let hooks = HookGuard::install(&world);
         let scenario = self.scenario.insert(Scenario {
             _hooks: hooks,
